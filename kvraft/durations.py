@@ -1,11 +1,11 @@
-"""Durations as Go writes them: in answers, log lines and settings."""
+"""The duration syntax of all programs, which is Go's plus `d` for days, and Go's output format."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
-_PART: Final = r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)?"
+_PART: Final = r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d)?"
 _MICRO: Final = ("us", "µs", "μs")
 _UNITS_S: Final = {
     "ns": 1e-9,
@@ -14,7 +14,35 @@ _UNITS_S: Final = {
     "s": 1,
     "m": 60,
     "h": 3600,
+    "d": 86400,
 }
+_MAX_S: Final = (1 << 63) / 1e9  # Go's limit, 292 years; TTLs are stored as 64-bit nanoseconds
+
+
+def parse_seconds(text: str, unit: str = "s") -> float:
+    """The seconds of a setting such as `30s`, `1h30m` or `1d`. A bare number counts in `unit`.
+
+    Raises ValueError.
+    """
+    try:
+        seconds = float(text) * _UNITS_S[unit]
+    except ValueError:
+        try:
+            seconds = read_duration(text.removeprefix("+"))
+        except ValueError:
+            seconds = -1
+    if not 0 <= seconds <= _MAX_S:
+        raise ValueError("expected a duration such as 500ms, 30s, 1h30m or 1d")
+    return seconds
+
+
+def parse_whole(text: str, unit: str = "s") -> int:
+    """Like `parse_seconds`, for a setting that is a whole number of `unit`. Raises ValueError."""
+    count = parse_seconds(text, unit) / _UNITS_S[unit]
+    # Rounding would turn 500ms into 0 seconds, which often means "never".
+    if abs(count - round(count)) > count * 1e-12:
+        raise ValueError(f"expected a multiple of 1{unit}")
+    return round(count)
 
 
 def read_duration(text: str) -> float:

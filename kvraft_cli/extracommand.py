@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, Type
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
+from kvraft.durations import parse_seconds
 from kvraft_cli.errors import Failure, Usage
 from kvraft_cli.exitcodes import OWN_USAGE
 from kvraft_cli.table import PROGRAM, Command
@@ -199,18 +200,26 @@ def add_value(
 
 
 def add_seconds(
-    parser: Arguments, name: str, default: float | None, text: str, lowest: float = 0.1
+    parser: Arguments,
+    name: str,
+    default: float | None,
+    text: str,
+    lowest: float = 0.1,
+    parse: Callable[[str], float] = parse_seconds,
 ) -> None:
+    """Add a flag whose value is a duration; pass `parse_whole` if it becomes a TTL."""
+
     def read(text: str) -> float:
+        wanted = f"{text!r} has to be seconds, at least {lowest:g}"
         try:
-            value = float(text)
-        except ValueError:
-            value = math.nan
-        if not lowest <= value < math.inf:
-            raise ArgumentTypeError(f"{text!r} has to be seconds, at least {lowest:g}")
+            value = parse(text)
+        except ValueError as error:
+            raise ArgumentTypeError(f"{wanted} ({error})") from None
+        if value < lowest:
+            raise ArgumentTypeError(wanted)
         return value
 
-    add_value(parser, name, "SECONDS", text, read, default)
+    add_value(parser, name, "DURATION", text, read, default)
 
 
 def add_prefix(parser: Parser) -> None:

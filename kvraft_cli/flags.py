@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from kvraft.durations import read_duration
+from kvraft.durations import parse_seconds, parse_whole, read_duration
 
 Value = bool | int | float | str | list[str]
 Kind = Callable[[str], Value]
@@ -102,11 +102,9 @@ def parse_duration(text: str) -> float:
     return -total if text[0] == "-" else total
 
 
-def parse_seconds(text: str) -> float:
-    """`3`, `0.5`. Raises ValueError, also for a number that is no time to wait."""
-    if not re.fullmatch(r"[0-9]{1,9}\.?[0-9]*|\.[0-9]+", text):
-        raise ValueError(f"no number of seconds: {text}")
-    return float(text)
+def parse_ttl(text: str) -> int:
+    """An integer as etcdctl reads it, or a duration in whole seconds. Raises ValueError."""
+    return parse_whole(text) if re.fullmatch(r"[0-9.][^xX]*[smhd]", text) else parse_int(text)
 
 
 def parse_bool(text: str) -> bool:
@@ -120,8 +118,9 @@ def parse_bool(text: str) -> bool:
 
 BOOL: Final = parse_bool
 INT: Final = parse_int
-DURATION: Final = parse_duration
-SECONDS: Final = parse_seconds  # a plain number
+DURATION: Final = parse_duration  # for etcdctl's flags, which reject a number without a unit
+SECONDS: Final = parse_seconds
+TTL: Final = parse_ttl
 STRING: Final = str
 LIST: Final = list  # collects the values
 

@@ -8,7 +8,7 @@ Pure data. The code of a command is imported when it is run, so that a `get` doe
 import sys
 from typing import Final, NamedTuple
 
-from kvraft_cli.flags import BOOL, DURATION, INT, LIST, STRING, Flag
+from kvraft_cli.flags import BOOL, DURATION, INT, LIST, STRING, TTL, Flag
 
 # Linked as etcdctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "etcdctl" if sys.argv[0].rpartition("/")[2] == "etcdctl" else "kvraftctl"
@@ -65,8 +65,8 @@ GLOBAL_FLAGS: Final = (
     Flag(("version", "v"), BOOL, "print the version"),
 )
 
-_TTL = Flag(("ttl",), INT, "seconds until the key goes away", "0")
-_DIR_TTL = Flag(("ttl",), INT, "seconds until the directory goes away", "0")
+_TTL = Flag(("ttl",), TTL, "seconds until the key goes away", "0")
+_DIR_TTL = Flag(("ttl",), TTL, "seconds until the directory goes away", "0")
 _SORT = Flag(("sort",), BOOL, "print in order of the names")
 _QUORUM = Flag(("quorum",), BOOL, "read what a majority agrees on")
 _AFTER_INDEX = Flag(("after-index",), INT, "begin with the changes after this index", "0")

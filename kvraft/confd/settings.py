@@ -23,6 +23,7 @@ from kvraft.program.flags import (
     FlagValueError,
     HelpWanted,
     flags_of,
+    read_time,
     refuse,
 )
 from kvraft.quoting import quote
@@ -51,7 +52,7 @@ Where the keys are
 When
   -onetime                  once, then end; status 1 if a file could not be made
   -watch                    whenever a key changes
-  -interval SECONDS         else every so often (default 600)
+  -interval DURATION        else render at this interval (default 600s)
 How
   -confdir DIR              where conf.d and templates are (default /etc/confd)
   -config-file FILE         more settings, in TOML (default /etc/confd/confd.toml)
@@ -130,7 +131,9 @@ def parse(
     argv: Sequence[str], environ: Mapping[str, str], load: Callable[[str], Table]
 ) -> ConfdSettings | Exit:
     """Read the settings; `load` reads the settings file, or raises OSError or TomlError."""
-    known = flags_of(ConfdSettings._field_defaults, exec_signal=_read_signal)
+    known = flags_of(
+        ConfdSettings._field_defaults, exec_signal=_read_signal, interval=read_time("s")
+    )
     flags = FlagSet([*known, Flag("secret-keyring", refuse("secret-keyring"), "")])
     try:
         left = flags.parse(argv)
@@ -182,8 +185,8 @@ def _take_file(flags: FlagSet, table: Table) -> list[str]:
             texts = table.strings(name)
         elif isinstance(default, bool):
             texts = (str(table.boolean(name)).lower(),)
-        elif isinstance(default, int):
-            texts = (str(table.integer(name, 0)),)
+        elif flag == "interval":
+            texts = (table.duration(name),)
         else:
             texts = (table.string(name),)
         if flag in on_command_line:

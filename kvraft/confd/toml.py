@@ -73,6 +73,11 @@ class Table:
             raise self._mismatch(name, value, "a Go integer", hint)
         return value
 
+    def duration(self, name: str) -> str:
+        """A duration as text for `kvraft.durations`; it may be written as a number of seconds."""
+        value = self._asked_for(name, "")
+        return str(value) if type(value) in (int, float) else self.string(name)
+
     def boolean(self, name: str) -> bool:
         value = self._asked_for(name, False)
         if not isinstance(value, bool):

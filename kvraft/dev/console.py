@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client.errors import ClientError
 from kvraft.dev.keys import Answer, Keys, Tell
+from kvraft.durations import parse_seconds, parse_whole
 from kvraft.testing.control import OBSERVER, ControlError
 
 if TYPE_CHECKING:
@@ -171,11 +172,11 @@ async def _heal(console: Console, arguments: Sequence[str]) -> Answer:
 async def _advance(console: Console, arguments: Sequence[str]) -> Answer:
     word = _one_argument(arguments)
     try:
-        seconds = float(word)
-    except ValueError:
-        raise UsageError(f"{word!r} is not a number of seconds.") from None
+        seconds = parse_seconds(word)
+    except ValueError as error:
+        raise UsageError(f"Invalid time {word!r}: {error}.") from None
     await console.cluster.advance(seconds)
-    return Answer(f"{word} seconds have passed for keys with a TTL.", {})
+    return Answer(f"{seconds:.15g} seconds have passed for keys with a TTL.", {})
 
 
 async def _wait(console: Console, arguments: Sequence[str]) -> Answer:
@@ -196,9 +197,10 @@ async def _set(console: Console, arguments: Sequence[str]) -> Answer:
     ttl = None
     if _TTL in arguments[-2:-1]:
         *arguments, _, number = arguments
-        if not number.isdecimal():
-            raise UsageError(f"{number!r} is not a number of seconds.")
-        ttl = int(number)
+        try:
+            ttl = parse_whole(number)
+        except ValueError as error:
+            raise UsageError(f"Invalid TTL {number!r}: {error}.") from None
     if len(arguments) != 2:
         raise UsageError("It takes a key and a value; quote a value with spaces.")
     return await console.keys.set(arguments[0], arguments[1], ttl)

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from kvraft import __version__
 from kvraft.discovery import limits
+from kvraft.durations import parse_whole
 from kvraft.program.flags import Exit
 from kvraft.urls import MAX_PORT, UrlError, check_url, parse_url, split_host_port
 
@@ -30,7 +31,7 @@ Usage of kvraft-discovery:
                               "https://discovery.etcd.io"; with --embedded: this machine's address)
       --embedded dir          keep the tokens in a member in this process, with its data in dir
       --client-url url        where the embedded member serves the keys API (default: nowhere)
-      --token-ttl seconds     forget a token after so long (default 0: never)
+      --token-ttl duration    forget a token after this time, such as 1d (default 0: never)
       --new-per-minute n      tokens for one client address in a minute (default {rate}; 0: any)
       --max-connections n     clients at one time (default {connections})
       --version               print the version
@@ -123,7 +124,7 @@ def _build(texts: Mapping[str, str | None]) -> DiscoverySettings:
         host=_host_only(prefix) if prefix else "",
         embedded_dir=embedded_dir,
         client_url=_client_url(texts["client_url"] or ""),
-        token_ttl_s=_number("token-ttl", texts["token_ttl"], 0, 0),
+        token_ttl_s=_token_ttl_s(texts["token_ttl"] or "0"),
         new_per_minute=_number("new-per-minute", texts["new_per_minute"], limits.NEW_PER_MINUTE, 0),
         max_connections=_number(
             "max-connections", texts["max_connections"], limits.MAX_CONNECTIONS, 1
@@ -169,6 +170,13 @@ def _client_url(text: str) -> str:
     if url.startswith("https:"):
         raise _Misused("--client-url: an embedded member serves http only")
     return url
+
+
+def _token_ttl_s(text: str) -> int:
+    try:
+        return parse_whole(text)
+    except ValueError as error:
+        raise _Misused(f'invalid argument "{text}" for "--token-ttl": {error}') from None
 
 
 def _number(name: str, text: str | None, default: int, least: int) -> int:

@@ -22,6 +22,7 @@ from kvraft.program.flags import (
     HelpWanted,
     flags_of,
     read_text,
+    read_time,
     refuse,
 )
 from kvraft.program.logs import LogLine
@@ -125,7 +126,12 @@ def known_flags() -> list[Flag]:
     """All flags with their defaults."""
     actions = ("status", "json", "check", "cleanup", "version")
     return [
-        *flags_of(FlannelSettings._field_defaults, actions, etcd_endpoints=_read_endpoints),
+        *flags_of(
+            FlannelSettings._field_defaults,
+            actions,
+            etcd_endpoints=_read_endpoints,
+            subnet_lease_renew_margin=read_time("m"),
+        ),
         *(Flag(name, read_text, "", ignored=True) for name in ("vmodule", "log_backtrace_at")),
         Flag("kube-subnet-mgr", refuse("kube-subnet-mgr"), False, boolean=True),
         *(Flag(name, refuse(name), "") for name in ("kube-api-url", "kubeconfig-file")),

@@ -8,13 +8,12 @@ ignored here as well, but said: unknown options, invalid numbers, and all that i
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from kvraft import __version__
-from kvraft.durations import read_duration
+from kvraft.durations import parse_seconds, read_duration
 from kvraft.fleet import limits
 from kvraft.fleet.backend import BackendKind
 from kvraft.program.flags import (
@@ -115,7 +114,7 @@ class FleetSettings(NamedTuple):
     @property
     def ttl(self) -> int:
         """The seconds of `agent_ttl`."""
-        return int(read_duration(self.agent_ttl))
+        return int(parse_seconds(self.agent_ttl))
 
     @property
     def access(self) -> StoreAccess:
@@ -251,26 +250,23 @@ def _note(lines: list[LogLine], text: str) -> None:
 # --- values ---------------------------------------------------------------------------------
 
 
-def _read_duration(text: str) -> float:
+def _read_duration(text: str, read: Callable[[str], float] = parse_seconds) -> float:
     try:
-        return read_duration(text)
+        return read(text)
     except ValueError as error:
         raise FlagValueError(str(error)) from None
 
 
 def _read_seconds(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan
+    seconds = _read_duration(text)
     if not 0 < seconds <= limits.MAX_INTERVAL_S:
-        raise FlagValueError(f"it is no number of seconds up to {limits.MAX_INTERVAL_S}")
+        raise FlagValueError(f"must be above 0 and at most {limits.MAX_INTERVAL_S} seconds")
     return seconds
 
 
 def _read_ttl(text: str) -> str:
     """The text itself, for the error that has the bounds."""
-    _read_duration(text)
+    _read_duration(text, read_duration)  # fleet rejects a number without a unit
     return text
 
 

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
+from kvraft.durations import parse_whole
 from kvraft.program.logs import LogLine
 from kvraft.quoting import quote, without_credentials
 from kvraft.urls import UrlError, check_url, join_host_port, parse_urls, split_host_port
@@ -229,6 +230,23 @@ def read_unsigned(text: str) -> int:
     if number >> 64:
         raise FlagValueError("value out of range")
     return number
+
+
+def read_time(unit: str) -> Callable[[str], int]:
+    """For a flag that counts whole units of time: takes that number, or a duration like `30s`."""
+
+    def read(text: str) -> int:
+        try:
+            return read_unsigned(text)
+        except FlagValueError:
+            if not re.match(r"[0-9.]+[^0-9.]", text):
+                raise  # Go's text, which scripts match
+        try:
+            return parse_whole(text, unit)
+        except ValueError as error:
+            raise FlagValueError(str(error)) from None
+
+    return read
 
 
 def read_urls(text: str) -> tuple[str, ...]:

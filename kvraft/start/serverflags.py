@@ -53,6 +53,7 @@ examples:
 
   Every flag can be given as a variable too: ETCD_DATA_DIR for --data-dir.
   The command line wins. Booleans take a value as --flag=false only.
+  A flag that counts seconds or milliseconds also takes a duration: 500ms, 30s, 1h30m, 1d.
 """
 
 
@@ -62,6 +63,10 @@ def _text(name: str, help_: str, default: str = "") -> Flag:
 
 def _number(name: str, default: int, help_: str) -> Flag:
     return Flag(name, flags.read_unsigned, default, help=help_)
+
+
+def _time(name: str, default: int, unit: str, help_: str) -> Flag:
+    return Flag(name, flags.read_time(unit), default, help=help_)
 
 
 def _boolean(name: str, help_: str, default: bool = False, action: bool = False) -> Flag:
@@ -103,10 +108,11 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 DEFAULT_SNAPSHOT_COUNT,
                 "Changes between two snapshots, at least; 0 stands for the default.",
             ),
-            _number("heartbeat-interval", 100, "Milliseconds between two heartbeats."),
-            _number(
+            _time("heartbeat-interval", 100, "ms", "Milliseconds between two heartbeats."),
+            _time(
                 "election-timeout",
                 1000,
+                "ms",
                 "Milliseconds without a leader before an election; "
                 "from 5 heartbeats to 50000, alike on all members.",
             ),
@@ -194,21 +200,27 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 help_="Pass requests on to the members of a cluster instead of being one: off, "
                 "readonly, on, or observe, which answers reads and watches from a copy.",
             ),
-            _number(
+            _time(
                 "proxy-failure-wait",
                 5000,
+                "ms",
                 "Milliseconds for which a member that did not answer is left alone.",
             ),
-            _number("proxy-refresh-interval", 30000, "Milliseconds between looks for members."),
-            _number("proxy-dial-timeout", 1000, "Milliseconds to reach a member; 0: no limit."),
-            _number("proxy-write-timeout", 5000, "Milliseconds to hand over a request; 0: none."),
-            _number(
+            _time("proxy-refresh-interval", 30000, "ms", "Milliseconds between looks for members."),
+            _time("proxy-dial-timeout", 1000, "ms", "Milliseconds to reach a member; 0: no limit."),
+            _time(
+                "proxy-write-timeout", 5000, "ms", "Milliseconds to hand over a request; 0: none."
+            ),
+            _time(
                 "max-behind",
                 0,
+                "s",
                 "Seconds without a word from the cluster after which an observer refuses reads; "
                 "0: never.",
             ),
-            _number("proxy-read-timeout", 0, "Milliseconds to wait for an answer; 0: for ever."),
+            _time(
+                "proxy-read-timeout", 0, "ms", "Milliseconds to wait for an answer; 0: for ever."
+            ),
         ),
     ),
     ("security", (*_tls("", "clients"), *_tls("peer-", "other members"))),
@@ -218,14 +230,16 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _boolean("debug", "Log everything."),
             _text("log-package-levels", "Levels of parts: etcdserver=WARNING,raft=CRITICAL"),
             _choice("log-format", "text", "json", help_="How a line of the log is written."),
-            _number(
+            _time(
                 "slow-request-ms",
                 500,
+                "ms",
                 "Log requests that take longer than so many milliseconds, and why; 0: none.",
             ),
-            _number(
+            _time(
                 "corrupt-check-interval",
                 600,
+                "s",
                 "Seconds between comparisons of the members' key spaces; 0: none.",
             ),
             _boolean("enable-pprof", "Serve what the process is doing under /debug/pprof."),

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
+from kvraft.durations import parse_whole
 from kvraft_cli.commands.diff import line_of
 from kvraft_cli.extracommand import (
     DIFFERENT,
@@ -29,7 +30,6 @@ from kvraft_cli.extracommand import (
     add_seconds,
     add_side,
     add_switch,
-    add_value,
     amount,
     connect_side,
     explain,
@@ -37,7 +37,6 @@ from kvraft_cli.extracommand import (
     login_at,
     naming,
     say,
-    whole,
 )
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.status import DIFFERENCE
@@ -101,7 +100,7 @@ def add_arguments(parser: Parser) -> None:
     same_ids = "go on though both clusters have the same ids: they are two all the same"
     add_switch(parser, "--same-ids", same_ids)
     grace = "how much longer copies live while the mirror runs (30); more than twice --ttl-poll"
-    add_value(parser, "--grace", "SECONDS", grace, whole(0, "seconds"), 30)
+    add_seconds(parser, "--grace", 30, grace, lowest=0, parse=parse_whole)
     idle = "end by itself when the source has not changed for so long and nothing is pending"
     for name, default, text in (
         ("--ttl-poll", 5.0, "how often TTLs are compared (5)"),

@@ -163,6 +163,7 @@ def test_invalid_integers(text):
         ("1.5s", 1.5),
         ("1m5s", 65.0),
         ("2h", 7200.0),
+        ("1d", 86400.0),
         ("0", 0.0),
         ("-0", 0.0),
         ("+0", 0.0),
@@ -182,7 +183,7 @@ def test_durations(text, seconds):
 
 @pytest.mark.parametrize(
     "text",
-    ["", "5", "s", ".s", "1", "1.5", "1 s", "1d", "00", "--0", "1s ", "s1", "9999999h", "1s\n"],
+    ["", "5", "s", ".s", "1", "1.5", "1 s", "1w", "00", "--0", "1s ", "s1", "9999999h", "1s\n"],
 )
 def test_invalid_durations(text):
     with pytest.raises(ValueError, match="no duration"):

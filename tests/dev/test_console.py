@@ -129,7 +129,7 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
                 "set /a",
                 "It takes a key and a value; quote a value with spaces. Usage: set KEY VALUE",
             ),
-            ("set /a b --ttl x", "'x' is not a number of seconds. Usage: set KEY VALUE"),
+            ("set /a b --ttl x", "Invalid TTL 'x': expected a duration such as 500ms"),
             ("set /a 'b", "No closing quotation: set /a 'b"),
         ):
             assert (await using.execute(line)).text.startswith(answer), line
@@ -196,6 +196,7 @@ async def test_words_are_completed() -> None:
 
 
 async def test_what_is_not_understood() -> None:
+    examples = "expected a duration such as 500ms, 30s, 1h30m or 1d"
     async with console(1) as asked:
         for line, answer in (
             ("", ""),
@@ -204,8 +205,8 @@ async def test_what_is_not_understood() -> None:
             ("stop", "A word is missing. Usage: stop MEMBER"),
             ("start m1 m2", "'m2' is one word too many. Usage: start MEMBER"),
             ("heal all", "'all' is one word too many. Usage: heal"),
-            ("advance soon", "'soon' is not a number of seconds. Usage: advance SECONDS"),
-            ("advance -1", "time cannot be advanced by -1 seconds"),
+            ("advance soon", f"Invalid time 'soon': {examples}. Usage: advance SECONDS"),
+            ("advance -1", f"Invalid time '-1': {examples}. Usage: advance SECONDS"),
             ("stop m2", "there is no member 'm2'; there are m1"),
             ("start m1", "m1 runs already"),
             ("partition m1,m1", "a member can be in one group only"),

@@ -66,7 +66,10 @@ def test_a_member_of_its_own():
             "--embedded d --client-url https://a:1",
             "--client-url: an embedded member serves http only",
         ),
-        ("--token-ttl -1", 'invalid argument "-1" for "--token-ttl": a number from 0 on'),
+        (
+            "--token-ttl 1.5s",
+            'invalid argument "1.5s" for "--token-ttl": expected a multiple of 1s',
+        ),
         ("--max-connections 0", 'invalid argument "0" for "--max-connections": a number from 1 on'),
     ],
 )

@@ -10,7 +10,7 @@ import sys
 from typing import Final, NamedTuple
 
 from kvraft.versions import FLEET_VERSION
-from kvraft_cli.flags import BOOL, DURATION, INT, SECONDS, STRING, Flag
+from kvraft_cli.flags import BOOL, INT, SECONDS, STRING, Flag
 
 # Linked as fleetctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "fleetctl" if sys.argv[0].rpartition("/")[2] == "fleetctl" else "kvraft-fleetctl"
@@ -108,7 +108,7 @@ def _listing(fields: str, shown: str) -> tuple[Flag, ...]:
 
 _SSH_PORT: Final = Flag(("ssh-port",), INT, "the port of ssh on the machines", "22")
 _ONE_MACHINE: Final = Flag(("machine",), STRING, "only on this machine, by the beginning of its id")
-_WAIT: Final = Flag(("wait",), DURATION, "how long each may take to become active", "30s")
+_WAIT: Final = Flag(("wait",), SECONDS, "how long each may take to become active", "30s")
 
 
 COMMANDS: Final[tuple[Command, ...]] = (
@@ -262,7 +262,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "MACHINE",
         (
             Flag(("undo",), BOOL, "let the machine take units again"),
-            Flag(("timeout",), DURATION, "give up when no unit has left for so long", "2m"),
+            Flag(("timeout",), SECONDS, "give up when no unit has left for so long", "2m"),
         ),
         "Units leave one by one; global ones stay. The exit status is 1 if some cannot leave.",
         ("drain 0682a8f2", "drain --undo 0682a8f2"),
@@ -300,7 +300,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "UNIT",
         (
             Flag(("rm",), BOOL, "destroy it afterwards"),
-            Flag(("timeout",), DURATION, "how long it may take", "24h"),
+            Flag(("timeout",), SECONDS, "how long it may take", "24h"),
             Flag(("lines", "n"), INT, "how many lines", "10"),
             _SSH_PORT,
         ),
@@ -315,7 +315,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "UNIT...",
         (
             Flag(("for",), STRING, "active, inactive, failed, running, exited, ...", "active"),
-            Flag(("timeout",), DURATION, "how long", "30s"),
+            Flag(("timeout",), SECONDS, "how long", "30s"),
         ),
         "The exit status is 1 if that does not come about in time.",
         ("wait web@1 --for active --timeout 30s",),
