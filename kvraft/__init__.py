@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from kvraft.embedded.sync import SyncCluster as SyncCluster
     from kvraft.embedded.sync import SyncNode as SyncNode
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 # name -> the module that defines it
 _LAZY = {
