@@ -47,7 +47,7 @@ from kvraft.proxy.reverse import ReverseProxy
 from kvraft.quoting import quote
 from kvraft.start import addresses, datadirkind, proxystate
 from kvraft.start.addresses import Bound, Group
-from kvraft.start.certificates import Certificates, lent_certificate
+from kvraft.start.certificates import Certificates, lent_certificate, proxy_peer_port
 from kvraft.start.firstmembers import first_peer_urls
 from kvraft.start.peerdocument import read_members
 from kvraft.tls import TlsError
@@ -88,9 +88,7 @@ class ProxyServer(Server):
         Reads the certificates; raises TlsError.
         """
         self._settings = settings
-        # Only observers may have a peer port; a proxy shows members the files of that side.
-        observes = settings.proxy == "observe" and "listen-peer-urls" in settings.given
-        self.listen_peer_urls = settings.listen_peer_urls if observes else ()
+        self.listen_peer_urls = proxy_peer_port(settings)
         self.certificates = Certificates(settings._replace(listen_peer_urls=self.listen_peer_urls))
         self._peer_urls = tuple(peer_urls)
         self._on_fatal = on_fatal
@@ -299,7 +297,7 @@ class ProxyServer(Server):
 async def _is_alive(upstream: Pool, endpoint: str) -> bool:
     """Whether a member answers at all, to a request that costs it nothing."""
     try:
-        await _get(upstream, endpoint, "/version", CHECK_S)
+        await get(upstream, endpoint, "/version", CHECK_S)
     except (Unreachable, Broken):
         return False
     return True
@@ -308,7 +306,7 @@ async def _is_alive(upstream: Pool, endpoint: str) -> bool:
 async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
     """The member list of a peer; None if it has none of use."""
     try:
-        reply = await _get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
+        reply = await get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
         if reply.status != 200:
             raise Broken(f"status {reply.status}")
         return read_urls(reply.body)
@@ -317,7 +315,7 @@ async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
         return None
 
 
-async def _get(upstream: Pool, url: str, path: str, limit_s: float) -> Reply:
+async def get(upstream: Pool, url: str, path: str, limit_s: float) -> Reply:
     """Ask a member on behalf of this proxy itself. Raises Unreachable or Broken."""
     peer = server_address(url)
     await NAMES.prepare(peer.host)

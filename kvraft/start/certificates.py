@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kvraft.program.logs import logger
@@ -38,6 +39,8 @@ class Certificates:
             for warning in warnings:
                 _log.warning("%s", warning)
         self.peer, self.client = loaded
+        for warning in peer_port_warnings(settings, self.client, self.peer):
+            _log.warning("%s", warning)
         self._trouble_log = TroubleLog(_log)
         self._task: asyncio.Task[None] | None = None
         self._look_now = asyncio.Event()
@@ -78,6 +81,36 @@ class Certificates:
             for tls in self._watched():
                 await asyncio.to_thread(tls.reload_if_changed)
             self._trouble_log.update(*self.problems())
+
+
+def proxy_peer_port(settings: ServerSettings) -> tuple[str, ...]:
+    """The peer URLs at which a proxy listens: only an observer does, and only on request."""
+    listens = settings.proxy == "observe" and "listen-peer-urls" in settings.given
+    return settings.listen_peer_urls if listens else ()
+
+
+def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iterator[str]:
+    """Who else an https peer port accepts: it identifies peers only by the CA of a certificate."""
+    secure = [url for url in settings.listen_peer_urls if url.startswith("https:")]
+    if not secure:
+        return
+    risk = "can speak as a member and copy all keys"
+    if not settings.peer_tls.client_cert_auth:
+        yield (
+            f"{secure[0]} asks nobody for a certificate, so anyone who reaches it {risk}: "
+            "set --peer-client-cert-auth and --peer-trusted-ca-file."
+        )
+    elif not settings.peer_tls.trusted_ca_file:
+        yield (
+            f"Anyone with a certificate of any authority that this system trusts {risk}: "
+            "name the members' CA with --peer-trusted-ca-file."
+        )
+    if client.authorities & peer.authorities:
+        yield (
+            f"{settings.client_tls.trusted_ca_file} and {settings.peer_tls.trusted_ca_file} hold "
+            f"the same authority, so every client with a certificate of it {risk}: "
+            "sign the members' certificates with a CA that signs no client certificates."
+        )
 
 
 def lent_certificate(settings: ServerSettings) -> str:

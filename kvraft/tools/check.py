@@ -26,7 +26,7 @@ from kvraft.start import addresses, bootstrap, datadirkind, firstmembers, runnin
 from kvraft.start import limits as start_limits
 from kvraft.start import settings as server_settings
 from kvraft.start.addresses import Group
-from kvraft.start.certificates import lent_certificate
+from kvraft.start.certificates import lent_certificate, peer_port_warnings, proxy_peer_port
 from kvraft.start.datadirkind import ProcessKind
 from kvraft.start.runningcluster import JoinError
 from kvraft.storage import PosixFiles
@@ -64,7 +64,9 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
     for line in settings.lines:
         if line.level > NOTICE:
             yield warning(f"{line.text}.")
-    yield from _listening(settings, kind)
+    if kind is ProcessKind.PROXY:
+        settings = settings._replace(listen_peer_urls=proxy_peer_port(settings))
+    yield from _listening(settings)
     if kind is not ProcessKind.PROXY:
         yield from _advertised(settings)
     tls = yield from _certificates(settings, kind)
@@ -106,10 +108,11 @@ def _text(refusal: StartRefused) -> str:
     return "; ".join(line.text for line in refusal.lines)
 
 
-def _listening(settings: ServerSettings, kind: ProcessKind) -> Iterator[Finding]:
-    flags = {"listen-client-urls": settings.listen_client_urls}
-    if kind is not ProcessKind.PROXY:
-        flags["listen-peer-urls"] = settings.listen_peer_urls
+def _listening(settings: ServerSettings) -> Iterator[Finding]:
+    flags = {
+        "listen-client-urls": settings.listen_client_urls,
+        "listen-peer-urls": settings.listen_peer_urls,
+    }
     yield from asyncio.run(_take_addresses(flags))
 
 
@@ -197,42 +200,20 @@ def _certificates(
     settings: ServerSettings, kind: ProcessKind
 ) -> Generator[Finding, None, Tls | None]:
     """Returns what other members are dialled with."""
-    proxy = kind is ProcessKind.PROXY
     client = yield from _check_tls(
         settings.client_tls, settings.listen_client_urls, settings.advertise_client_urls
     )
-    listening = () if proxy else settings.listen_peer_urls
     peer = yield from _check_tls(
-        settings.peer_tls, listening, settings.initial_advertise_peer_urls, peer=True
+        settings.peer_tls,
+        settings.listen_peer_urls,
+        settings.initial_advertise_peer_urls,
+        peer=True,
     )
-    if not proxy and client is not None and peer is not None:
-        yield from _who_is_a_member(settings, client, peer)
-    elif proxy and (text := lent_certificate(settings)):
+    if client is not None and peer is not None:
+        yield from map(warning, peer_port_warnings(settings, client, peer))
+    if kind is ProcessKind.PROXY and (text := lent_certificate(settings)):
         yield warning(f"{text[0].upper()}{text[1:]}.")
     return peer
-
-
-def _who_is_a_member(settings: ServerSettings, client: Tls, peer: Tls) -> Iterator[Finding]:
-    """Members know each other by the authority of their certificates, and by nothing else."""
-    secure = [url for url in settings.listen_peer_urls if url.startswith("https:")]
-    if not secure:
-        return
-    if not settings.peer_tls.client_cert_auth:
-        yield warning(
-            f"{secure[0]} asks nobody for a certificate, so whoever reaches it can speak as a "
-            "member: set --peer-client-cert-auth and --peer-trusted-ca-file."
-        )
-    elif not settings.peer_tls.trusted_ca_file:
-        yield warning(
-            "Whoever has a certificate of any authority that this system trusts can speak as a "
-            "member: name that of the members with --peer-trusted-ca-file."
-        )
-    if client.authorities & peer.authorities:
-        yield warning(
-            f"{settings.client_tls.trusted_ca_file} and {settings.peer_tls.trusted_ca_file} hold "
-            "the same authority, so every client with a certificate of it can speak as a member: "
-            "have the members' certificates signed by an authority that signs no client's."
-        )
 
 
 def _check_tls(

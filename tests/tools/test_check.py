@@ -17,6 +17,7 @@ from jepsen_like.procs.members import free_ports
 from kvraft.raft.entry import HardState
 from kvraft.start import settings
 from kvraft.start.bootstrap import initial_entries, new_cluster
+from kvraft.start.certificates import Certificates
 from kvraft.start.datadirkind import ProcessKind
 from kvraft.start.settings import ServerSettings
 from kvraft.storage import PosixFiles, Storage
@@ -255,6 +256,19 @@ def test_members_that_ask_for_no_certificates(place):
     assert "set --peer-client-cert-auth" in _the(Severity.WARNING, found, "asks nobody")
     found = _examine(place, *words, "--peer-client-cert-auth", "--peer-trusted-ca-file", "")
     _the(Severity.WARNING, found, "any authority that this system trusts")
+
+
+def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
+    members = Authority(place.directory, "members")
+    words = [*_secure(place, Authority(place.directory, "clients"), members), "--proxy", "observe"]
+    _the(Severity.WARNING, _examine(place, *words), "copy all keys")
+    Certificates(settings.parse(words, {}))
+    assert "copy all keys" in caplog.text, "also at the start"
+    found = _examine(place, *words, "--peer-client-cert-auth")
+    assert not [text for text in _of(Severity.WARNING, found) if "copy all keys" in text]
+    found = _examine(place, *words, "--listen-peer-urls", place.peer)
+    _the(Severity.WARNING, found, f"The scheme of peer url {place.peer} is http")
+    _the(Severity.OK, found, f"{place.peer} can be listened at")
 
 
 def test_a_proxy_that_lends_its_certificate(place):
