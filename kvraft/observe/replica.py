@@ -15,6 +15,7 @@ from kvraft.raft.core import RaftCore
 from kvraft.raft.entry import HardState, SnapshotMeta
 from kvraft.raft.message import Append, Heartbeat, MalformedMessage
 from kvraft.raft.settings import RaftSettings
+from kvraft.replica.limits import KEPT_LOG_BYTES
 from kvraft.replica.replica import Replica
 from kvraft.store.store import Store
 
@@ -139,7 +140,10 @@ class ObservedState:
     def _drop_old_entries(self) -> None:
         """Keep no more of the log than observers need that follow this one."""
         replica = self.replica
-        if replica.applied_index > replica.snapshot_index + 2 * KEPT_ENTRIES:
+        if (
+            replica.applied_index > replica.snapshot_index + 2 * KEPT_ENTRIES
+            or replica.bytes_since_snapshot() > KEPT_LOG_BYTES
+        ):
             core = replica.core
             last = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
             replica.snapshot_done(last)

@@ -17,7 +17,7 @@ Paper: 5.3 (log matching), section 7 (compaction).
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
 from itertools import accumulate, repeat
 from typing import TYPE_CHECKING, Final
@@ -91,6 +91,11 @@ class RaftLog:
         if sizes[end] <= limit:
             return last
         return offset + max(bisect_right(sizes, limit, start + 1, end) - 1, start + 1)
+
+    def before_tail(self, last: int, max_bytes: int) -> int:
+        """The lowest index such that the entries after it, up to `last`, fit in `max_bytes`."""
+        offset = self.first - 1
+        return offset + bisect_left(self.sizes, self.sizes[last - offset] - max_bytes)
 
     def append_payloads(self, term: int, payloads: Sequence[bytes]) -> None:
         """Append one NORMAL entry of `term` per payload."""

@@ -22,6 +22,7 @@ DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full di
 # --- storage -----------------------------------------------------------------------------
 SNAPSHOT_KEYS_PER_CHANGE: Final = 10  # written per change at most: a start replays a tenth as many
 SNAPSHOT_LOG_BYTES: Final = 64_000_000  # of changes since the last: in memory, and in a file
+KEPT_LOG_BYTES: Final = 16_000_000  # before the last snapshot, for slow followers: 5000 x 3 KB
 SNAPSHOT_RETRY_S: Final = 1  # after a snapshot that found no space; doubled up to
 SNAPSHOT_MAX_RETRY_S: Final = 60  # this: a store of gigabytes is read for each attempt
 

@@ -486,14 +486,20 @@ class Replica:
         then costs the writing of ten keys at most, however many there are. But the log between two
         snapshots is kept in memory, so large values do not wait.
         """
-        begun = self.snapshot_index
-        count = self.applied_index - begun
-        if count <= self.settings.snapshot_count or self._snapshot_running:
+        if self._snapshot_running:
             return False
-        return (
-            count * limits.SNAPSHOT_KEYS_PER_CHANGE >= self.store.count_nodes()
-            or self.core.log.size_between(begun, self.applied_index) >= limits.SNAPSHOT_LOG_BYTES
+        count = self.applied_index - self.snapshot_index
+        return self.bytes_since_snapshot() >= limits.SNAPSHOT_LOG_BYTES or (
+            count > self.settings.snapshot_count
+            and count * limits.SNAPSHOT_KEYS_PER_CHANGE >= self.store.count_nodes()
         )
+
+    def bytes_since_snapshot(self) -> int:
+        """The size of the entries in memory that were applied after the last snapshot."""
+        log = self.core.log
+        if self.snapshot_index < log.first - 1:
+            return 0  # a received snapshot has replaced the log, and is not installed yet
+        return log.size_between(self.snapshot_index, self.applied_index)
 
     def begin_snapshot(self) -> SnapshotJob:
         """Freeze the store as it is now; the content may be taken later."""
@@ -508,9 +514,10 @@ class Replica:
             return  # a newer one was received from the leader meanwhile
         self.snapshot_index = meta.index
         self.core.snapshot_taken(meta)
-        keep_from = meta.index - self.settings.snapshot_keep_entries
-        if keep_from >= self.core.log.first:
-            self.core.compact(keep_from)
+        log = self.core.log
+        if meta.index >= log.first:
+            by_count = meta.index - self.settings.snapshot_keep_entries
+            self.core.compact(max(by_count, log.before_tail(meta.index, limits.KEPT_LOG_BYTES)))
 
     def snapshot_failed(self) -> None:
         """The snapshot could not be written; another one will be due at once."""

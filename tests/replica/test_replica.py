@@ -473,6 +473,17 @@ def test_snapshots_of_many_keys_wait_for_more_changes_unless_those_are_large(
     assert cluster[1].applied_index - before == changes
 
 
+def test_the_log_in_memory_is_limited_in_bytes() -> None:
+    cluster = Cluster(1, snapshot_count=10_000, snapshot_keep_entries=5000)
+    leader = cluster.elect(1)
+    for _ in range(16):
+        cluster.put(1, b"/a", b"x" * 4_000_000)
+        cluster.settle()
+    assert leader.snapshot_due()
+    leader.snapshot_done(leader.begin_snapshot().meta)
+    assert len(leader.core.log.entries) == 3
+
+
 def lagging() -> tuple[Cluster, int]:
     """Leader 1 goes on without member 3, which then needs a snapshot; its index."""
     cluster = led_by_one()
