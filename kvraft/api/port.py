@@ -263,7 +263,13 @@ class ClientPort(Port):
 
     def _refresh(self) -> None:
         super()._refresh()
-        self.cluster_header = b"X-Etcd-Cluster-Id: %b\r\n" % self.service.cluster_id_hex
+        self.refresh_headers()
+
+    def refresh_headers(self) -> None:
+        """Rebuild the cached response headers now, instead of within the next second."""
+        cluster_id = self.service.cluster_id_hex
+        # Clients take a placeholder for another cluster, but tolerate a missing header.
+        self.cluster_header = b"X-Etcd-Cluster-Id: %b\r\n" % cluster_id if cluster_id else b""
         if self._upstream is not None:
             self.answers_reads = self._upstream.is_current()
             self.cluster_header += self._upstream.age_header()

@@ -22,6 +22,7 @@ from kvraft.raft.message import InstallSnapshot
 from kvraft.replica import limits as replica_limits
 from kvraft.replica.rounds import Rounds
 from kvraft.server import limits
+from kvraft.server.collector import reclaim_regularly
 from kvraft.server.diskqueue import DiskThread, MakeQueue
 from kvraft.transport.handshake import HandshakeError
 from kvraft.transport.snapshot import read_by
@@ -120,6 +121,7 @@ class Driver:
         self._start_ticking()
         self._rounds.purge_regularly()
         self._spawn(self._check_paths_regularly())
+        self._spawn(reclaim_regularly(self._replica, self.fail))
         self.wake()
 
     async def transfer_leadership(self) -> None:
@@ -244,7 +246,6 @@ class Driver:
         if self.feeds is not None:
             self.feeds.tick()
             self._metrics.observers = len(self.feeds)
-        self._reclaim()
         if self._replica.may_leave():
             self._on_removed()
         self.wake()
@@ -275,11 +276,6 @@ class Driver:
                 "it is still wanted, submit it again as bytes",
                 *skipped_command,
             )
-
-    def _reclaim(self) -> None:
-        """Free removed subtrees in short slices, with everything else in between."""
-        if not self._stopped and self._replica.store.reclaim(limits.RECLAIM_SLICE_NODES):
-            self._loop.call_soon(self._reclaim)
 
     # --- work ---------------------------------------------------------------------------
 

@@ -9,9 +9,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from jepsen_like.procs.members import call, free_ports
+from kvraft.api.port import ClientPort
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.observe import source as source_module
+from kvraft.replica.limits import KEPT_LOG_BYTES
 from kvraft.testing import limits
 from kvraft.testing.control import AsyncCluster, ControlError
 from tests.loops import until
@@ -41,6 +43,31 @@ async def test_it_shows_what_was_written_before_it_came() -> None:
         written = await client.set("/a", "2")
         assert cluster.index("o1") == written.etcd_index
         assert cluster.status("o1").applied > status.applied
+
+
+@pytest.mark.asyncio
+async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ClientPort, "start", lambda port: None)  # no periodic refresh
+    async with observed(1) as (cluster, _, _):
+        ours, theirs = [
+            await asyncio.to_thread(call, cluster.url(name), "GET", "/v2/keys/a")
+            for name in ("o1", "m1")
+        ]
+        assert ours.headers["x-etcd-cluster-id"] == theirs.headers["x-etcd-cluster-id"]
+
+
+@pytest.mark.asyncio
+async def test_it_frees_removed_directories_and_old_entries() -> None:
+    async with observed(1) as (cluster, members, _):
+        replica = cluster._observers["o1"]._running().state.replica
+        nodes = replica.store.count_nodes()
+        for number in range(36):
+            await members.set(f"/large/{number}", "x" * 1_000_000)
+        await members.delete("/large", recursive=True)
+        await cluster.wait_observers()
+        await until(lambda: replica.store.count_nodes() == nodes)
+        log = replica.core.log
+        assert log.size_between(log.first - 1, log.last) <= 2 * KEPT_LOG_BYTES
 
 
 @pytest.mark.asyncio

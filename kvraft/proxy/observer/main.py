@@ -27,6 +27,7 @@ from kvraft.proxy.observer.peers import ObserverPeers
 from kvraft.proxy.observer.service import ObserverMetrics, ObserverService
 from kvraft.proxy.observer.upstream import ObserverUpstream
 from kvraft.raft.message import from_wire
+from kvraft.server.collector import Collector, reclaim_regularly
 from kvraft.start import addresses, bootstrap
 from kvraft.transport.listener import PeerConnection, peer_protocol_factory
 
@@ -46,10 +47,19 @@ class ObserverServer(ProxyServer):
     following: SourceFollower
     _following_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
+    _reclaiming: asyncio.Task[None] | None = None
+    _collector: Collector | None = None
+    _owns_process = True  # so it may replace the automatic garbage collection
 
     async def _serve(self, upstream: Pool, checks: Checks) -> None:
         """Serve clients, and observers at the peer port if there is one."""
         await super()._serve(upstream, checks)
+        self._reclaiming = asyncio.create_task(
+            reclaim_regularly(self.state.replica, self._on_fatal)
+        )
+        if self._owns_process:
+            self._collector = Collector()
+            self._collector.start()
         if not self.listen_peer_urls:
             return
         self._connections: set[PeerConnection] = set()
@@ -84,6 +94,7 @@ class ObserverServer(ProxyServer):
         loop = asyncio.get_running_loop()
         port = ClientPort(service, loop, guards_of(self._settings), upstream)
         port.max_body_bytes = MAX_BODY_BYTES
+        state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
         return port
 
     def _follow(self) -> None:
@@ -127,4 +138,8 @@ class ObserverServer(ProxyServer):
         await self._stop_following()
         if self._following_task is not None:
             self._peers.feeds.close()
+        if self._reclaiming is not None:
+            self._reclaiming.cancel()
+        if self._collector is not None:
+            self._collector.stop()
         await super().stop()

@@ -74,8 +74,9 @@ class ObserverService:
 
     @property
     def cluster_id_hex(self) -> bytes:
-        """See `Service.cluster_id_hex`; 0 until a source has told it."""
-        return format_id(self._following.cluster_id).encode()
+        """See `Service.cluster_id_hex`; empty until a source has reported it."""
+        cluster_id = self._following.cluster_id
+        return format_id(cluster_id).encode() if cluster_id else b""
 
     # --- the copy ------------------------------------------------------------------------
 
