@@ -12,7 +12,8 @@ MAX_RETRY_S: Final = 5  # a cluster that is away for long is asked now and then
 DOCUMENT_TIMEOUT_S: Final = 2  # for a source's document about itself
 MAX_DISTANCE: Final = 64  # observers between one and the members: a tree has some four levels
 KEPT_ENTRIES: Final = 5000  # of the applied ones, for observers that follow this one
-OWN_WRITE_S: Final = 5  # how long the answer to a write waits until this observer shows it
+OWN_WRITE_S: Final = 3  # a write waits so long to be applied here; clients time out after 5 s
+OWN_WRITE_CUT_OFF_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
 BEHIND_SHOWN_S: Final = 1  # without a source; from then on answers say how old they may be
 
 # --- reports of observers -----------------------------------------------------------------

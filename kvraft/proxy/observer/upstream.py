@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.http.connection import Broken, Unreachable
-from kvraft.http.fields import value_of
-from kvraft.observe.limits import BEHIND_SHOWN_S, OWN_WRITE_S
+from kvraft.observe.limits import BEHIND_SHOWN_S, OWN_WRITE_CUT_OFF_S, OWN_WRITE_S
 from kvraft.proxy.forwarder import SAFE, Forwarding
+from kvraft.proxy.main import get
 from kvraft.proxy.reverse import CONFIG_PATH, ReverseProxy
 
 if TYPE_CHECKING:
@@ -26,6 +28,7 @@ _ANSWERED_HERE: Final = frozenset((b"/health", b"/metrics"))
 _LINEARIZABLE: Final = re.compile(rb"(?:^|&)quorum=(?!false)").search
 _RAFT_INDEX: Final = re.compile(rb"X-Raft-Index: (\d+)\r\n").search
 _ETCD_INDEX: Final = re.compile(rb"X-Etcd-Index: (\d+)\r\n").search
+_COMMIT_INDEX: Final = re.compile(rb'(?m)^"raft\.status": .*?"commit":(\d+)').search
 
 
 class ObserverUpstream:
@@ -38,7 +41,7 @@ class ObserverUpstream:
         self._following = following
         self._max_behind_s = max_behind_s or math.inf
         self._members = ReverseProxy(
-            parts, readonly=False, forwarding=partial(_AwaitedForwarding, state)
+            parts, readonly=False, forwarding=partial(_AwaitedForwarding, state, following)
         )
 
     def forward(self, exchange: Exchange) -> None:
@@ -89,10 +92,16 @@ class _AwaitedForwarding(Forwarding):
     _patience: asyncio.TimerHandle  # while an answer waits
 
     def __init__(
-        self, state: ObservedState, parts: ProxyParts, exchange: Exchange, to: list[str]
+        self,
+        state: ObservedState,
+        following: SourceFollower,
+        parts: ProxyParts,
+        exchange: Exchange,
+        to: list[str],
     ) -> None:
         super().__init__(parts, exchange, to)
         self._state = state
+        self._following = following
         self._answer: Callable[[], None] | None = None  # waits until this shows what it tells
         self._asking: asyncio.Task[None] | None = None
 
@@ -114,9 +123,8 @@ class _AwaitedForwarding(Forwarding):
             self.connection = None  # others may use it by now
         else:
             connection.pause()
-        # A copy that is cut off may not show it for long; that it was written is true all the same.
         loop = asyncio.get_running_loop()
-        self._patience = loop.call_later(OWN_WRITE_S, self._go_on_with_answer)
+        self._patience = loop.call_later(self._patience_s(), self._go_on_with_answer)
         if told:
             self._state.once_applied(
                 int(raft_index[1]) if raft_index else 0,
@@ -126,27 +134,23 @@ class _AwaitedForwarding(Forwarding):
         else:
             self._asking = loop.create_task(self._ask_index(connection.endpoint))
 
-    async def _ask_index(self, endpoint: str) -> None:
-        """Wait for all that the member has applied which has answered.
+    def _patience_s(self) -> float:
+        """How long the response may wait: the write has succeeded even if it is not applied here,
+        so the client must not time out."""
+        if not self._following.search.url:
+            return OWN_WRITE_CUT_OFF_S
+        elapsed_s = max(time.perf_counter() - self._start_s, self._following.behind_s())
+        return max(OWN_WRITE_S - elapsed_s, OWN_WRITE_CUT_OFF_S)
 
-        It is asked on behalf of the client: who changes users or members may read everything.
+    async def _ask_index(self, endpoint: str) -> None:
+        """Wait for the commit index of the member that responded; if unknown, for the timeout.
+
+        The route needs no credentials, since the change may have invalidated those of the client.
         """
-        host = endpoint.partition("://")[2].encode()
-        rights = value_of(self._exchange.fields, b"authorization")
-        request = b"HEAD /v2/keys/ HTTP/1.1\r\nHost: %b\r\n" % host
-        if rights is not None:
-            request += b"Authorization: %b\r\n" % rights
-        request += b"\r\n"
-        try:
-            reply = await self._parts.upstream.exchange(
-                endpoint, request, limit_s=OWN_WRITE_S, max_bytes=0, head_only=True
-            )
-        except (Unreachable, Broken):
-            self._go_on_with_answer()
-            return
-        self._state.once_applied(
-            int(reply.headers.get("X-Raft-Index", "0")), self._go_on_with_answer
-        )
+        with suppress(Unreachable, Broken):
+            reply = await get(self._parts.upstream, endpoint, "/debug/vars", OWN_WRITE_S)
+            if (commit := _COMMIT_INDEX(reply.body)) and self._answer is not None:
+                self._state.once_applied(int(commit[1]), self._go_on_with_answer)
 
     def _go_on_with_answer(self) -> None:
         answer = self._answer
