@@ -118,7 +118,9 @@ pack() {
         sed -e "s,@FILES@,$files," -e "s,@SERVICES@,$services," "$2/$script" >"$1/DEBIAN/$script"
         chmod 755 "$1/DEBIAN/$script"
     done
-    [[ ! -e $2/templates ]] || install -m 644 "$2/templates" "$1/DEBIAN"
+    for file in templates triggers; do
+        [[ ! -e $2/$file ]] || install -m 644 "$2/$file" "$1/DEBIAN"
+    done
     (cd "$1" && find . -path ./DEBIAN -prune -o -type f -printf '%P\0' | sort -z |
         xargs -0 md5sum >DEBIAN/md5sums)
     find "$1" -exec touch --no-dereference --date "@$SOURCE_DATE_EPOCH" {} +
