@@ -61,17 +61,16 @@ def main(argv: list[str] | None = None) -> None:
 def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
     """Returns the exit code. Raises CallerError."""
     text = _read(given.from_file)
-    findings = [
-        Finding(line, validator.WARNING, f"${name} has no value; set {variables.ADDRESSES[name]}")
-        for line, name in variables.without_value(text, environ)
-    ]
+    # Only a warning, even with --validate: documents are usually validated on another machine.
+    for line, name in variables.without_value(text, environ):
+        unset = f"${name} has no value; set {variables.ADDRESSES[name]}"
+        _complain(str(Finding(line, validator.WARNING, unset)))
     text = variables.substitute(text, environ)
     tree = Tree(given.root)
     if given.validate:
-        findings += validate(text, tree.is_read_only)
-    for finding in findings:
-        _complain(str(finding))
-    if given.validate:
+        findings = validate(text, tree.is_read_only)
+        for finding in findings:
+            _complain(str(finding))
         return 1 if findings else 0
     name = socket.gethostname() if tree.is_this_host else tree.read("/etc/hostname").strip()
     host = Host(name or "localhost", tree.is_this_host, environ, tree.read, tree.is_read_only)

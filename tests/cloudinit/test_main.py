@@ -275,7 +275,7 @@ def test_an_address_without_a_value_is_reported(tmp_path, monkeypatch, capsys):
     monkeypatch.delenv("COREOS_PRIVATE_IPV4")
     text = "#cloud-config\n# not $private_ipv6\nhostname: a-$private_ipv4-$public_ipv4\n"
     warning = "line 3: warning: $private_ipv4 has no value; set COREOS_PRIVATE_IPV4\n"
-    render(tmp_path, text, "--validate", status=1)
+    render(tmp_path, text, "--validate", status=0)
     assert capsys.readouterr().err == warning
     render(tmp_path, text)
     assert capsys.readouterr().err == warning
