@@ -29,7 +29,7 @@ _SPELLINGS: Final = {
     "Global": ("Global",),
 }
 KNOWN: Final = frozenset(spelling for all_of in _SPELLINGS.values() for spelling in all_of)
-_TRUE: Final = frozenset(("true", "yes", "1", "on", "t"))
+TRUE: Final = frozenset(("true", "yes", "1", "on", "t"))
 _SPECIFIER: Final = re.compile("%[nNpi]")
 _WORD: Final = re.compile(r'(?:[^" ]|"[^"]*(?:"|$))+')
 
@@ -87,7 +87,7 @@ def read(file: UnitFile, name: str = "") -> Requirements:
         conflicts=_globs(found["Conflicts"]),
         avoids=_globs(found["Avoid"]),
         replaces=_globs(found["Replaces"]),
-        everywhere=bool(found["Global"]) and found["Global"][-1].lower() in _TRUE,
+        everywhere=bool(found["Global"]) and found["Global"][-1].lower() in TRUE,
     )
 
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 WHOLE_FILE: Final = 0
 _STARTING: Final = ("timer", "socket", "path")  # units that start a service
+_TRAILING_COMMENT: Final = re.compile(r"(^|\s)[#;]")
 SYSTEMD_S: Final = 20.0  # it loads the units of this machine, too
 
 
@@ -108,6 +109,12 @@ def _complaints(file: UnitFile) -> Iterator[tuple[str, str]]:
     for section in dict.fromkeys(option.section for option in file.options):
         if section != SECTION and section.lower() == SECTION.lower():
             yield f"[{section}]", f"[{section}] has to be written [{SECTION}]"
+    for section, option, value in file.options:
+        if section == SECTION and _TRAILING_COMMENT.search(value):
+            advice = "the comment is read as part of the value; put it on a line of its own"
+            yield option, f"{option}={value}: {advice}"
+        elif (section, option) == (SECTION, "Global") and not _is_boolean(value):
+            yield option, f"Global={value}: this counts as false; write true or false"
     needs = requirements.read(file)
     for pair in file.values(SECTION, "MachineMetadata"):
         if not pair.startswith('"') and (pair.count("=") != 1 or not all(pair.split("="))):
@@ -125,6 +132,10 @@ def _complaints(file: UnitFile) -> Iterator[tuple[str, str]]:
             if not _is_complete(glob.pattern):
                 advice = f"write {glob.pattern}.service or {glob.pattern}*"
                 yield option, f"{option}={glob.pattern}: it has to fit a whole name; {advice}"
+
+
+def _is_boolean(value: str) -> bool:
+    return value.strip('"').lower() in (*requirements.TRUE, "false", "no", "0", "off", "f")
 
 
 def _is_complete(name: str) -> bool:

@@ -9,6 +9,7 @@ from tests.fleet.ctl.fakes import FakeFleet, fleetctl
 
 SERVICE = "[Service]\nExecStart=/bin/true\n"
 FLEET = SERVICE + "[X-Fleet]\n"
+COMMENT = "the comment is read as part of the value; put it on a line of its own"
 
 
 def nothing(_name):
@@ -31,6 +32,14 @@ def nothing(_name):
             "web.service",
             FLEET + "Global=true\nMachineOf=a.service\n",
             [(3, "Global cannot be used with Peers")],
+        ),
+        ("a.service", FLEET + "Global=true  # all\n", [(4, f"Global=true  # all: {COMMENT}")]),
+        ("a.service", FLEET + "MachineID=ab12 ; db\n", [(4, f"MachineID=ab12 ; db: {COMMENT}")]),
+        ("a.service", FLEET + "MachineMetadata=rack=a#1\nGlobal=No\n", []),
+        (
+            "a.service",
+            FLEET + "Global=ture\n",
+            [(4, "Global=ture: this counts as false; write true or false")],
         ),
         ("a.service", FLEET + "Foo=1\n", [(4, "Foo: fleet knows no such option in [X-Fleet]")]),
         (
