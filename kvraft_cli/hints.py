@@ -6,6 +6,7 @@ that command, ready to be typed.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
@@ -33,10 +34,17 @@ _ALSO_CALLED: Final = {
     **dict.fromkeys(("del", "delete", "remove"), "rm"),
     **dict.fromkeys(("list", "dir", "keys"), "ls"),
     **dict.fromkeys(("read", "cat"), "get"),
-    **dict.fromkeys(("health", "status", "endpoint"), "cluster-health"),
+    **dict.fromkeys(("health", "status"), "cluster-health"),
     "create": "mk",
-    "snapshot": "backup",
     "version": "--version",
+}
+# What etcdctl 3 calls our flags.
+_V3_FLAGS: Final = {
+    "--cacert": "--ca-file",
+    "--cert": "--cert-file",
+    "--key": "--key-file",
+    "--user": "--username",
+    "--prefix": "--recursive",
 }
 _ALSO_CALLED_IN_GROUPS: Final = {
     **dict.fromkeys(("rm", "del", "delete"), "remove"),
@@ -49,6 +57,25 @@ _USER: Final = ("--username", "-username", "-u", "--u")
 _INSUFFICIENT: Final = "Insufficient credentials"  # all that user, role and auth are told
 _UNAUTHORIZED: Final = 110
 _MAX_LINE: Final = 400  # characters of a command in a hint: too many to type again
+# Each pattern has Go's wording, then OpenSSL's, which our own commands pass on.
+_TLS_HINTS: Final = (
+    (
+        "unknown authority|self.signed certificate|unable to get local issuer",
+        "give the CA that signed the server's certificate: --ca-file FILE, or ETCDCTL_CA_FILE",
+    ),
+    (
+        "certificate is not valid for",
+        (
+            "use a name that the certificate lists; if members advertise other names, "
+            "--no-sync keeps to --endpoints"
+        ),
+    ),
+    ("certificate has expired|not yet valid", "renew the certificate, or check this clock"),
+    (
+        "bad certificate|certificate required|unknown (ca|certificate authority)",
+        "the server requires a client certificate from its CA: --cert-file FILE --key-file FILE",
+    ),
+)
 # The errors for an endpoint that is a host and a port only.
 _NO_SCHEME: Final = (
     "unsupported protocol scheme",
@@ -62,10 +89,44 @@ def for_usage(usage: Usage, words: Sequence[str]) -> str:
         return f"{PROGRAM} version {__version__}\n"
     if usage.about is About.COMMANDS:
         return _extra_commands()
+    if not (usage.unknown or usage.problem):
+        return ""
+    translated = _from_v3(words)
+    if translated:
+        return translated
     if usage.unknown:
         return _meant(usage.unknown, words)
-    if usage.problem:
-        return _reordered(words) or f"hint: {usage.problem}\n"
+    return _reordered(words) or f"hint: {usage.problem}\n"
+
+
+def _from_v3(words: Sequence[str]) -> str:
+    """The equivalent of a command line of etcdctl 3; empty if the line is not one."""
+    parts = (word.partition("=") for word in words)
+    ours = [_V3_FLAGS.get(name, name) + equals + value for name, equals, value in parts]
+    ordered = _globals_first(ours)
+    front = parse(GLOBAL_FLAGS, ordered)
+    if front.error:
+        return ""
+    options = ordered[: len(ordered) - len(front.arguments)]
+    match front.arguments:
+        case ["snapshot", "restore", file, *rest]:
+            directory = [] if any("--data-dir" in word for word in rest) else ["--data-dir", "DIR"]
+            return _did_you_mean(["restore", file, *rest, *directory], "kvraft")
+        case ["snapshot", "status", file, *_]:
+            return _did_you_mean(["verify", file], "kvraft")
+        case ["snapshot", *rest]:
+            file = rest[1] if rest[1:] else "FILE"
+            return _did_you_mean(["backup", *options, "--out", file], "kvraft")
+        case ["endpoint", "status", *_]:
+            return _did_you_mean([*options, "top", "--once"])
+        case ["endpoint", *_]:
+            return _did_you_mean([*options, "cluster-health"])
+        case [name, *rest] if ours != list(words):
+            name = "ls" if name == "get" and "--recursive" in rest else _ALSO_CALLED.get(name, name)
+            command = _find(name)
+            is_invalid = isinstance(command, Command) and parse(command.flags, rest).error
+            if command is not None and not is_invalid:
+                return _did_you_mean([*options, name, *rest])
     return ""
 
 
@@ -98,9 +159,16 @@ def _meant(unknown: str, words: Sequence[str]) -> str:
 
 def _reordered(words: Sequence[str]) -> str:
     """The line with its global flags before the command; empty if none stands behind it."""
+    ordered = _globals_first(words)
+    if ordered == list(words):
+        return ""
+    return f"hint: global options stand before the command: `{_line(ordered)}`\n"
+
+
+def _globals_first(words: Sequence[str]) -> list[str]:
     front = parse(GLOBAL_FLAGS, words)
     if front.error or not front.arguments:
-        return ""
+        return list(words)
     name, *rest = front.arguments
     known = {name: flag for flag in GLOBAL_FLAGS if flag is not HELP for name in flag.names}
     if name == "export":  # has an --output of its own
@@ -116,11 +184,7 @@ def _reordered(words: Sequence[str]) -> str:
         moved.append(word)
         if flag.kind is not BOOL and "=" not in word:
             moved.append(next(following, "VALUE"))
-    if not moved:
-        return ""
-    before = words[: len(words) - len(rest) - 1]
-    line = _line([*before, *moved, name, *stay])
-    return f"hint: global options stand before the command: `{line}`\n"
+    return [*words[: len(words) - len(rest) - 1], *moved, name, *stay]
 
 
 def for_waiting(command: str, key: str) -> str:
@@ -138,6 +202,11 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
         return _reordered(words)
     if "does not look like a TLS handshake" in failure.text:
         return "hint: there is no https at this port; is the endpoint an http:// URL?\n"
+    attempts = reason.attempts if isinstance(reason, ClusterUnavailable) else []
+    texts = "\n".join([failure.text, *(error.text for error in attempts)])
+    for symptom, hint in _TLS_HINTS:
+        if re.search(symptom, texts):
+            return f"hint: {hint}\n"
     if INVALID_JSON in failure.text:
         return "hint: something else answers at this port; is the endpoint an https:// URL?\n"
     if failure.text == f"{_INSUFFICIENT}\n" or (
@@ -151,10 +220,12 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
             return f"{_NOBODY}; --endpoints names others\n"
         if reason.refusals:
             return ""  # they say it themselves
-        if any("timeout" in error.text for error in reason.attempts):
-            return "hint: --timeout gives slow servers more time\n"
-        if any("no leader" in error.text for error in reason.attempts):
-            return f"hint: most members have to run; `{PROGRAM} cluster-health` shows which do\n"
+    # Without a quorum, members hold a request for longer than the default timeout.
+    if re.search("no leader|timeout|deadline exceeded|in time", texts):
+        options = words[: len(words) - len(parse(GLOBAL_FLAGS, words).arguments)]
+        slow = "" if "no leader" in texts else "; if it has, raise --timeout and --total-timeout"
+        line = _line([*options, "cluster-health"])
+        return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
     if reason is None and "connection refused" in failure.text:  # of our own commands
         return f"{_NOBODY}\n"
     return ""
@@ -203,13 +274,13 @@ def _find(name: str) -> Command | Group | None:
     return next((command for command in COMMANDS if command.name == name), None)
 
 
-def _did_you_mean(words: Sequence[str]) -> str:
-    return f"hint: did you mean `{_line(words)}`?\n"
+def _did_you_mean(words: Sequence[str], program: str = PROGRAM) -> str:
+    return f"hint: did you mean `{_line(words, program)}`?\n"
 
 
-def _line(words: Sequence[str]) -> str:
+def _line(words: Sequence[str], program: str = PROGRAM) -> str:
     """The words as they are typed. Without a password: the command asks for it."""
-    typed = [PROGRAM]
+    typed = [program]
     for word in words:
         flag, mark, _ = word.partition("=")
         is_user = typed[-1] in _USER or (mark and flag in _USER)

@@ -144,7 +144,7 @@ def _tmpfs() -> str:
 
 
 def _pyroute2() -> str:
-    return "" if find_spec("pyroute2") else "there is no pyroute2 (pip install 'kvraft[flannel]')"
+    return "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"
 
 
 def _status(command: Sequence[str]) -> int:

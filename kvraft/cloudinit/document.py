@@ -72,7 +72,7 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    yaml = need("yaml", "a cloud-config", "cloudinit")
+    yaml = need("yaml", "a cloud-config")
     root, next_line = reader.read(text, yaml, limits.MAX_VALUES)
     found = _item(root, "", root.line)
     return (EMPTY if found.kind == NULL else found)._replace(next_line=next_line)

@@ -72,7 +72,7 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
     Raises RenderingError, which names the line.
     """
     folder, name = posixpath.split(path)
-    jinja2, sandbox = need("jinja2", name, "confd"), need("jinja2.sandbox", name, "confd")
+    jinja2, sandbox = need("jinja2", name), need("jinja2.sandbox", name)
     environment = sandbox.ImmutableSandboxedEnvironment(
         loader=jinja2.FileSystemLoader(folder, encoding="utf-8-sig"),
         undefined=jinja2.StrictUndefined,

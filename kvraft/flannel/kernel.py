@@ -20,6 +20,7 @@ from kvraft.errors import KvraftError
 from kvraft.flannel.interface import Interface
 from kvraft.flannel.limits import LIST_TRIES
 from kvraft.flannel.routes import Attachment, Entry, Forwarding, Neighbour, Route, Tunnel
+from kvraft.program.optionaldeps import missing
 
 # The kernel's constants for routes, neighbours and devices, and the right to change them.
 _MAIN_TABLE: Final = 254
@@ -62,7 +63,7 @@ class Kernel:
         try:
             pyroute2 = import_module("pyroute2")
         except ImportError:
-            raise KernelError("pyroute2 is missing: pip install 'kvraft[flannel]'") from None
+            raise KernelError(missing("pyroute2", "kvraft-flanneld")) from None
         self._error = pyroute2.NetlinkError
         self._interrupted = pyroute2.NetlinkDumpInterrupted
         self._ip = pyroute2.AsyncIPRoute()

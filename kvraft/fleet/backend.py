@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Protocol
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.fleet.unitfile import UnitFile
+from kvraft.program.optionaldeps import missing
 
 BOOTED: Final = "/run/systemd/system"  # there if systemd runs the machine, as sd_booted(3) says
 _ADVICE: Final = "-unit-backend=process does without"
@@ -122,5 +123,5 @@ def open_backend(
     try:
         return SystemdBackend(directory, user)
     except ImportError:
-        reason = "units on systemd need dbus-fast: pip install 'kvraft[fleet]'"
+        reason = missing("dbus_fast", "the systemd backend")
         raise NoBackend(f"{reason}; {_ADVICE}") from None

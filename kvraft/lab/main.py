@@ -52,7 +52,7 @@ def main(words: Sequence[str]) -> NoReturn:
 def up(given: argparse.Namespace) -> None:
     """Start a lab. Raises CallerError, after removing everything."""
     for library in ("yaml", "pyroute2"):  # else each host would fail by itself
-        need(library, "a lab", "lab")
+        need(library, "a lab")
     documents = [_read(path) for path in (given.document, given.for_workers)]
     namespaces = isolation.supervisor_command()
     network = isolation.Namespaces.network if namespaces else isolation.free_network()

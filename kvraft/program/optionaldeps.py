@@ -1,22 +1,37 @@
-"""Loads libraries that are installed by an extra only: `pip install 'kvraft[confd]'`."""
+"""Loads the libraries that only an extra of kvraft installs, such as Jinja2 for confd."""
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from types import ModuleType
+from typing import Final
 
 from kvraft.errors import CallerError
+
+_DISTRIBUTIONS: Final = {"yaml": "pyyaml", "dbus_fast": "dbus-fast"}  # where the names differ
 
 
 class NotInstalled(CallerError):
     """A feature needs a library that is missing."""
 
 
-def need(name: str, purpose: str, extra: str) -> ModuleType:
+def need(name: str, purpose: str) -> ModuleType:
     """Load a library when it is needed, and not before. Raises NotInstalled."""
     try:
         return import_module(name)
     except ImportError:
-        distribution = name.partition(".")[0]
-        advice = f"pip install 'kvraft[{extra}]'"
-        raise NotInstalled(f"{purpose} needs {distribution}, which is missing: {advice}") from None
+        raise NotInstalled(missing(name.partition(".")[0], purpose)) from None
+
+
+def missing(package: str, purpose: str) -> str:
+    """The error for a missing library, with the command that installs it for this interpreter.
+
+    It names the library, not the extra: kvraft is on no package index.
+    """
+    import shlex
+    from importlib.util import find_spec
+
+    python, distribution = shlex.quote(sys.executable), _DISTRIBUTIONS.get(package, package)
+    pip = f"{python} -m pip install" if find_spec("pip") else f"uv pip install --python {python}"
+    return f"{purpose} needs {package}, which is missing: {pip} {distribution}"

@@ -178,7 +178,7 @@ def _advice(own_id: int, living: Sequence[Leading]) -> str:
     return (
         f"--force-new-cluster refused: the cluster is not lost. Of its members {where} answered and"
         f" follow leader {leader}; a second cluster with the same id would part the data in two."
-        f" Start this member without the flag. If its data are damaged: etcdctl member remove"
-        f" {own}, empty its data directory, etcdctl member add. If the others are to be given up,"
+        f" Start this member without the flag. If its data are damaged: kvraftctl member remove"
+        f" {own}, empty its data directory, kvraftctl member add. If the others are to be given up,"
         " stop them first"
     )

@@ -12,10 +12,10 @@ from kvraft.errors import Corrupt, ForeignData
 
 DATA_DIR: Final = "DATA-DIR"
 REPLACE: Final = (
-    "While other members run: etcdctl member remove ID (of this one, see etcdctl member list), move"
-    f" {DATA_DIR} away, and add it again as a new member: etcdctl member add NAME PEER-URL, then"
-    " start it with --initial-cluster-state existing. If it was the only member: kvraft restore"
-    " BACKUP-FILE --data-dir NEW-DIR"
+    "While other members run: kvraftctl member remove ID (of this one, see kvraftctl member list),"
+    f" move {DATA_DIR} away, and add it again as a new member: kvraftctl member add NAME PEER-URL,"
+    " then start it with --initial-cluster-state existing. If it was the only member: kvraft"
+    " restore BACKUP-FILE --data-dir NEW-DIR"
 )
 DAMAGED: Final = f"nothing was changed; to see all of it: kvraft verify {DATA_DIR}. {REPLACE}"
 

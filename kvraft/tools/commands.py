@@ -308,7 +308,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         _complain(f"damaged: {problem}")
     return _failed(
         "the member can start, but has lost a reserve. Make a backup of the running cluster now;"
-        f" then etcdctl member remove {member}, empty {path}, and add the member again"
+        f" then kvraftctl member remove {member}, empty {path}, and add the member again"
     )
 
 

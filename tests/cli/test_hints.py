@@ -2,6 +2,9 @@
 
 import re
 import shlex
+import ssl
+import subprocess
+import sys
 
 import pytest
 
@@ -20,6 +23,7 @@ from kvraft_cli.main import run
 from kvraft_cli.table import EXTRA
 from tests.cli.conftest import Stream, closed_url, kvraftctl, on_one_terminal
 from tests.scripted import Stub, answer, by_path
+from tests.transport.authority import Authority
 
 
 def told(*words):
@@ -43,6 +47,7 @@ def told(*words):
         ("member ls", "member list"),
         ("user delete al", "user remove al"),
         ("version", "--version"),
+        ("--cacert ca put /a 2 --user=al:pw", "--ca-file ca --username=al set /a 2"),
         ("put u a:b", "set u a:b"),
         ("put /k username=al:b", "set /k username=al:b"),
         ("-u al:secret --endpoints http://al:pw@h put", "-u al --endpoints http://***@h set"),
@@ -188,3 +193,60 @@ def test_hints(reason, words):
     assert hint.startswith("hint: ")
     assert hint.endswith("\n")
     assert words in hint
+
+
+def hinted_words(*typed):
+    """The command line that the hint for these words suggests."""
+    return shlex.split(re.search("`(.*)`", told(*typed))[1])
+
+
+@pytest.mark.parametrize(
+    ("typed", "output"),
+    [
+        ("endpoint health", "cluster is healthy"),
+        ("endpoint status --cluster", "leader"),
+        ("get /d --prefix", "/d/a"),
+        ("del --prefix /d", ""),
+    ],
+)
+def test_hints_for_commands_of_etcdctl_3_work(start_member, typed, output):
+    member = start_member()
+    member.client.set("/d/a", "1")
+    program, *words = hinted_words("--endpoints", member.url, *typed.split())
+    assert program == "kvraftctl"
+    ran = kvraftctl(*words)
+    assert (ran.code, ran.err) == (0, "")
+    assert output in ran.out
+
+
+def test_hints_for_snapshots_work(start_member, tmp_path):
+    access = f"--endpoints={start_member().url}"
+    for typed in (
+        ("snapshot", "save", "file.db", access),
+        (access, "snapshot", "status", "file.db"),
+        ("snapshot", "restore", "file.db"),
+    ):
+        words = [sys.executable, "-m", *hinted_words(*typed)]
+        ran = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert ran.returncode == 0, ran.stderr
+    assert (tmp_path / "DIR/member/snap").is_dir()
+
+
+@pytest.mark.parametrize("command", ["ls", "member list", "cluster-health", "top --once"])
+def test_hints_for_tls_name_the_missing_flags(tmp_path, command):
+    authority = Authority(tmp_path)
+    server = authority.issue("server", "127.0.0.1")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.file)
+    context.load_cert_chain(server.cert_file, server.key_file)
+    with Stub(lambda _: answer(200, "{}"), tls=context) as stub:
+        assert "--ca-file FILE" in told("--endpoints", stub.url, *command.split())
+        trusting = ("--ca-file", str(authority.file), "--endpoints")
+        other_name = stub.url.replace("127.0.0.1", "localhost")
+        assert "a name that the certificate lists" in told(*trusting, other_name, *command.split())
+
+
+def test_a_timeout_points_to_the_quorum_of_the_same_cluster():
+    attempts = [TransportError("x", dialing=True), TransportError("y exceeded header timeout")]
+    words = ["--endpoints", "http://h:1", "set", "/a", "1"]
+    hint = for_failure(command_failure(ClusterUnavailable(attempts)), words, {})
+    assert "`kvraftctl --endpoints http://h:1 cluster-health` shows whether" in hint

@@ -123,7 +123,7 @@ async def test_an_interrupted_list_is_read_again(monkeypatch):
 
 async def test_a_missing_library_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyroute2", None)
-    with pytest.raises(KernelError, match=r"pip install 'kvraft\[flannel\]'"):
+    with pytest.raises(KernelError, match=r"-m pip install pyroute2"):
         async with Kernel():
             pass
 

@@ -21,7 +21,7 @@ from kvraft.flannel import subnetfile
 from kvraft.flannel.subnetfile import SubnetFile
 
 MISSING: Final = probes.missing("namespaces", "iptables") or (
-    "" if find_spec("pyroute2") else "there is no pyroute2 (pip install 'kvraft[flannel]')"
+    "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"
 )
 pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING)
 

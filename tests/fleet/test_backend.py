@@ -22,5 +22,5 @@ def test_systemd_is_taken_where_it_runs(tmp_path, booted, backend):
 
 def test_a_missing_library_is_named_with_the_way_to_get_it(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "dbus_fast", None)
-    with pytest.raises(NoBackend, match=r"pip install 'kvraft\[fleet\]'"):
+    with pytest.raises(NoBackend, match=r"-m pip install dbus-fast"):
         open_backend(BackendKind.AUTO, str(tmp_path), "a1", booted=str(tmp_path))

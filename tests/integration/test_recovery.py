@@ -162,7 +162,7 @@ def test_a_living_cluster_is_not_forced(start_cluster: StartCluster) -> None:
     assert ended(stopped) == 1
     text = stopped.log_file.read_text()
     assert "--force-new-cluster refused: the cluster is not lost" in text
-    assert "etcdctl member remove" in text
+    assert "kvraftctl member remove" in text
     stopped.extra_flags = ()
     stopped.start()
     stopped.wait_ready()

@@ -17,9 +17,9 @@ from tests.storage.fakedisk import FakeDisk
 
 ROUNDS: list[Step] = [Save((900, 900), advance=2), Snapshot()] * 4
 REPLACE = (
-    "etcdctl member remove ID",
+    "kvraftctl member remove ID",
     f"move {DATA} away",
-    "etcdctl member add NAME PEER-URL",
+    "kvraftctl member add NAME PEER-URL",
     "--initial-cluster-state existing",
     "kvraft restore BACKUP-FILE --data-dir NEW-DIR",
 )

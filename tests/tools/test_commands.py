@@ -136,7 +136,7 @@ def test_verify_finds_every_kind_of_damage(run, tmp_path):
             found = run("verify", tmp_path / "d")
             assert found.code == 1, (file, place)
             assert str(file) in found.err
-            assert "etcdctl member remove" in found.err
+            assert "kvraftctl member remove" in found.err
         file.write_bytes(whole)
     assert run("verify", tmp_path / "d").code == 0
 

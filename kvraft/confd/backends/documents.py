@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from kvraft.confd.backends.listing import BackendError, Change, Closed, Listing, NextChange
+from kvraft.confd.backends.listing import BackendError, Change, Closed, Listing, NextChange, Read
 from kvraft.confd.functions.strings import clean
 from kvraft.confd.limits import FILE_POLL_S, MAX_FILE_VALUES, MAX_KEYS_CHARS
 from kvraft.files import PosixFiles
@@ -41,7 +41,7 @@ def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
 
 def parse(path: str, data: bytes) -> dict[str, str]:
     """The keys of one file. Raises BackendError, which names the line."""
-    yaml = need("yaml", "-backend file", "confd")
+    yaml = need("yaml", "-backend file")
     try:
         root = reader.read(reader.decode(data), yaml, MAX_FILE_VALUES).root
     except DocumentError as error:
@@ -67,6 +67,9 @@ class Documents:
         self._closed = threading.Event()
 
     def read(self, wanted: Sequence[str]) -> Listing:
+        return self.snapshot(wanted)(wanted)
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
         values: dict[str, str] = {}
         for path in self._files():
             try:
@@ -75,8 +78,12 @@ class Documents:
             except OSError as error:
                 raise BackendError(f"{path}: {error.strerror or error}") from None
             values.update(parse(path, data))
-        starts = tuple(wanted)
-        return Listing({key: value for key, value in values.items() if key.startswith(starts)})
+
+        def read(keys: Sequence[str]) -> Listing:
+            starts = tuple(keys)
+            return Listing({key: value for key, value in values.items() if key.startswith(starts)})
+
+        return read
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
