@@ -198,6 +198,10 @@ class PosixFiles:
             return False
         return True
 
+    def remove_dir(self, path: str) -> None:
+        """Remove an empty directory; members never do, so it is not in `Files`."""
+        os.rmdir(path)
+
     def is_dir(self, path: str) -> bool:
         """Whether there is a directory; of no concern to a member, so not in `Files`."""
         return os.path.isdir(path)
@@ -298,16 +302,22 @@ def parent(path: str) -> str:
     return posixpath.dirname(path) or "."
 
 
-def make_dirs(files: Files, path: str) -> None:
-    """Create a directory and what is missing above it, each name durable before the next."""
+def missing_dirs(files: Files, path: str) -> list[str]:
+    """The directory and those of its ancestors that do not exist, innermost first."""
     missing: list[str] = []
     while not files.exists(path):
         missing.append(path)
         path = parent(path)
+    return missing
+
+
+def make_dirs(files: Files, path: str) -> None:
+    """Create a directory and what is missing above it, each name durable before the next."""
+    missing = missing_dirs(files, path)
     # A process that was killed may have made the last one, and not synced its name: a power cut
     # would then take all that is put into it. A user who may not look above it has not made it.
     with contextlib.suppress(PermissionError):
-        files.sync_dir(parent(path))
+        files.sync_dir(parent(parent(missing[-1]) if missing else path))
     for directory in reversed(missing):
         # Members that begin at the same time may share what is above their directories.
         with contextlib.suppress(FileExistsError):

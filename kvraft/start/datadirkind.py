@@ -16,14 +16,14 @@ from kvraft.errors import DiskFull
 from kvraft.files import disk_error, make_dirs
 from kvraft.program.logs import NOTICE, LogLine
 from kvraft.program.refusal import StartRefused, refused
-from kvraft.storage.datadir import Paths
+from kvraft.storage.datadir import INCOMPLETE, Paths
 
 if TYPE_CHECKING:
     from kvraft.storage import Files
 
 _PROBE: Final = ".touch"
 # Other names that may stand in a data directory: made with every file system, and by us.
-_HARMLESS: Final = frozenset(("lost+found", _PROBE))
+_HARMLESS: Final = frozenset(("lost+found", _PROBE, INCOMPLETE))
 
 
 class ProcessKind(Enum):
@@ -109,7 +109,7 @@ def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
 def lock_held(files: Files, data_dir: str, wal_dir: str | None) -> str:
     """The lock by which another process holds these directories; empty if none does."""
     paths = Paths.of(data_dir, wal_dir)
-    for path in (f"{paths.member}/lock", f"{paths.wal}/lock"):
+    for path in (paths.lock, f"{paths.wal}/lock"):
         try:
             if files.exists(path):
                 files.close(files.lock(path))

@@ -1,6 +1,7 @@
 """The data directory of one member: layout, lock, modes, and `Storage`, by which a member uses it.
 
     <data>/                     may be open to other users, for instance as a volume
+    <data>/incomplete           marks a restore or copy that has not finished
     <data>/member/              0700
         lock                    held as long as the member runs
         wal/*.wal               the log (or a directory of its own, with its own lock)
@@ -15,6 +16,7 @@ time may call `save`, and one more may write a snapshot meanwhile.
 Invariants:
   - A member exists once its first segment does; that file holds all it begins with, so a crash
     during creation leaves either a member or none.
+  - A directory that is marked incomplete and has no log is never taken for an empty one.
   - A start never continues a file that an earlier process wrote: the valid part of the last
     segment is copied, synced and put in its place. After a failed sync the old file may read
     well and yet not be on the disk.
@@ -51,6 +53,7 @@ from kvraft.storage.limits import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES
 from kvraft.storage.record import Framer
 from kvraft.storage.wal import Identity, Wal
 
+INCOMPLETE: Final = "incomplete"
 _GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owner
 _LOCK_NAME: Final = "lock"
 _OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, SET_ASIDE, _LOCK_NAME, "starts")
@@ -58,6 +61,10 @@ _OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, SET_ASIDE, _LOCK_NAME, "start
 
 Locks = tuple[dict[str, int], list[str]]
 """Paths and handles that a running member holds, and remarks about them for the operator."""
+
+
+class Incomplete(StorageError):
+    """A restore or copy into the data directory has not finished."""
 
 
 class Recovered(NamedTuple):
@@ -85,6 +92,15 @@ class Paths(NamedTuple):
         member = f"{data}/member"
         own = absolute(wal_dir) if wal_dir else f"{member}/wal"
         return cls(data, member, own, f"{member}/snap")
+
+    @property
+    def marker(self) -> str:
+        """The file that exists while a restore or copy has not finished."""
+        return f"{self.data}/{INCOMPLETE}"
+
+    @property
+    def lock(self) -> str:
+        return f"{self.member}/{_LOCK_NAME}"
 
     def from_flags(self) -> tuple[str, ...]:
         """The directories that flags name; their owner may have made them."""
@@ -141,9 +157,12 @@ class Storage:
         )
 
     @staticmethod
-    def exists(files: Files, data_dir: str, wal_dir: str | None = None) -> bool:
+    def exists(
+        files: Files, data_dir: str, wal_dir: str | None = None, *, restoring: bool = False
+    ) -> bool:
         """Whether a member was created here. Raises Corrupt if only a part of one is left,
-        ForeignData for the directory of an etcd, DiskFailed if this user may not look."""
+        ForeignData for the directory of an etcd, DiskFailed if this user may not look, and
+        Incomplete after an interrupted restore, unless the caller is `restoring` again."""
         paths = Paths.of(data_dir, wal_dir)
         names = _list(files, paths.wal)
         segments = wal.segment_names(names)
@@ -152,6 +171,14 @@ class Storage:
         )
         if segments:
             return True
+        if INCOMPLETE in _list(files, paths.data):
+            if restoring:
+                return False
+            raise Incomplete(
+                f"{paths.data} is incomplete: a restore or copy into it has not finished; run the"
+                " same kvraft restore (or backup) command again, or empty the directory to start"
+                " without that data"
+            )
         rest = [name for name in names if name.endswith(wal.SUFFIX + SET_ASIDE)]
         rest += [
             name
@@ -175,17 +202,21 @@ class Storage:
         *,
         snapshot: SnapshotMeta | None = None,
         chunks: Iterable[bytes] = (),
+        restoring: bool = False,
         segment_bytes: int = WAL_SEGMENT_BYTES,
     ) -> Storage:
         """A new member, durable on return; it may begin with a `snapshot` of these `chunks`.
 
         A crash before leaves no member, at most a snapshot file without a log, which `exists`
-        refuses. An exception of `chunks` or the disk leaves nothing.
+        refuses. An exception of `chunks` or the disk leaves nothing. With `restoring`, the
+        directory may be marked incomplete, and the snapshot of an earlier attempt is removed.
         """
         paths = Paths.of(data_dir, wal_dir)
-        locks = _create_directories(files, paths)
+        locks = _create_directories(files, paths, restoring)
         writer: snapshots.SnapshotFile | None = None
         try:
+            for name in snapshots.snapshot_names(_list(files, paths.snap) if restoring else ()):
+                files.remove(f"{paths.snap}/{name.file_name()}")
             if snapshot is not None:
                 log_end = entries[-1].index if entries else snapshot.index
                 writer = snapshots.SnapshotFile(
@@ -354,9 +385,9 @@ def recovered(plan: recover.RecoveryPlan) -> Recovered:
     return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes)
 
 
-def _create_directories(files: Files, paths: Paths) -> Locks:
+def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:
     """Make the directories of a new member and take their locks."""
-    if Storage.exists(files, paths.data, paths.wal):
+    if Storage.exists(files, paths.data, paths.wal, restoring=restoring):
         reason = "a member was already created here"
         raise Corrupt(paths.wal, 0, reason, "start it as it is, or give another --data-dir")
     with disk_errors(paths.data):
@@ -388,7 +419,7 @@ def _lock_and_clean(files: Files, paths: Paths) -> Locks:
     """Take the locks, close the files to other users, and remove unfinished ones."""
     held: dict[str, int] = {}
     with _released_if_refused(files, paths, held):
-        _lock(files, f"{paths.member}/{_LOCK_NAME}", held)
+        _lock(files, paths.lock, held)
         if parent(paths.wal) != paths.member:
             _lock(files, f"{paths.wal}/{_LOCK_NAME}", held)
         _close_to_others(files, paths)
@@ -468,6 +499,8 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
         files.rename(path, path + SET_ASIDE)
     for name in plan.orphans:
         files.remove(f"{paths.snap}/{name.file_name()}")
+    if files.exists(paths.marker):  # the restore was killed after its last write
+        files.remove(paths.marker)
     files.sync_dir(paths.snap)
     for directory in (paths.member, paths.data, parent(paths.wal)):
         files.sync_dir(directory)

@@ -12,17 +12,19 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from kvraft.auth.model import without_passwords
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.files import write_file
+from kvraft.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent, write_file
 from kvraft.raft.entry import SnapshotMeta
 from kvraft.start import bootstrap
 from kvraft.start.replay import committed_index, last_index, replay
 from kvraft.storage import Files, Identity, Storage, datadirstatus
 from kvraft.storage.backups import SUFFIX, BackupEncoder, BackupInfo
+from kvraft.storage.datadir import Paths
 from kvraft.store.errors import CorruptSnapshot
 from kvraft.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.store.store import Store
@@ -89,8 +91,37 @@ def backup_file(files: Files, data_dir: str, wal_dir: str | None, path: str) -> 
     return found
 
 
+@contextmanager
+def building(files: PosixFiles, data_dir: str) -> Iterator[None]:
+    """Mark a data directory as incomplete until the block has created its member.
+
+    However the command ends, no member bootstraps an empty cluster there. Only if the source is
+    rejected before anything was written is the directory left as it was found.
+    """
+    paths = Paths.of(data_dir, None)
+    with disk_errors(paths.data):
+        created, was_marked = missing_dirs(files, paths.data), files.exists(paths.marker)
+        if created:
+            make_dirs(files, parent(paths.data))
+            files.make_dir(paths.data)  # synced below: a kill during a sync would find no marker
+        files.close(files.create(paths.marker))
+        files.sync_dir(paths.data)
+        make_dirs(files, paths.data)
+    try:
+        yield
+    except (Corrupt, ForeignData):
+        with suppress(OSError):
+            if not was_marked and not files.exists(paths.lock):
+                files.remove(paths.marker)
+                for directory in created:
+                    files.remove_dir(directory)
+        raise
+    with disk_errors(paths.marker):
+        files.remove(paths.marker)
+
+
 def backup_directory(
-    files: Files,
+    files: PosixFiles,
     data_dir: str,
     wal_dir: str | None,
     backup_dir: str,
@@ -104,7 +135,7 @@ def backup_directory(
     """
     rng = rng or random.SystemRandom()
     identity = Identity(rng.getrandbits(64) | 1, rng.getrandbits(64) | 1)
-    if Storage.exists(files, backup_dir, backup_wal_dir):
+    if Storage.exists(files, backup_dir, backup_wal_dir, restoring=True):
         raise Corrupt(backup_dir, 0, "file already exists", "give another --backup-dir")
 
     def copy() -> None:
@@ -121,9 +152,11 @@ def backup_directory(
             backup_wal_dir,
             snapshot=found.snapshot,
             chunks=chunks,
+            restoring=True,
         ).close()
 
-    reread_if_damaged(copy)
+    with building(files, backup_dir):
+        reread_if_damaged(copy)
     return identity
 
 

@@ -32,6 +32,7 @@ from kvraft.tools.backup import (
     Directory,
     backup_directory,
     backup_file,
+    building,
     open_directory,
     reread_if_damaged,
 )
@@ -331,15 +332,17 @@ def _ids(info: BackupInfo) -> str:
 
 def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
     files = PosixFiles()
-    if Storage.exists(files, flags.data_dir, flags.wal_dir):
+    if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
         return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
-    proved = newcluster.prove(files, flags.file)
-    founding = newcluster.restored_cluster(
-        proved, settings.initial_cluster, settings.initial_cluster_token, settings.name
-    )
-    for remark in newcluster.restore(
-        files, flags.file, proved, founding, flags.data_dir, flags.wal_dir
-    ):
+    with building(files, flags.data_dir):
+        proved = newcluster.prove(files, flags.file)
+        founding = newcluster.restored_cluster(
+            proved, settings.initial_cluster, settings.initial_cluster_token, settings.name
+        )
+        remarks = newcluster.restore(
+            files, flags.file, proved, founding, flags.data_dir, flags.wal_dir
+        )
+    for remark in remarks:
         _complain(f"note: {remark}")
     member, cluster = (format_id(number) for number in founding.identity)
     _say(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")

@@ -94,6 +94,7 @@ def restore(
             wal_dir,
             snapshot=meta,
             chunks=_rewritten(state, founding),
+            restoring=True,
         )
     finally:
         state.close()

@@ -1,8 +1,8 @@
 """`kvraftctl backup`: a copy of a data directory under new ids, also while its member runs.
 
 The storage of the server itself judges the data (`kvraft.tools.backup`). Here are only the order of
-the checks, and the words, of etcdctl. A failure leaves no directory that was not there before. The
-copy is started with `kvraft --force-new-cluster` once.
+the checks, and the words, of etcdctl. A rejected source leaves no new directory; an interrupted
+copy is marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
 """
 
 from __future__ import annotations
@@ -11,6 +11,9 @@ import os
 import posixpath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.errors import KvraftError
+from kvraft.storage import PosixFiles
+from kvraft.tools.backup import backup_directory
 from kvraft_cli.errors import Failure
 from kvraft_cli.exitcodes import BAD_ARGUMENTS, SUCCESS
 from kvraft_cli.logline import reason, stamped
@@ -100,10 +103,6 @@ def _check_source(paths: BackupPaths) -> None:
 
 
 def _copy(paths: BackupPaths) -> None:
-    from kvraft.errors import KvraftError
-    from kvraft.storage import PosixFiles
-    from kvraft.tools.backup import backup_directory
-
     try:
         backup_directory(
             PosixFiles(),

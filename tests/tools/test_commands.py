@@ -4,6 +4,8 @@ import asyncio
 import base64
 import contextlib
 import io
+import itertools
+import signal
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,6 +15,9 @@ import pytest
 from kvraft.api.port import ClientPort
 from kvraft.auth.model import User, stored_user, user_record, user_record_json
 from kvraft.errors import Corrupt
+from kvraft.program.refusal import StartRefused
+from kvraft.start import settings
+from kvraft.start.initialstate import open_member
 from kvraft.start.replay import census_of
 from kvraft.storage import PosixFiles, Storage, datadirstatus
 from kvraft.storage.backups import open_state
@@ -301,6 +306,72 @@ def test_nothing_is_restored_over_a_member_or_by_bad_flags(run, tmp_path, saved)
     assert moved.code == 1
     assert "--initial-cluster must include" in moved.err
     assert not (tmp_path / "r").exists()
+
+
+class Killed(BaseException):
+    """Ends a command as SIGKILL does: none of its later disk calls has any effect."""
+
+
+def kill_at(monkeypatch, step):
+    """Kill the command at that call among those that read or change files."""
+    calls = itertools.count(1)
+
+    def guarded(name):
+        real = getattr(PosixFiles(), name)
+
+        def call(_, *arguments):
+            if next(calls) >= step:
+                raise Killed
+            return real(*arguments)
+
+        return call
+
+    for name in ("open_read", "write", "sync", "sync_dir", "rename", "remove"):
+        monkeypatch.setattr(PosixFiles, name, guarded(name))
+    monkeypatch.setattr(PosixFiles, "lock", PosixFiles.create)  # a dead process holds no lock
+
+
+@pytest.mark.parametrize("command", ["restore", "backup"])
+def test_a_killed_command_leaves_no_directory_that_starts_empty(
+    run, tmp_path, saved, monkeypatch, command
+):
+    monkeypatch.setattr(PosixFiles, "sync", staticmethod(lambda _: None))
+    monkeypatch.setattr(PosixFiles, "sync_dir", lambda *_: True)
+    rejected = 0
+    for step in itertools.count(1):
+        target = tmp_path / f"r{step}"
+        words = restore_words(saved, "a", target)
+        if command == "backup":
+            words = ["backup", "--data-dir", tmp_path / "d", "--backup-dir", target]
+        with monkeypatch.context() as patch, contextlib.suppress(Killed):
+            kill_at(patch, step)
+            assert run(*words).code == 0
+            break
+        if not target.exists():
+            continue
+        if not list(target.glob("member/wal/*.wal")):
+            rejected += 1
+            given = settings.parse(["--data-dir", str(target)], {})
+            with pytest.raises(StartRefused) as refusal:
+                asyncio.run(open_member(given, None))
+            assert "run the same kvraft restore" in refusal.value.lines[-1].text
+            assert run(*words).code == 0
+        Storage.open(PosixFiles(), str(target))[0].close()
+        assert [path.name for path in target.iterdir()] == ["member"]
+        assert "keys            31" in run("verify", target).out
+    assert rejected > 10
+
+
+def test_a_damaged_backup_does_not_clear_the_mark_of_an_interrupted_restore(
+    run, tmp_path, saved, monkeypatch
+):
+    words = restore_words(saved, "a", tmp_path / "r")
+    with monkeypatch.context() as patch:
+        patch.setattr(newcluster, "prove", lambda *_: signal.default_int_handler(2, None))
+        assert run(*words).err == "kvraft: interrupted\n"
+    saved.write_bytes(flipped(saved.read_bytes(), 500))
+    assert run(*words).code == 1
+    assert "is incomplete" in run("verify", tmp_path / "r").err
 
 
 # --- over the network -----------------------------------------------------------------------
