@@ -166,3 +166,7 @@ def _load(path: str) -> bytes:
 
 def _level(given: FleetSettings) -> int:
     return logging.DEBUG if given.verbosity else logging.INFO
+
+
+if __name__ == "__main__":
+    main()

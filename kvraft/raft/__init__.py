@@ -36,6 +36,8 @@ from kvraft.raft.message import MESSAGE_KINDS, MalformedMessage, Message, from_w
 from kvraft.raft.ready import Persist, ReadState, Ready, Role
 from kvraft.raft.settings import RaftSettings
 
+RaftConfig = RaftSettings  # its name in 0.1.0 and 0.2.0
+
 __all__ = [
     "MESSAGE_KINDS",
     "ConfChange",
@@ -53,8 +55,9 @@ __all__ = [
     "NotLeader",
     "Persist",
     "ProposalRefused",
-    "RaftSettings",
+    "RaftConfig",
     "RaftCore",
+    "RaftSettings",
     "Randomness",
     "ReadState",
     "Ready",

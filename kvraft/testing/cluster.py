@@ -72,6 +72,11 @@ class Cluster(Twin[AsyncCluster], ThreadOwner):
     They raise `ControlError` for what makes no sense, such as pausing a member that does not run.
     """
 
+    members: tuple[str, ...]
+    """The names of all members, running or not: ("m1", "m2", "m3")."""
+    urls: tuple[str, ...]
+    """The client URLs, in the same order; a member keeps its URL across restarts."""
+
     def __init__(
         self,
         size: int = 3,
@@ -102,9 +107,7 @@ class Cluster(Twin[AsyncCluster], ThreadOwner):
             self.close()
             raise
         self.members = cluster.members
-        """The names of all members, running or not: ("m1", "m2", "m3")."""
         self.urls = cluster.urls
-        """The URLs for clients, in the same order; a member keeps its URL for ever."""
         self.aio = AwaitableCluster(portal, cluster)
         """The same operations for `await`, from any event loop."""
 
