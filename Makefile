@@ -23,7 +23,7 @@ JOBS ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) * 2 )))
 # made at once, as any other installation does; without it a start takes twice as long.
 EDITABLE := --config-settings editable_mode=compat -e
 # The tests of what differs most between versions of Python also run on these, where they are installed.
-PYTHONS ?= 3.12 3.13
+PYTHONS ?= 3.12 3.13 3.14
 BY_PYTHON := tests/transport tests/api tests/client tests/embedded
 # The compiled build: the whole package with its library. PYTHONSAFEPATH keeps the source out of its way.
 COMPILED := build/compiled
@@ -53,13 +53,14 @@ help:
 	    /^[a-z-]+:.*## / { printf "  make %-13s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # $(call install,DIRECTORY,PYTHON,WHAT). One at a time: `make run` and `make test` may be typed at once.
-# setuptools, which builds the package in an environment of its own, is pinned through PIP_CONSTRAINT.
+# setuptools, which builds the package in an environment of its own, is pinned through
+# PIP_BUILD_CONSTRAINT; before pip 25.3, through PIP_CONSTRAINT.
 define install
 	@$(2) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	    || { echo "kvraft needs Python 3.11 or newer; say PYTHON=/path/to/it" >&2; exit 1; }
 	@exec 9<Makefile && flock 9 && $(2) -m venv $(1) \
-	    && PIP_CONSTRAINT=$(CURDIR)/constraints.txt $(1)/bin/python -m pip install --quiet \
-	    --disable-pip-version-check $(EDITABLE) '$(3)'
+	    && PIP_CONSTRAINT=$(CURDIR)/constraints.txt PIP_BUILD_CONSTRAINT=$(CURDIR)/constraints.txt \
+	    $(1)/bin/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '$(3)'
 endef
 
 $(KVRAFT): $(PINNED) $(COPY)
@@ -138,7 +139,7 @@ test-slow: $(READY) ## the tests, including the slow ones
 python = $(firstword $(shell python$(1) -c 'import sys; print(sys.executable)' 2>/dev/null) \
     $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1)))
 
-pythons: ## the tests of what differs between versions of Python, on PYTHONS="3.12 3.13"
+pythons: ## the tests of what differs between versions of Python, on PYTHONS="3.12 3.13 3.14"
 	@$(foreach version,$(PYTHONS),$(if $(call python,$(version)), \
 	    $(MAKE) --no-print-directory on-python$(version), \
 	    echo "--- pytest on Python $(version): not run, there is no python$(version) here") &&) true
@@ -325,7 +326,7 @@ venv: $(READY) ## install kvraft and its tools into .venv
 
 upgrade: ## take the newest versions of everything into constraints.txt
 	$(PYTHON) -m venv --clear $(VENV)
-	$(BIN)/python -m pip install --quiet --upgrade $(EDITABLE) '.[dev,plots]'
+	$(BIN)/python -m pip install --quiet --upgrade $(EDITABLE) '.[dev,plots]' auditwheel build patchelf
 	sed -i '/^[^#]/d' constraints.txt
 	$(BIN)/python -m pip freeze --all --exclude-editable --exclude pip >> constraints.txt
 	touch $(KVRAFT) $(READY) $(PLOTS)

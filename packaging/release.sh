@@ -9,6 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 place=$(mktemp -d)
 trap 'rm -rf "$place"' EXIT
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
+export PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt
 
 say() { printf -- '--- %s\n' "$*"; }
 
@@ -43,7 +44,7 @@ try() {
 try_wheel() {
     local home=$place/home
     "$1" -m venv "$home"
-    quietly "$home/bin/pip" install -c constraints.txt "$2"
+    quietly "$home/bin/pip" install "$2"
     try "$home/bin" "$3" "$home/bin/python"
     rm -r "$home"
 }

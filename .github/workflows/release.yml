@@ -11,19 +11,20 @@ permissions:
 
 jobs:
   release:
-    # The oldest system: what is compiled runs on all that have its C library or a newer one.
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
+    # What is compiled needs this system's C library or a newer one, and must run on Debian 12.
+    container: debian:12
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
-        with:
-          python-version: |
-            3.13
-            3.12
-            3.11
+      - run: apt-get update -qq && apt-get install -qq -y gcc gh git make python3-dev python3-venv
+      - uses: actions/checkout@v6
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The interpreters of actions/setup-python need the newer C library of the runner.
+      - run: |
+          python3 -m venv /opt/uv && /opt/uv/bin/pip install --quiet uv==0.13.15
+          UV_PYTHON_BIN_DIR=/usr/local/bin /opt/uv/bin/uv python install 3.12 3.13 3.14
       - run: make release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist

@@ -22,10 +22,25 @@ jobs:
     timeout-minutes: 300
     steps:
       - run: apt-get update -qq && apt-get install -qq -y git make python3-dev python3-venv
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # clusters of released versions, which the tests upgrade, come from there
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
       - if: github.event_name == 'schedule'
         run: make nightly
+
+  # Debian 12 has only Python 3.11.
+  pythons:
+    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13", "3.14"]
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make pythons PYTHONS=${{ matrix.python }}

@@ -102,7 +102,8 @@ def _build(package: Package, place: Path) -> None:
         source = Path(work) / "source"
         released.unpack(source, _commit(package), ())
         pinned = str(source / PINNED)
-        settings = {"TMPDIR": work, "PIP_CONSTRAINT": pinned, "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
+        settings = {"TMPDIR": work, "PIP_CONSTRAINT": pinned, "PIP_BUILD_CONSTRAINT": pinned}
+        settings["PIP_DISABLE_PIP_VERSION_CHECK"] = "1"
         if package.kind == "compiled":
             settings["KVRAFT_COMPILED"] = "1"
         _quietly((sys.executable, "-m", "venv", str(place)), {})

@@ -16,7 +16,8 @@ COPY pyproject.toml setup.cfg setup.py README.md LICENSE ./
 COPY kvraft ./kvraft
 COPY kvraft_cli ./kvraft_cli
 # The versions that the tests ran with.
-RUN KVRAFT_COMPILED=1 PIP_CONSTRAINT=constraints.txt /opt/kvraft/bin/pip install --no-cache-dir .
+RUN KVRAFT_COMPILED=1 PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/src/constraints.txt \
+    /opt/kvraft/bin/pip install --no-cache-dir .
 
 FROM python:3.12-slim
 # The same number on all machines, so that files on a shared volume keep their owner.

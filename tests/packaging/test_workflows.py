@@ -22,3 +22,23 @@ def test_what_a_workflow_runs_exists(workflow: Path) -> None:
     assert made
     assert made <= targets
     assert all((ROOT / command).exists() for command in commands if command.startswith(".ci/"))
+
+
+def test_each_declared_python_is_tested_and_released() -> None:
+    oldest, *others = re.findall(r"Python :: (3\.\d+)", (ROOT / "setup.cfg").read_text())
+    assert "3.14" in others
+    assert f"\nPYTHONS ?= {' '.join(others)}\n" in (ROOT / "Makefile").read_text()
+    release, test = (workflow.read_text() for workflow in WORKFLOWS)
+    jobs = yaml.safe_load(test)["jobs"]
+    assert (oldest, jobs["test"]["container"]["image"]) == ("3.11", "debian:12")
+    assert jobs["pythons"]["strategy"]["matrix"]["python"] == others
+    assert f"python install {' '.join(others)}\n" in release
+
+
+@pytest.mark.parametrize("workflow", WORKFLOWS, ids=lambda workflow: workflow.stem)
+def test_runners_and_actions_are_not_retired(workflow: Path) -> None:
+    first_on_node_24 = {"checkout": 5, "setup-python": 6, "upload-artifact": 6}
+    text = workflow.read_text()
+    for action, version in re.findall(r"uses: actions/(\S+)@v(\d+)", text):
+        assert int(version) >= first_on_node_24[action]
+    assert min(re.findall(r"runs-on: ubuntu-(\S+)", text)) >= "24.04"
