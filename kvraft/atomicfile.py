@@ -32,19 +32,25 @@ class AtomicFile:
     """A temporary file beside its destination. A context manager, which removes what is left of it.
 
     With `keep` a complete file stays there for people to look at, if it was not put in place.
+
+    A lock on the open file tells other processes that it is still in use. To hold more files than
+    there are descriptors, give them a common `guard`, whose lock covers them all, and `close` them.
     """
 
-    def __init__(self, dest: str, keep: bool = False) -> None:
+    def __init__(self, dest: str, keep: bool = False, guard: AtomicFile | None = None) -> None:
         """Makes an empty file. Raises FileError."""
-        directory, name = os.path.split(dest)
+        directory, name = os.path.split(guard.dest if guard else dest)
         self.dest = dest
         self.keep = keep
         self.replaced = False
-        self._filled = False
-        _sweep(directory, name)
+        self._filled = self._closed = False
+        start = os.path.join(directory, f".{name}{'' if keep else _REMOVABLE}")
+        if guard is None:
+            _sweep(directory, name)
+        elif not keep:
+            start = f"{guard.path}-"
         while True:
-            number = int.from_bytes(os.urandom(4), "big")
-            self.path = os.path.join(directory, f".{name}{'' if keep else _REMOVABLE}{number}")
+            self.path: str = f"{start}{int.from_bytes(os.urandom(4), 'big')}"
             flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             try:
                 self._handle = os.open(self.path, flags, 0o600)
@@ -65,7 +71,8 @@ class AtomicFile:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        os.close(self._handle)
+        if not self._closed:
+            os.close(self._handle)
         # Also after an error: that is when people want to look at it.
         self.keep = self.keep and self._filled and (error is None or isinstance(error, Exception))
         if not (self.replaced or self.keep):
@@ -87,10 +94,20 @@ class AtomicFile:
         except OSError as error:
             raise failed("write", self.path, error) from None
 
+    def close(self) -> None:
+        """Sync the content and release the descriptor, with its lock. Raises FileError."""
+        try:
+            os.fsync(self._handle)
+        except OSError as error:
+            raise failed("write", self.path, error) from None
+        self._closed = True
+        os.close(self._handle)
+
     def replace(self) -> None:
         """Rename it to its destination, safe from power cuts. Raises FileError."""
         try:
-            os.fsync(self._handle)
+            if not self._closed:
+                os.fsync(self._handle)
             os.rename(self.path, self.dest)
         except OSError as error:
             if error.errno != errno.EBUSY:
@@ -104,7 +121,7 @@ class AtomicFile:
             with open(self.path, "rb") as staged, open(self.dest, "r+b") as file:
                 file.write(staged.read())
                 file.truncate()
-                status = os.fstat(self._handle)
+                status = os.fstat(staged.fileno())
                 os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
         except OSError as error:
             raise failed("write", self.dest, error) from None
@@ -112,19 +129,20 @@ class AtomicFile:
 
 def _sweep(directory: str, name: str) -> None:
     """Remove the temporary files of processes that were killed, or lost their power."""
-    left = re.compile(rf"\.{re.escape(name)}{_REMOVABLE}\d+")
+    left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE}\d+)(?:-\d+)?")
     files = PosixFiles()
     try:
-        found = list(filter(left.fullmatch, os.listdir(directory or ".")))
+        found = list(filter(None, map(left.fullmatch, os.listdir(directory or "."))))
     except OSError:
         return  # making the file will say why
-    for path in (os.path.join(directory, each) for each in found):
-        if not os.path.islink(path):
-            with contextlib.suppress(OSError):
-                if time.time() - files.modified_s(path) > STALE_S:
-                    handle = files.lock(path)  # raises as long as its process lives
-                    os.unlink(path)
-                    os.close(handle)
+    for match in found:
+        # A file without a guard is its own.
+        path, guard = (os.path.join(directory, each) for each in match.group(0, 1))
+        with contextlib.suppress(OSError):
+            if not os.path.islink(guard) and time.time() - files.modified_s(path) > STALE_S:
+                os.close(files.lock(guard))  # raises as long as its process lives
+                for each in {path, guard}:
+                    os.unlink(each)
 
 
 def _mode_of(path: str) -> int:

@@ -22,7 +22,7 @@ from typing import Final, cast
 from jepsen_like.base import Violation
 from jepsen_like.fates.layerrun import LayerRun
 from kvraft.client.errors import ReadFailed
-from kvraft.confd.backends.listing import Change, Closed, Listing, NextChange
+from kvraft.confd.backends.listing import Change, Closed, Listing, NextChange, Read
 from kvraft.confd.commands import CommandError, Commands
 from kvraft.confd.resource import Resource
 from kvraft.confd.update import RunSettings, Updater
@@ -149,6 +149,10 @@ class ConfdTrial:
             self.pass_time(PATIENCE_S)
             raise ReadFailed("no answer")
         return Listing(dict(self.values), self.index)
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        listing = self.read(wanted)
+        return lambda _: listing
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:

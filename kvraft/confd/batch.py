@@ -2,7 +2,7 @@
 
 Used by `update.py`. Whatever ends a run, each destination has its old file or the new one, and no
 stage file stays. In a `reload_group`, one file that cannot be made stops all changes; otherwise the
-other files are replaced, and `errors` has the reason.
+other files are replaced, and `errors` has the reason. A skipped key never stops other changes.
 """
 
 from __future__ import annotations
@@ -12,16 +12,18 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
-from kvraft.atomicfile import FileError
+from kvraft.atomicfile import AtomicFile
 from kvraft.confd.backends.listing import Listing, without_prefix
-from kvraft.confd.each import file_of, matching, variables_of
+from kvraft.confd.each import NAME_FIELD, file_of, matching, variables_of
+from kvraft.confd.errors import KeySkipped, RunError, retry_delay_s
 from kvraft.confd.functions.keys import Keys
-from kvraft.confd.limits import SHOWN_ERRORS
+from kvraft.confd.limits import RETRY_S, SHOWN_ERRORS
 from kvraft.confd.lines import log
 from kvraft.confd.renderer import render
-from kvraft.confd.resource import Resource
+from kvraft.confd.resource import Group, Resource
 from kvraft.confd.stagedfile import MadeFiles, Stage
 from kvraft.errors import CallerError, KvraftError
+from kvraft.quoting import quote
 
 
 class Change(NamedTuple):
@@ -41,10 +43,12 @@ class Change(NamedTuple):
 class Batch(ExitStack):
     """The changes that bring the files of some resources up to date with their keys."""
 
-    def __init__(self, keep_stage_files: bool) -> None:
+    def __init__(self, group: Group, keep_stage_files: bool) -> None:
         super().__init__()
         self._keep = keep_stage_files
         self._made: list[MadeFiles] = []
+        # What each destination is written for, so that no two keys or resources share one.
+        self._owners = {each.dest: each.file for each in group}
         self.changes: list[Change] = []
         self.errors: list[KvraftError] = []
 
@@ -52,16 +56,21 @@ class Batch(ExitStack):
         """Render all files of a resource. Raises KvraftError if it is in a group."""
         with self._noting_errors(resource):
             values = without_prefix(listing.values, resource.prefix)
+            matches = matching(resource.each, values) if resource.each else []
+            # A store that has just lost its keys must not empty a file, or remove all files.
             if len(values) < resource.min_keys:
-                # A store that has just lost its keys must not empty a file.
                 raise CallerError(
                     f"only {len(values)} of at least {resource.min_keys} keys under "
                     f"{', '.join(resource.store_keys)}: {resource.dest} kept"
                 )
-            if resource.each:
-                self._add_each(resource, values)
-            else:
+            if not resource.each:
                 self._stage(resource, resource.dest, render(resource.src, Keys(values)))
+            elif matches or not resource.min_keys:
+                self._add_each(resource, matches, Keys(values))
+            else:
+                raise CallerError(
+                    f"no key matches {resource.each}, and min_keys is set: {resource.dest} kept"
+                )
 
     def try_each(self, act: Callable[[Change], object], may_fail: bool = False) -> None:
         """Call `act` with each change, and drop those for which it raises a KvraftError."""
@@ -80,33 +89,53 @@ class Batch(ExitStack):
     def raise_errors(self) -> None:
         """Raise all errors as one."""
         if len(self.errors) > 1:
-            raise CallerError("; ".join(str(each) for each in self.errors[:SHOWN_ERRORS]))
+            errors = sorted(self.errors, key=lambda each: isinstance(each, KeySkipped))
+            kind = KeySkipped if isinstance(errors[0], KeySkipped) else RunError
+            retry_s = min(filter(None, map(retry_delay_s, errors)), default=None)
+            raise kind("; ".join(map(str, errors[:SHOWN_ERRORS])), retry_s)
         if self.errors:
             raise self.errors[0]
 
-    def _add_each(self, resource: Resource, values: dict[str, str]) -> None:
-        made, keys = MadeFiles(resource.dest), Keys(values)
-        for key in matching(resource.each, values):
+    def _add_each(self, resource: Resource, matches: list[str], keys: Keys) -> None:
+        made, guard = MadeFiles(resource.dest), None
+        if matches:
+            # Stage files are named after the pattern, so the next run finds those of a killed
+            # one, whatever keys there are. Spaces would split `{{.src}}` in a shell command.
+            guard = self.enter_context(AtomicFile(NAME_FIELD.sub("{{.name}}", resource.dest)))
+        else:
+            log.warning("%s: no key matches %s", resource.file, resource.each)
+        for key in matches:
             with self._noting_errors(resource):
-                dest = file_of(key, resource.dest)
-                if dest in made.new or (dest not in made.old and os.path.lexists(dest)):
-                    raise FileError(f"{dest} kept: it was not made for the key {key}")
-                made.new.add(dest)
-                self._stage(resource, dest, render(resource.src, keys, variables_of(key)))
+                dest = self._claim(key, resource, made)
+                self._stage(resource, dest, render(resource.src, keys, variables_of(key)), guard)
         if resource.prune:
-            made.gone = made.old - made.new
+            made.gone = made.old - self._owners.keys()
             for dest in sorted(made.gone):
                 self.changes.append(Change(resource, dest, [f"{dest} has lost its key"]))
         self._made.append(made)
 
-    def _stage(self, resource: Resource, dest: str, data: bytes) -> None:
-        # With `each`, stage files are named after the pattern. So the next run finds those that a
-        # killed one has left, whatever keys there are.
+    def _claim(self, key: str, resource: Resource, made: MadeFiles) -> str:
+        """Reserve the file of a key, and return its path. Raises KeySkipped."""
+        dest = file_of(key, resource.dest)
+        if dest in self._owners:
+            clash = f"{dest} is already written for {self._owners[dest]}"
+            raise KeySkipped(f"no file for the key {quote(key)}: {clash}, so rename one of them")
+        if dest not in made.old and os.path.lexists(dest):
+            # Retry, since no key changes when the operator moves that file away.
+            raise KeySkipped(f"{dest} kept: it was not made for the key {key}", RETRY_S)
+        self._owners[dest] = f"the key {quote(key)} of {resource.file}"
+        made.new.add(dest)
+        return dest
+
+    def _stage(
+        self, resource: Resource, dest: str, data: bytes, guard: AtomicFile | None = None
+    ) -> None:
         with ExitStack() as own:
-            stage = own.enter_context(Stage(resource.dest, self._keep))
-            stage.dest = dest
+            stage = own.enter_context(Stage(dest, self._keep, guard))
             stage.fill(data, resource.mode, resource.uid, resource.gid)
             if differences := stage.differences():
+                if guard:
+                    stage.close()
                 self.changes.append(Change(resource, dest, differences, stage))
                 self.push(own.pop_all())
             else:
@@ -118,6 +147,6 @@ class Batch(ExitStack):
         try:
             yield
         except KvraftError as error:
-            if resource.reload_group and not may_fail:
+            if resource.reload_group and not (may_fail or isinstance(error, KeySkipped)):
                 raise
             self.errors.append(error)

@@ -10,8 +10,9 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from kvraft.confd.errors import KeySkipped
 from kvraft.confd.functions.strings import base
-from kvraft.confd.limits import MAX_EACH
+from kvraft.confd.limits import MAX_EACH, MAX_NAME_BYTES
 from kvraft.errors import CallerError
 from kvraft.globs import translate
 from kvraft.quoting import quote
@@ -25,7 +26,9 @@ def matching(pattern: str, keys: Iterable[str]) -> list[str]:
     depth, fits = pattern.count("/") + 1, translate(pattern).fullmatch
     found = sorted(filter(fits, {"/".join(key.split("/")[:depth]) for key in keys}))
     if len(found) > MAX_EACH:
-        raise CallerError(f"{len(found)} keys fit {pattern}, and only {MAX_EACH} can have files")
+        raise CallerError(
+            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH}: narrow the pattern"
+        )
     return found
 
 
@@ -34,9 +37,13 @@ def variables_of(key: str) -> dict[str, str]:
 
 
 def file_of(key: str, dest: str) -> str:
-    """The path of the key's file. Raises CallerError if its name cannot be that of a file."""
+    """The path of the key's file. Raises KeySkipped if its name cannot be that of a file."""
     name = base(key)
+    path = NAME_FIELD.sub(lambda _: name, dest)
     if not _USABLE.fullmatch(name):
         reason = "its name may have letters, digits and _.@%+=:,- with no dot or dash in front"
-        raise CallerError(f"no file for the key {quote(key)}: {reason}")
-    return NAME_FIELD.sub(lambda _: name, dest)
+    elif len(base(path).encode()) > MAX_NAME_BYTES:
+        reason = f"the file name would be longer than {MAX_NAME_BYTES} bytes"
+    else:
+        return path
+    raise KeySkipped(f"no file for the key {quote(key)}: {reason}")

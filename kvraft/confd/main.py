@@ -17,6 +17,7 @@ from kvraft.confd import lines, settings, toml
 from kvraft.confd.backends.listing import Backend
 from kvraft.confd.child import Child
 from kvraft.confd.commands import Commands
+from kvraft.confd.errors import KeySkipped
 from kvraft.confd.limits import RETRY_S
 from kvraft.confd.lines import log
 from kvraft.confd.resource import Group, Resource, ResourceError, find, grouped, load
@@ -143,7 +144,8 @@ def _run_each(given: ConfdSettings, backend: Backend, updater: Updater) -> Kvraf
             updater.make(group, read(backend, group)[0])
         except KvraftError as error:
             log.error("%s", error)
-            last = error
+            if given.onetime or not isinstance(error, KeySkipped):
+                last = error
     return last
 
 
@@ -246,3 +248,7 @@ def _client(given: ConfdSettings, nodes: tuple[str, ...]) -> Client:
 
     files = given.client_ca_keys, given.client_cert, given.client_key
     return StoreAccess(nodes, *files, given.username, given.password).client()
+
+
+if __name__ == "__main__":
+    main()

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvraft.client.errors import KeyNotFound
 from kvraft.confd.backends.listing import Backend, without_prefix
-from kvraft.confd.each import matching, variables_of
+from kvraft.confd.each import file_of, matching, variables_of
 from kvraft.confd.functions.keys import Keys
 from kvraft.confd.renderer import render
 from kvraft.confd.resource import Resource
@@ -44,7 +44,7 @@ def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
         try:
             values |= backend.read([key]).values
         except KeyNotFound as error:
-            complete = False
+            complete = complete and resource.may_lack(key)
             text.append(f"  {error}{_hint(key, _neighbours(key, backend))}\n")
     seen = without_prefix(values, resource.prefix)
     text += [f"  {key}\n" for key in sorted(seen)]
@@ -58,8 +58,13 @@ def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
 def _problem(resource: Resource, values: Mapping[str, str]) -> str:
     """Why the template cannot be rendered with these keys; empty if it can."""
     try:
-        for each in map(variables_of, matching(resource.each, values)) if resource.each else [None]:
-            render(resource.src, Keys(values), each)
+        keys = Keys(values)
+        if resource.each:
+            for key in matching(resource.each, values):
+                file_of(key, resource.dest)
+                render(resource.src, keys, variables_of(key))
+        else:
+            render(resource.src, keys)
     except KvraftError as error:
         missing = _MISSING_KEY.search(str(error))
         return f"  {error}{_hint(missing[1], values) if missing else ''}\n"

@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import os
 import posixpath
-import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from kvraft.client.tree import is_within
 from kvraft.confd import toml
 from kvraft.confd.commands import FILE_FIELD
 from kvraft.confd.each import NAME_FIELD
 from kvraft.confd.functions.strings import clean
 from kvraft.confd.lines import log
 from kvraft.confd.toml import Table, TomlError
+from kvraft.durations import parse_seconds
 from kvraft.errors import CallerError
 from kvraft.globs import PatternError, literal_start, translate
 from kvraft.program.flags import FlagValueError, read_unsigned
@@ -33,9 +34,6 @@ _MEANT: Final = {
     **dict.fromkeys(("permissions", "perms"), "mode"),
 }
 _MODE_BITS: Final = 32
-_DURATION: Final = re.compile(r"(?:(\d+)h)?(?:(\d+)m)?(?:(\d+(?:\.\d+)?)s)?")
-_HOUR_S: Final = 3600
-_MINUTE_S: Final = 60
 
 
 class ResourceError(CallerError):
@@ -76,8 +74,22 @@ class Resource(NamedTuple):
 
     @property
     def store_keys(self) -> tuple[str, ...]:
-        """The keys with the prefix, as the store knows them."""
-        return tuple(clean(f"{self.prefix}/{key}") for key in self.keys)
+        """The keys with the prefix, as the store knows them; with `each`, its directory too."""
+        keys = (*self.keys, self._directory) if self.each else self.keys
+        return tuple(dict.fromkeys(map(self._in_store, keys)))
+
+    def may_lack(self, store_key: str) -> bool:
+        """Whether the key may be missing: the directory of `each`, a key in it, or a parent."""
+        directory = self._in_store(self._directory)
+        is_related = is_within(store_key, directory) or is_within(directory, store_key)
+        return bool(self.each) and is_related
+
+    @property
+    def _directory(self) -> str:
+        return posixpath.dirname(literal_start(self.each))
+
+    def _in_store(self, key: str) -> str:
+        return clean(f"{self.prefix}/{key}")
 
 
 Group = tuple[Resource, ...]
@@ -149,7 +161,6 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
     if not table.string("dest"):
         raise TomlError("empty dest: say which file is to be written")
     pattern = _each(table)
-    above = (posixpath.dirname(literal_start(pattern)),) if pattern else ()
     if (pattern or table.string("reload_group")) and FILE_FIELD.search(table.string("reload_cmd")):
         raise table.error("reload_cmd", "it runs once for many files: leave out {{.dest}}")
     return Resource(
@@ -157,7 +168,7 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
         src=clean(f"{templates}/{src}"),
         dest=table.string("dest"),
         prefix=clean("/" + (prefix or table.string("prefix"))),
-        keys=table.strings("keys") or above,
+        keys=table.strings("keys"),
         mode=_mode(table),
         uid=_owner_id(table, "uid"),
         gid=_owner_id(table, "gid"),
@@ -178,7 +189,10 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
 def _each(table: Table) -> str:
     """The pattern of `each`; empty if there is only one file."""
     text = table.string("each")
-    if bool(text) != bool(NAME_FIELD.search(posixpath.basename(table.string("dest")))):
+    directory, name = posixpath.split(table.string("dest"))
+    if text and NAME_FIELD.search(directory):
+        raise table.error("dest", "{{.name}} is allowed in the file name, but not in a directory")
+    if bool(text) != bool(NAME_FIELD.search(name)):
         example = "/etc/nginx/conf.d/{{.name}}.conf"
         raise table.error("dest", f'with each, and only then, it is like "{example}"')
     if table.boolean("prune") and not text:
@@ -215,12 +229,13 @@ def _duration_s(table: Table, name: str) -> float | None:
     text = table.string(name)
     if not text:
         return None
-    found = _DURATION.fullmatch(text)
-    hours, minutes, seconds = (float(part or 0) for part in found.groups()) if found else (0, 0, 0)
-    total_s = hours * _HOUR_S + minutes * _MINUTE_S + seconds
-    if not total_s:
-        raise table.error(name, f'{quote(text)} is no duration above zero, such as "90s" or "2m"')
-    return total_s
+    try:
+        seconds = parse_seconds(text)
+    except ValueError as error:
+        raise table.error(name, f"{quote(text)}: {error}") from None
+    if not seconds:
+        raise table.error(name, f"{quote(text)}: must be above zero; omit it to turn it off")
+    return seconds
 
 
 def _lock(table: Table) -> str:

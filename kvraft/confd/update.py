@@ -11,10 +11,12 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
-from kvraft.confd.backends.listing import Backend, Listing
+from kvraft.client.errors import KeyNotFound, NotADirectory
+from kvraft.confd.backends.listing import Backend, Listing, Read
 from kvraft.confd.batch import Batch, Change
 from kvraft.confd.child import Child
 from kvraft.confd.commands import CommandError, Commands
+from kvraft.confd.errors import ReloadFailed
 from kvraft.confd.limits import LOCK_TTL_S
 from kvraft.confd.lines import log
 from kvraft.confd.resource import Group, Resource, check_group
@@ -32,14 +34,6 @@ class Held(Protocol):
 
 Lock = Callable[[str, int], AbstractContextManager[Held]]
 """Makes a context manager that holds a key of the store, with this TTL."""
-
-
-class ReloadFailed(CommandError):
-    """The file is in place, but its service was not reloaded. Try again after `retry_s`."""
-
-    def __init__(self, text: str, retry_s: float | None) -> None:
-        super().__init__(text)
-        self.retry_s = retry_s
 
 
 class RunSettings(NamedTuple):
@@ -60,8 +54,28 @@ def _no_lock() -> None:
 
 def read(backend: Backend, group: Group) -> tuple[list[Listing], int]:
     """The keys of each resource, and the index up to which all are complete. Raises KvraftError."""
-    listings = [backend.read(each.store_keys) for each in group]
+    read_keys: Read = backend.read
+    if group[0].reload_group:
+        read_keys = backend.snapshot([key for each in group for key in each.store_keys])
+    listings = [_listing(read_keys, each) for each in group]
     return listings, min((each.store_index for each in listings if each.store_index), default=0)
+
+
+def _listing(read_keys: Read, resource: Resource) -> Listing:
+    if not resource.each:
+        return read_keys(resource.store_keys)
+    values: dict[str, str] = {}
+    indices = []
+    for key in resource.store_keys:
+        try:
+            found = read_keys([key])
+        except (KeyNotFound, NotADirectory) as error:
+            if not resource.may_lack(key):
+                raise
+            found = Listing({}, error.index)
+        values |= found.values
+        indices.append(found.store_index)
+    return Listing(values, min(indices))
 
 
 class Updater:
@@ -103,7 +117,8 @@ class Updater:
         noop = self._settings.noop
         reminders = [Reminder(each.dest) for each in group if each.reload_retry_s]
         # Without the lock there will be another batch, with the same stage files.
-        with Batch(self._settings.keep_stage_file and (noop or check_lock is not None)) as batch:
+        keep = self._settings.keep_stage_file and (noop or check_lock is not None)
+        with Batch(group, keep) as batch:
             for resource, listing in zip(group, listings, strict=True):
                 batch.add(resource, listing)
             if noop:

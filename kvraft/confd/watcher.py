@@ -23,10 +23,11 @@ from typing import Final, NamedTuple
 
 from kvraft.client.errors import KeyNotFound
 from kvraft.confd.backends.listing import Backend, Change, Closed, Listing, NextChange
+from kvraft.confd.errors import retry_delay_s
 from kvraft.confd.limits import FINISH_S, RETRY_S
 from kvraft.confd.lines import log
 from kvraft.confd.resource import Group
-from kvraft.confd.update import ReloadFailed, Updater, read
+from kvraft.confd.update import Updater, read
 from kvraft.errors import KvraftError
 
 Clock = Callable[[], float]
@@ -167,7 +168,7 @@ class GroupWatcher:
             self._errors.clear()
         except KvraftError as error:
             self._errors.log(error)
-            retry_s = error.retry_s if isinstance(error, ReloadFailed) else RETRY_S
+            retry_s = retry_delay_s(error)
         return after_run(progress, index, retry_s, self._clock())
 
 

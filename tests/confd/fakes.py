@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 
 from kvraft.client.errors import KeyNotFound, LockLost
 from kvraft.confd.backends.listing import Change, Closed, Listing, MergedChanges
@@ -37,6 +38,9 @@ class FakeStore:
             if not any(name.startswith(key) for name in values):
                 raise KeyNotFound(100, "Key not found", key, index)
         return Listing({k: v for k, v in values.items() if k.startswith(tuple(wanted))}, index)
+
+    def snapshot(self, wanted):
+        return copy.copy(self).read
 
     @contextlib.contextmanager
     def follow(self, wanted, index):

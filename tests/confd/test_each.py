@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+import resource as rlimits
 from pathlib import Path
 
 import pytest
 
+from kvraft.atomicfile import AtomicFile
 from kvraft.confd.commands import Commands
 from kvraft.confd.each import file_of, matching
+from kvraft.confd.errors import KeySkipped, RunError
+from kvraft.confd.limits import MAX_EACH, RETRY_S
 from kvraft.confd.stagedfile import Stage
-from kvraft.confd.update import RunSettings, Updater
+from kvraft.confd.update import RunSettings, Updater, read
 from kvraft.errors import CallerError, KvraftError
 from tests.confd.fakes import FakeStore, resource
 
@@ -33,8 +37,8 @@ def test_keys_and_directories_fit(pattern, found):
 
 
 def test_there_is_a_bound():
-    with pytest.raises(CallerError, match="901 keys fit /a/\\*, and only 900 can have files"):
-        matching("/a/*", [f"/a/{number}" for number in range(901)])
+    with pytest.raises(CallerError, match=f"keys match /a/\\*, and the limit is {MAX_EACH}: "):
+        matching("/a/*", [f"/a/{number}" for number in range(MAX_EACH + 1)])
 
 
 @pytest.mark.parametrize("name", ["example.com", "a_b-c", "user@host", "é", "10:80"])
@@ -52,22 +56,21 @@ def test_names_that_could_be_commands_are_refused(name):
 def sites(folder, **settings):
     """One file for each site, with its port; the log gets a line for each reload."""
     (folder / "out").mkdir(exist_ok=True)
-    return resource(
-        folder,
-        '{{.name}} {{getv (print .key "/port")}}',
-        keys=("/sites",),
-        each="/sites/*",
-        dest=str(folder / "out" / "{{.name}}.conf"),
-        reload_cmd=f"echo reload >> {folder}/log",
-        **{"prune": True} | settings,
-    )
+    defaults = {
+        "template": '{{.name}} {{getv (print .key "/port")}}',
+        "keys": (),
+        "each": "/sites/*",
+        "dest": str(folder / "out" / "{{.name}}.conf"),
+        "reload_cmd": f"echo reload >> {folder}/log",
+        "prune": True,
+    }
+    return resource(folder, **defaults | settings)
 
 
-def make(wanted, values, settings=DEFAULTS):
-    """A run that knows nothing of earlier ones."""
-    store = FakeStore(values)
-    listing = store.read(wanted.store_keys)
-    Updater(store, store.lock, Commands(), settings).make((wanted,), [listing])
+def make(wanted, values, settings=DEFAULTS, others=()):
+    """A run that knows nothing of earlier ones; `others` are the rest of the group."""
+    store, group = FakeStore(values), (wanted, *others)
+    Updater(store, store.lock, Commands(), settings).make(group, read(store, group)[0])
 
 
 def files(folder):
@@ -130,7 +133,7 @@ def test_one_bad_key_holds_up_no_other(tmp_path):
         make(wanted, bad)
     assert files(tmp_path) == {"a.conf": "a 1", "b.conf": "b 3"}
     assert reloads(tmp_path) == 2
-    unnamed, missing, refused = str(caught.value).split("; ")
+    missing, refused, unnamed = str(caught.value).split("; ")
     assert unnamed.startswith('no file for the key "/sites/.."')
     assert missing.endswith("key does not exist: /sites/a/port")
     assert refused.endswith("c.conf: Config check failed: exit status 1")
@@ -150,7 +153,7 @@ def test_an_interrupted_run_leaves_nothing_that_stays(tmp_path, monkeypatch, mom
 
     with monkeypatch.context() as patch:
         patch.setattr(Stage, moment, killed)
-        patch.setattr(Stage, "__exit__", lambda self, *_: os.close(self._handle))
+        patch.setattr(AtomicFile, "__exit__", lambda self, *_: self._closed or self.close())
         with pytest.raises(KeyboardInterrupt):
             make(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})
     assert list((tmp_path / "out").glob(".*.conf0*"))
@@ -158,6 +161,84 @@ def test_an_interrupted_run_leaves_nothing_that_stays(tmp_path, monkeypatch, mom
         os.utime(left, (0, 0))
     make(sites(tmp_path), {"/sites/c/port": "3"})
     assert sorted(os.listdir(tmp_path / "out")) == [".{{.name}}.conf.made", "c.conf"]
+
+
+def test_other_keys_are_read_in_addition(tmp_path):
+    values = {"/sites/a/port": "1", "/global/domain": "org"}
+    make(sites(tmp_path), values)
+    wanted = sites(tmp_path, template='{{.name}}.{{getv "/global/domain"}}', keys=("/global",))
+    make(wanted, values)
+    assert files(tmp_path) == {"a.conf": "a.org"}
+    with pytest.raises(KvraftError, match=r"Key not found \(/global\)"):
+        make(wanted, {"/sites/b/port": "1"})
+
+
+@pytest.mark.parametrize("group", ["", "web"])
+@pytest.mark.parametrize("keys", [(), ("/sites",), ("/sites/a",), ("/global",)])
+def test_a_missing_directory_has_no_keys(tmp_path, keys, group):
+    """Only `min_keys` keeps the files then, and other keys do not satisfy it."""
+    wanted, rest = sites(tmp_path, keys=keys, reload_group=group), {"/global/domain": "org"}
+    make(wanted, rest)
+    make(wanted, rest | {"/sites/a/port": "1"})
+    with pytest.raises(KvraftError, match="conf kept$"):
+        make(wanted._replace(min_keys=1), rest)
+    assert files(tmp_path) == {"a.conf": "a 1"}
+    make(wanted, rest)
+    assert (files(tmp_path), reloads(tmp_path)) == ({}, 2)
+
+
+@pytest.mark.parametrize(
+    ("names", "retry_s"),
+    [(["*.org"], None), (["é" * 126], None), (["a b", "-"], None), (["a b", "hand"], RETRY_S)],
+)
+def test_a_skipped_key_does_not_block_its_group(tmp_path, names, retry_s):
+    wanted = sites(tmp_path, reload_group="web")
+    (tmp_path / "out" / "hand.conf").write_text("mine")
+    with pytest.raises(KeySkipped) as caught:
+        make(wanted, {f"/sites/{name}/port": "1" for name in ("a", *names)})
+    assert caught.value.retry_s == retry_s
+    assert (files(tmp_path), reloads(tmp_path)) == ({"a.conf": "a 1", "hand.conf": "mine"}, 1)
+
+
+def test_a_skipped_key_does_not_hide_a_failed_reload(tmp_path):
+    wanted = sites(tmp_path, reload_retry_s=60)._replace(reload_cmd="exit 3")
+    with pytest.raises(RunError, match="^exit status 3; no file for") as caught:
+        make(wanted, {"/sites/a/port": "1", "/sites/*/port": "2"})
+    assert (type(caught.value), caught.value.retry_s) == (RunError, 60)
+
+
+def test_two_keys_with_one_name_are_both_named(tmp_path):
+    clash = 'key "/us/web": .*/web.conf is already written for the key "/eu/web" of a.toml'
+    with pytest.raises(KeySkipped, match=clash):
+        make(sites(tmp_path, each="/*/*"), {"/eu/web/port": "1", "/us/web/port": "2"})
+    assert files(tmp_path) == {"web.conf": "web 1"}
+
+
+def test_a_key_does_not_take_the_file_of_another_resource(tmp_path):
+    wanted = sites(tmp_path, template="text", reload_group="web")
+    index = wanted._replace(file="index.toml", each="", dest=f"{tmp_path}/out/index.conf")
+    with pytest.raises(KeySkipped, match="index.conf is already written for index.toml"):
+        make(wanted, {"/sites/index/port": "1"}, others=[index])
+
+
+def test_spaces_in_the_placeholder_do_not_reach_the_check(tmp_path):
+    dest = f"{tmp_path}/out/{{{{ .name }}}}.conf"
+    make(sites(tmp_path, dest=dest, check_cmd="test -s {{.src}}"), {"/sites/a/port": "1"})
+    assert files(tmp_path) == {"a.conf": "a 1"}
+
+
+def test_files_need_no_descriptor_each(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "fsync", lambda _: None)  # a busy disk would take seconds
+    limits = rlimits.getrlimit(rlimits.RLIMIT_NOFILE)
+    highest = max(map(int, os.listdir("/dev/fd")))
+    count = max(901, highest + 100)
+    values = {f"/sites/{number}/port": "1" for number in range(count)}
+    rlimits.setrlimit(rlimits.RLIMIT_NOFILE, (highest + 50, limits[1]))
+    try:
+        make(sites(tmp_path, reload_group="web"), values)
+    finally:
+        rlimits.setrlimit(rlimits.RLIMIT_NOFILE, limits)
+    assert len(files(tmp_path)) == count
 
 
 def test_noop_shows_what_would_go(tmp_path):

@@ -10,10 +10,13 @@ import threading
 import pytest
 
 from kvraft.confd import main, settings, toml
+from kvraft.confd.commands import Commands
 from kvraft.confd.main import open_backend
 from kvraft.confd.settings import ConfdSettings
+from kvraft.confd.update import RunSettings, Updater
 from kvraft.dialling.services import Service, ServicesUnknown
 from kvraft.errors import CallerError
+from tests.confd.fakes import FakeStore
 from tests.scripted import Stub, answer
 from tests.transport.authority import Authority
 
@@ -70,6 +73,18 @@ def test_two_resources_do_not_share_the_files_of_keys(tmp_path, caplog):
     groups, error = main._groups(parse("-confdir", str(tmp_path)))
     assert [group[0].each for group in groups] == ["/a/*", "/c/*"]
     assert str(error) == f"{folder}/b.toml and {folder}/a.toml have the same dest: change one"
+
+
+@pytest.mark.parametrize("values", [{}, {"/sites/*.org": "1"}])
+def test_a_missing_directory_or_a_skipped_key_does_not_delay_exec(tmp_path, values):
+    """`-exec` waits for a pass without an error; `-onetime` reports a skipped key."""
+    (tmp_path / "conf.d").mkdir()
+    text = f'[template]\nsrc = "a"\neach = "/sites/*"\ndest = "{tmp_path}/{{{{.name}}}}"'
+    (tmp_path / "conf.d" / "a.toml").write_text(text)
+    store, confdir = FakeStore(values), f"-confdir={tmp_path}"
+    updater = Updater(store, None, Commands(), RunSettings())
+    assert main._run_each(parse(confdir, "-watch", "-exec=true"), store, updater) is None
+    assert bool(main._run_each(parse(confdir, "-onetime"), store, updater)) == bool(values)
 
 
 def strict(seen):

@@ -61,11 +61,20 @@ def test_settings_beyond_those_of_confd():
 
 
 def test_one_file_for_each_key():
-    """The directory above the pattern is read, unless other keys are given."""
-    for more, keys in (("", ("/sites",)), ('keys = ["/"]', ("/",))):
+    """The directory above the pattern is read, whatever other keys are given."""
+    for more, keys in (
+        ("", ("/sites",)),
+        ('keys = ["sites/"]', ("/sites",)),
+        ('keys = ["/global"]\nprefix = "p"', ("/p/global", "/p/sites")),
+    ):
         text = f'[template]\nsrc = "a"\neach = "sites/*"\ndest = "/out/{{{{.name}}}}"\n{more}'
         found = build("a.toml", toml.parse(text.encode()), "/t")
-        assert (found.each, found.keys, found.prune) == ("/sites/*", keys, False)
+        assert (found.each, found.store_keys, found.prune) == ("/sites/*", keys, False)
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("500ms", 0.5), ("1d", 86400), ("3", 3)])
+def test_durations_have_the_syntax_of_all_programs(text, seconds):
+    assert read(f'debounce = "{text}"').debounce_s == seconds
 
 
 @pytest.mark.parametrize(
@@ -73,8 +82,8 @@ def test_one_file_for_each_key():
     [
         ('mode = "rw"', 'line 4: mode: strconv.ParseUint: parsing "rw": invalid syntax'),
         ('mode = "0x100000000"', "value out of range"),
-        ('reload_retry = "soon"', 'line 4: reload_retry: "soon" is no duration above zero'),
-        ('check_cmd_timeout = "0s"', "no duration above zero"),
+        ('reload_retry = "soon"', 'line 4: reload_retry: "soon": expected a duration such as'),
+        ('check_cmd_timeout = "0s"', "must be above zero"),
         ('reload_lock = "/"', 'line 4: reload_lock: "/" is no key'),
         ('each = "/sites/*"', 'line 3: dest: with each, and only then, it is like "/etc/nginx'),
         ("prune = true", "line 4: prune: it removes files that were made with each"),
@@ -94,6 +103,7 @@ def test_errors_name_the_file(tmp_path):
         ("[template]\nsrc = 'a'", "empty dest"),
         ("[template", "line 1: "),
         ("[template]\nsrc = 'a'\ndest = '{{.name}}'", "line 3: dest: with each, and only then"),
+        ("[template]\nsrc = 'a'\ndest = '{{.name}}/a'\neach = '*'", "line 3: dest: {{.name}} is"),
         ("[template]\nsrc = 'a'\ndest = '{{.name}}'\neach = '['", 'line 4: each: "[": syntax'),
     ]:
         file.write_text(text)

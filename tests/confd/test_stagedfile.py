@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.atomicfile import FileError
+from kvraft.atomicfile import AtomicFile, FileError
 from kvraft.confd.stagedfile import Reminder, Stage
 
 
@@ -74,6 +74,19 @@ def test_what_a_killed_process_has_left_is_removed(tmp_path):
                 os.utime(tmp_path / name, (1, 1))
         put(dest, b"new")
         assert sorted(os.listdir(tmp_path)) == sorted(["out", *names[1:]])
+
+
+def test_a_guard_protects_closed_files_from_other_processes(tmp_path):
+    pattern, dest = str(tmp_path / "pattern"), tmp_path / "out"
+    with AtomicFile(pattern) as guard, Stage(str(dest), guard=guard) as stage:
+        stage.fill(b"new", None, None, None)
+        stage.close()
+        (tmp_path / ".pattern01-2").touch()  # its guard is gone
+        for path in tmp_path.iterdir():
+            os.utime(path, (1, 1))
+        with AtomicFile(pattern):
+            stage.replace()
+    assert (os.listdir(tmp_path), dest.read_bytes()) == (["out"], b"new")
 
 
 def test_a_link_is_replaced_and_not_what_it_leads_to(tmp_path):

@@ -9,7 +9,8 @@ import pytest
 
 from kvraft.client.errors import LockLost
 from kvraft.confd.commands import Commands
-from kvraft.confd.update import ReloadFailed, RunSettings, Updater
+from kvraft.confd.errors import ReloadFailed
+from kvraft.confd.update import RunSettings, Updater
 from kvraft.errors import KvraftError
 from tests.confd.fakes import FakeStore, resource
 

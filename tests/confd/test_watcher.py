@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from jepsen_like.procs.members import wait_until
 from kvraft.client.errors import ReadFailed
-from kvraft.confd import watcher
+from kvraft.confd import errors, watcher
 from kvraft.confd.backends.environment import Environment
 from kvraft.confd.backends.listing import Change, Closed
 from kvraft.confd.commands import Commands
@@ -26,7 +26,8 @@ NOW_S = 100.0
 
 @pytest.fixture(autouse=True)
 def _retries_come_soon(monkeypatch):
-    monkeypatch.setattr(watcher, "RETRY_S", 0.02)
+    for module in (watcher, errors):
+        monkeypatch.setattr(module, "RETRY_S", 0.02)
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from kvraft.confd.backends.listing import Closed, Listing, MergedChanges, NextChange
+from kvraft.confd.backends.listing import Closed, Listing, MergedChanges, NextChange, Read
 from kvraft.confd.functions.strings import clean
 
 
@@ -27,6 +27,9 @@ class Environment:
 
     def read(self, wanted: Sequence[str]) -> Listing:
         return Listing(select(self._environ, wanted))
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        return self.read
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:

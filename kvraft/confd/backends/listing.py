@@ -35,12 +35,21 @@ class Change(NamedTuple):
 NextChange = Callable[[float | None], Change | None]
 """Waits at most so many seconds for a change; None if there was none. Raises Closed."""
 
+Read = Callable[[Sequence[str]], Listing]
+"""Like `Backend.read`."""
+
 
 class Backend(Protocol):
     """Reads keys. Any thread may call."""
 
     def read(self, wanted: Sequence[str]) -> Listing:
         """These keys and all below them. Raises KvraftError."""
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        """Capture these keys as of one moment; the result reads any of them from that state.
+
+        Raises KvraftError, but not for a missing key: that error comes when the key is read.
+        """
 
     def follow(self, wanted: Sequence[str], index: int) -> AbstractContextManager[NextChange]:
         """Changes of these keys, or of keys below them, after this index."""

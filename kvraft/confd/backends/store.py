@@ -8,18 +8,29 @@ members, TLS, passwords, and which requests can be tried again.
 from __future__ import annotations
 
 import os
+import posixpath
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
-from typing import TYPE_CHECKING
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.client import answers, requests
 from kvraft.client.answers import Answer, AnswerVerdict
-from kvraft.client.errors import ClientError
+from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
 from kvraft.client.limits import MAX_ANSWER_BYTES
 from kvraft.client.model import Result, Resync
-from kvraft.confd.backends.listing import Change, Closed, Listing, MergedChanges, NextChange
-from kvraft.confd.limits import QUICK_READ_S
+from kvraft.client.tree import is_within
+from kvraft.confd.backends.listing import (
+    BackendError,
+    Change,
+    Closed,
+    Listing,
+    MergedChanges,
+    NextChange,
+    Read,
+)
+from kvraft.confd.limits import QUICK_READ_S, SNAPSHOT_PASSES
 from kvraft.http import blocking
 from kvraft.http.answer import Broken, Unreachable
 from kvraft.http.fields import Headers, end_to_end
@@ -41,6 +52,13 @@ class _Connected:
         self.client = client
         self.portal = Portal("confd-client")
         self.blocking = SyncClient.within(self.portal, client)
+
+
+class _Tree(NamedTuple):
+    """The result of one recursive read: each key's value (None: a directory) and modified index."""
+
+    nodes: dict[str, tuple[str | None, int]]
+    store_index: int
 
 
 class Store:
@@ -66,6 +84,46 @@ class Store:
                 if not node.dir:
                     values[node.key] = node.value or ""
         return Listing(values, min(indices, default=0))
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        """See `Backend`. The v2 API has no transactions: only a single request is atomic."""
+        roots = outermost(wanted)
+        trees = self._read_consistently(roots)
+        if trees is None:
+            # The common parent is the last resort, as it may be much larger, or forbidden.
+            with suppress(Unauthorized):
+                trees = self._read_consistently(outermost([posixpath.commonpath(roots), *roots]))
+        if trees is None:
+            raise BackendError(
+                f"cannot read {', '.join(roots)} at one index: they keep changing; move them into "
+                "one directory that this user may read, with no hidden names below it"
+            )
+        return partial(_select, trees)
+
+    def _read_consistently(self, roots: list[str]) -> dict[str, _Tree] | None:
+        """The trees as they all were at one index; None if several of them keep changing."""
+        trees = {root: self._tree(root) for root in roots}
+        if len({tree.store_index for tree in trees.values()}) <= 1:
+            return trees
+        # A read fits all other trees if each of them is the same before and after that read.
+        unchanged = 0
+        for root in roots * SNAPSHOT_PASSES:
+            before, trees[root] = trees[root], self._tree(root)
+            unchanged = unchanged + 1 if trees[root].nodes == before.nodes else 0
+            if unchanged == len(roots) - 1:
+                return trees
+        return None
+
+    def _tree(self, root: str) -> _Tree:
+        try:
+            result = self._read(root)
+        except (KeyNotFound, NotADirectory) as error:
+            return _Tree({}, error.index)
+        nodes = {
+            node.key or "/": (None if node.dir else node.value or "", node.modified_index)
+            for node in result.node.walk()
+        }
+        return _Tree(nodes, result.etcd_index)
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
@@ -117,6 +175,20 @@ class Store:
                 with answers.understood(answer):
                     return answers.result_of(answer)
         return self._open().blocking.get(key, recursive=True, sorted=True, quorum=True)
+
+
+def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
+    """Read keys from a snapshot. Raises KeyNotFound."""
+    index = min((tree.store_index for tree in trees.values()), default=0)
+    values = {}
+    for key in wanted:
+        nodes = next((tree.nodes for tree in trees.values() if key in tree.nodes), None)
+        if nodes is None:
+            raise KeyNotFound(100, "Key not found", key, index)
+        for name, (value, _) in nodes.items():
+            if value is not None and is_within(name, key):
+                values[name] = value
+    return Listing(values, index)
 
 
 def ask_once(url: str, target: str) -> Answer | None:

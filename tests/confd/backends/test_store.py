@@ -9,8 +9,10 @@ import pytest
 from jepsen_like.procs.members import free_ports, release_ports
 from kvraft import Client
 from kvraft.client.errors import KeyNotFound
-from kvraft.confd.backends.listing import Closed
+from kvraft.confd.backends.listing import BackendError, Closed
 from kvraft.confd.backends.store import Store, ask_once, outermost
+from kvraft.confd.update import read
+from tests.confd.fakes import resource
 from tests.scripted import Stub, breaks
 
 
@@ -66,6 +68,56 @@ def test_changes_behind_the_index_are_told(store, kvraft_server):
                 next_change(None)
     with pytest.raises(Closed):
         store.lock("/locks/a", 30)
+
+
+def test_a_snapshot_reads_like_the_store(store, kvraft_server):
+    with kvraft_server.client() as client:
+        client.make_dir("/a/empty")
+    keys = ["/", "/a", "/a/b", "/a/empty", "/_hidden/x"]
+    read_keys = store.snapshot([*keys, "/a/nope", "/_nope"])
+    for key in keys:
+        assert read_keys([key]) == store.read([key])
+    for key in ("/a/nope", "/_nope"):
+        with pytest.raises(KeyNotFound, match=key):
+            read_keys([key])
+
+
+@pytest.fixture
+def read_while_writing(store, kvraft_server, monkeypatch, tmp_path):
+    """Reads a group, and increments some keys before each request. Returns values and requests."""
+
+    def run(wanted, changing):
+        requests, original = [], store._read
+
+        def write_then_read(key):
+            requests.append(key)
+            for name in changing:
+                client.set(name, str(len(requests)))
+            return original(key)
+
+        monkeypatch.setattr(store, "_read", write_then_read)
+        group = tuple(resource(tmp_path, keys=(key,), reload_group="web") for key in wanted)
+        with kvraft_server.client() as client:
+            listings, _ = read(store, group)
+        return [each.values[key] for each, key in zip(listings, wanted, strict=True)], requests
+
+    return run
+
+
+@pytest.mark.parametrize("keys", [["/x", "/x"], ["/x", "/y"], ["/_h/x", "/_h/y", "/_h/z"]])
+def test_a_group_is_read_at_one_index(read_while_writing, keys):
+    values, _ = read_while_writing(keys, changing=keys)
+    assert len(set(values)) == 1
+
+
+def test_one_changing_key_does_not_cause_a_read_of_the_parent(read_while_writing):
+    _, requests = read_while_writing(["/x", "/ab"], changing=["/x", "/unrelated"])
+    assert requests == ["/x", "/ab", "/x", "/ab"]
+
+
+def test_a_group_that_cannot_be_read_at_one_index_fails(read_while_writing):
+    with pytest.raises(BackendError, match="cannot read /x, /_y at one index: they keep changing"):
+        read_while_writing(["/x", "/_y"], changing=["/x", "/_y"])
 
 
 def test_a_lock_is_a_key_while_it_is_held(store, kvraft_server):
