@@ -201,6 +201,12 @@ MAY_IMPORT: Final[dict[str, tuple[str, ...]]] = {
         "kvraft.urls",
         "kvraft.tls",
     ),
+    "kvraft_cli.commands.lock": (
+        "kvraft.client",
+        "kvraft.durations",
+        "kvraft.program",
+        "kvraft_cli",
+    ),
     # plans with the code of the engine, and may read the registry as one does
     "kvraft.fleet.ctl": (*GROUND, "kvraft.client", "kvraft.fleet", "kvraft_cli"),
     "kvraft_cli.fleet": ("kvraft.fleet.ctl",),  # the old name of that
@@ -290,6 +296,8 @@ WITHOUT_DISK: Final = (
     "kvraft.files kvraft.raft kvraft.store kvraft.storage kvraft.transport kvraft.api "
     "kvraft.program kvraft.replica kvraft.start kvraft.tools kvraft.server".split()
 )
+# These manage other processes through /proc, and no member uses them.
+PROCESSES: Final = ("kvraft.program.processtree", "kvraft.program.supervisor")
 DISK_MODULES: Final = frozenset("fcntl io mmap pathlib shutil tempfile".split())
 # of `os`, what neither opens nor changes a file
 HARMLESS_OS: Final = frozenset(
@@ -466,7 +474,7 @@ def test_one_module_touches_the_disk() -> None:
     found = {
         module_name(path): [f"{path}:{line}: {what}" for line, what in disk_calls(path)]
         for path in SOURCES
-        if any_of(module_name(path), WITHOUT_DISK)
+        if any_of(module_name(path), WITHOUT_DISK) and module_name(path) not in PROCESSES
     }
     assert found.pop(DISK), "this test no longer recognises disk calls"
     wrong = [f"{call} belongs into {DISK}" for calls in found.values() for call in calls]
