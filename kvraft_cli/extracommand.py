@@ -148,7 +148,12 @@ def _split(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[by
     if not behind and not {"-h", "--help"} & set(words):
         parser.error("there is no COMMAND: write it behind `--`, as in `lock nightly -- report`")
     if behind and not shutil.which(behind[0]):
-        parser.error(f"there is no program {words[end + 1]!r}: install it, or give its path")
+        name = words[end + 1]
+        if found := shutil.which(behind[0], os.F_OK):
+            parser.error(f"{name!r} is not executable: run `chmod +x {os.fsdecode(found)}`")
+        if "/" in name and os.path.isdir(behind[0]):
+            parser.error(f"{name!r} is a directory: give the path of a program")
+        parser.error(f"there is no program {name!r}: install it, or give its path")
     return words[:end], behind
 
 

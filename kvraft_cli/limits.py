@@ -11,7 +11,8 @@ MAX_STDIN_BYTES: Final = 64 << 20  # of a value; servers take less, and stdin ma
 MAX_CONNECT_S: Final = 30  # for one connection where nothing shorter is asked for; etcdctl's
 HEALTH_TIMEOUT_S: Final = 30  # for a member to say how it is; a hung one must not hang the rest
 LOCK_END_SHARE: Final = 6  # of a lock's TTL, for the command to end before others get the lock
-LOCK_LOOK_S: Final = 1  # between looks at the lock: timers stand still while a machine sleeps
+LOCK_KILL_SHARE: Final = 30  # of a lock's TTL, for SIGKILL to take effect before others get it
+LOCK_LOST_GRACE_S: Final = 2  # until SIGKILL if the key was deleted: the next holder may be running
 
 # --- command line, moving data -----------------------------------------------------------
 MIRROR_WORKERS: Final = (

@@ -19,7 +19,8 @@ def ask(prompt: str, stdin: BinaryIO, stdout: TextIO) -> str:
     with unseen(stdin):  # before the prompt: the user may type fast
         stdout.write(prompt)
         stdout.flush()
-        line = stdin.readline()
+        # Unbuffered, because the command of `lock` reads the rest from the same descriptor.
+        line: bytes = getattr(stdin, "raw", stdin).readline()
     # the line end that the user typed was not shown either
     stdout.write("\n")
     stdout.flush()

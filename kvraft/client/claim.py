@@ -6,6 +6,7 @@ a role that programs of several makes compete for. Clients that wait get it in n
 
 The value names the holder, so each client needs a value of its own. A client that finds its own
 value there goes on with that key: an earlier process or a request without an answer has made it.
+With `resume=False` it waits for such a key as for any other, so clients may share a value.
 Refreshing and deleting name the last modified index, so they leave the keys of others alone.
 """
 
@@ -27,7 +28,7 @@ from kvraft.client.errors import (
 from kvraft.client.heldlock import Exclusive
 from kvraft.client.lease import Lease
 from kvraft.client.limits import QUEUE_LEAVE_S, QUEUE_PAUSE_S
-from kvraft.client.model import Result, Resync
+from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 
@@ -62,9 +63,10 @@ class Claim(Exclusive):
         ttl: int = 30,
         outranks: Outranks = nobody,
         clock: Clock = boot_time,
+        resume: bool = True,
     ) -> None:
         key = "/" + key.strip("/")
-        self._claimed = _ClaimedKey(operations, key, value, ttl, outranks, clock)
+        self._claimed = _ClaimedKey(operations, key, value, ttl, outranks, clock, resume)
         super().__init__(self._claimed, key)
 
     @property
@@ -85,6 +87,7 @@ class _ClaimedKey:
         ttl: int,
         outranks: Outranks,
         clock: Clock,
+        resume: bool,
     ) -> None:
         self.key = key
         self.on_lost: Callable[[], None] | None = None
@@ -93,6 +96,8 @@ class _ClaimedKey:
         self._value = value
         self._outranks = outranks
         self._clock = clock
+        self._resume = resume
+        self._created_index = 0  # of the key that was taken
         self._not_before_s = 0.0  # until then, a replaced holder may not know that it is replaced
         self._lease = Lease(operations, ttl, clock=clock)
         self._lease.on_lost = self._report_loss
@@ -157,7 +162,7 @@ class _ClaimedKey:
         except KeyExists:
             found = await self._operations.get(self.key, quorum=True)
             left_s = 0
-            if found.value != self._value:
+            if not self._is_ours(found.node):
                 if not replace or not self._outranks(found.value or ""):
                     return found
                 # Its holder believes in it until its TTL would have ended.
@@ -171,7 +176,13 @@ class _ClaimedKey:
             )
             await self._lease.adopt(taken.node)
         self.taken_index = taken.node.modified_index
+        self._created_index = taken.node.created_index
         return None
+
+    def _is_ours(self, node: KeyNode) -> bool:
+        return node.value == self._value and (
+            self._resume or node.created_index == self._created_index
+        )
 
     async def _until_changed(self, other: Result) -> None:
         """Wait until the key is gone or has another value; most holders renew it by writing it."""
@@ -185,7 +196,7 @@ class _ClaimedKey:
         while True:
             try:
                 node = (await self._operations.get(self.key, quorum=True)).node
-                if node.value == self._value:
+                if self._is_ours(node):
                     await self._operations.compare_and_delete(
                         self.key, prev_index=node.modified_index
                     )

@@ -22,6 +22,9 @@ refresh, a third of the TTL later at most.
 
 from __future__ import annotations
 
+import os
+import socket
+import time
 import uuid
 
 from kvraft.client.heldlock import Exclusive
@@ -59,4 +62,10 @@ class Lock(Exclusive):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        super().__init__(QueuePlace(operations, path, uuid.uuid4().hex, ttl, clock), path)
+        super().__init__(QueuePlace(operations, path, _holder(), ttl, clock), path)
+
+
+def _holder() -> str:
+    """The value of a lock's key: unique, and it shows an operator where to find the process."""
+    started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    return f"host={socket.gethostname()} pid={os.getpid()} started={started} id={uuid.uuid4().hex}"

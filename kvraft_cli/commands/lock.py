@@ -1,103 +1,237 @@
 """`lock`: runs a command on one machine at a time.
 
-The command gets SIGTERM before another machine can have the lock, and when this process is killed.
+The lock is held until all of the command's processes are gone. The supervisor knows when the lock
+can expire, and stops them before that even if this process is killed or suspended.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
+import math
 import os
 import signal
-import subprocess
+from argparse import ArgumentTypeError
 from typing import TYPE_CHECKING, Final
 
-from kvraft.client.errors import ClientError, OutcomeUnknown
+from kvraft.client.claim import Claim
+from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
 from kvraft.client.limits import QUEUE_PAUSE_S
 from kvraft.client.lock import LOCKS
+from kvraft.client.lockqueue import queued
 from kvraft.client.readmodifywrite import rewrite
-from kvraft.durations import read_duration
-from kvraft_cli.extracommand import Parser, Settings, add_value, parse_key, say, whole
-from kvraft_cli.limits import LOCK_END_SHARE, LOCK_LOOK_S
+from kvraft.durations import parse_seconds
+from kvraft.program import processtree
+from kvraft.program.limits import DEADLINE_POLL_S, GRACE_S
+from kvraft.program.supervisor import FATAL, FORWARDED, Supervisor, exit_as
+from kvraft_cli.extracommand import Parser, Settings, Trouble, add_value, parse_key, say
+from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
 if TYPE_CHECKING:
+    from kvraft.client.client import Client
     from kvraft.client.heldlock import Exclusive
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
-COMMAND starts as soon as no other machine has the lock. If the lock is lost, COMMAND gets SIGTERM.
-Its variable KVRAFT_FENCE grows from holder to holder: storage can refuse what a former one sends.
+COMMAND starts once the lock is acquired, and the lock is held until all of its processes are gone.
+Signals are forwarded. On SIGTERM, or if the lock is lost, all processes get SIGTERM, then SIGKILL.
+KVRAFT_FENCE is set to a fencing token that increases from holder to holder.
 
 examples:
   30 2 * * * kvraftctl lock --once-per 1h nightly -- report     (crontab of each machine)
   ExecStart=kvraftctl lock mailer -- mailer                     (unit on each machine)
   kvraftctl lock --claim tcp://10.0.0.1:8786 /dask/scheduler -- dask scheduler
 
-exit codes: that of COMMAND, or 128 and its signal; 0 if --once-per leaves nothing to do; 2 bad
-arguments, or no server can be reached; 75 --try, and another machine has the lock; 76 it was lost
+exit status: that of COMMAND; 0 if --once-per leaves nothing to do; 2 bad arguments, or no server
+is reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
 """
 HELD: Final = 75
 LOST: Final = 76
+_NAME: Final = "kvraftctl lock"
 
 
 def add_arguments(parser: Parser) -> None:
     parser.usage = "%(prog)s [options] NAME -- COMMAND [ARGUMENT ...]"
-    name = "of the lock, the same on all machines"
+    name = "name of the lock, the same on all machines"
     parser.add_argument("name", type=parse_key, metavar="NAME", help=name)
-    impatient = "do not wait for another machine"
-    parser.add_argument("--try", dest="impatient", action="store_true", help=impatient)
-    period = "do nothing if any machine has begun within this time, such as 1h"
+    waiting = parser.add_mutually_exclusive_group()
+    at_once = "do not wait if the lock is taken"
+    waiting.add_argument("--try", dest="wait", action="store_const", const=0, help=at_once)
+    add_value(waiting, "--wait", "DURATION", "wait at most this long (default: no limit)", _seconds)
+    period = "do nothing if COMMAND has started on any machine within this time, such as 1h"
     add_value(parser, "--once-per", "DURATION", period, duration)
-    claim = "lock the key NAME itself, and give it this value, which no other machine uses"
-    add_value(parser, "--claim", "VALUE", claim)
-    ttl = "after which a machine that is gone has no lock any more (30)"
-    add_value(parser, "--ttl", "SECONDS", ttl, whole(1, "seconds"), 30)
+    add_value(parser, "--claim", "VALUE", "lock the key NAME itself, and set it to this value")
+    ttl = "time until the lock of a machine that is down expires (default: 30s)"
+    add_value(parser, "--ttl", "DURATION", ttl, _ttl, 30)
+    grace = f"time from SIGTERM to SIGKILL (default: {GRACE_S:g}s)"
+    add_value(parser, "--kill-after", "DURATION", grace, _seconds, GRACE_S)
+
+
+def _seconds(text: str) -> float:
+    try:
+        return parse_seconds(text)
+    except ValueError as error:
+        raise ArgumentTypeError(f"invalid value {text!r}: {error}") from None
 
 
 def duration(text: str) -> int:
-    """A type for argparse, which names it in its errors."""
-    return max(1, round(read_duration(text)))
+    """A duration for the TTL of a key, which is a whole number of seconds."""
+    return max(1, math.ceil(_seconds(text)))
+
+
+def _ttl(text: str) -> int:
+    if _seconds(text) < 1:
+        raise ArgumentTypeError(f"invalid value {text!r}: expected at least 1s")
+    return duration(text)
 
 
 async def run(context: Context, settings: Settings) -> int:
-    """Returns the exit code. SIGTERM gives up the place in the queue, as Ctrl-C does."""
-    task = asyncio.current_task()
-    assert task is not None
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    try:
-        return await _run_alone(context, settings)
-    except asyncio.CancelledError:
-        raise KeyboardInterrupt from None
+    """Returns the exit code, unless a signal has ended the command or the wait for the lock."""
+    with contextlib.closing(Supervisor(_NAME, settings.command, settings.kill_after)) as supervisor:
+        async with context.client() as client:
+            status = await _Job(context, settings, client, supervisor).run()
+    if status < 0:
+        exit_as(status)
+    return status
 
 
-async def _run_alone(context: Context, settings: Settings) -> int:
-    name, ttl = settings.name, settings.ttl
-    async with context.client() as client:
-        lock: Exclusive = client.lock(name, ttl=ttl)
+class _Job:
+    """Acquires the lock, runs the command, and releases the lock."""
+
+    def __init__(
+        self, context: Context, settings: Settings, client: Client, supervisor: Supervisor
+    ) -> None:
+        self._stderr = context.stderr
+        self._settings = settings
+        self._client = client
+        self._supervisor = supervisor
+        self._interrupted_by = 0
+        self._changed = asyncio.Event()
+        self._lock: Exclusive = client.lock(settings.name, ttl=settings.ttl)
         if settings.claim is not None:
-            lock = client.claim(name, settings.claim, ttl=ttl)
-        mark, once = os.urandom(16).hex(), f"{LOCKS}{name}/once"
-        if settings.once_per and not await begins(client, once, mark, settings.once_per):
+            # A key with the same value may belong to another run of the same crontab line.
+            self._lock = Claim(
+                client, settings.name, settings.claim, ttl=settings.ttl, resume=False
+            )
+        self._once_key = f"{LOCKS}{settings.name}/once"
+        self._once_mark = os.urandom(16).hex()
+
+    async def run(self) -> int:
+        """Returns an exit code, or a negated signal."""
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        # uvloop does not accept a handler for this signal.
+        signal.signal(signal.SIGCHLD, lambda *_: loop.call_soon_threadsafe(self._reap))
+        for number in FATAL:
+            if signal.getsignal(number) != signal.SIG_IGN:
+                loop.add_signal_handler(number, self._interrupt, task, number)
+        try:
+            return await self._run_locked()
+        except asyncio.CancelledError:
+            self._say("interrupted")
+            return -(self._interrupted_by or signal.SIGINT)  # asyncio handles it at first
+        except Unauthorized as error:
+            paths = [] if self._settings.claim is None else [self._lock.directory]
+            if not paths or self._settings.once_per:
+                paths.append(f"{LOCKS}/*")
+            grants = (f"`kvraftctl role grant ROLE --path '{path}' --readwrite`" for path in paths)
+            raise Trouble(
+                f"cannot lock {self._lock.directory}: {error}; check --username and its password, "
+                f"or run {' and '.join(grants)}"
+            ) from None
+        finally:
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+    async def _run_locked(self) -> int:
+        # The first check keeps machines that start together from queuing behind the one that runs.
+        if not await self._is_due():
             return 0
-        # Waiting goes on through outages; the first try tells whether there is a server at all.
-        held = False
         try:
-            held = await lock.try_acquire()
-            if not held and not settings.impatient:
-                await lock.acquire()
-                held = True
+            if not await self._acquire():
+                return HELD
+            try:
+                return await self._run_command() if await self._is_due() else 0
+            finally:
+                self._supervisor.close()
+                await self._lock.release()
         finally:
-            if settings.once_per and not held:  # COMMAND has not run, so another machine may run it
+            if self._settings.once_per and not self._supervisor.pid:  # let another machine run it
                 with contextlib.suppress(ClientError):
-                    await client.compare_and_delete(once, prev_value=mark)
-        if not held:
-            return HELD
+                    await self._client.compare_and_delete(
+                        self._once_key, prev_value=self._once_mark
+                    )
+
+    async def _is_due(self) -> bool:
+        period = self._settings.once_per
+        return not period or await begins(self._client, self._once_key, self._once_mark, period)
+
+    async def _acquire(self) -> bool:
+        lock, wait_s = self._lock, self._settings.wait
+        # Waiting continues through outages; the first try shows whether there is a server at all.
+        if await lock.try_acquire():
+            return True
+        if self._stderr.isatty():
+            waiting = "" if wait_s == 0 else "; waiting"
+            self._say(f"{lock.directory} is held by {await self._holder()}{waiting}")
+        if wait_s == 0:
+            return False
         try:
-            return await _run(context, settings.command, lock, ttl / LOCK_END_SHARE)
-        finally:
-            await lock.release()
+            await lock.acquire(timeout_s=wait_s)
+        except LockTimeout:
+            self._say(f"timed out after {wait_s:g}s waiting for {lock.directory}")
+            return False
+        return True
+
+    async def _holder(self) -> str:
+        with contextlib.suppress(ClientError):
+            node = (await self._client.get(self._lock.directory)).node
+            for holder in queued(node.nodes) if node.dir else [node]:
+                return holder.value or ""
+        return "another process"
+
+    async def _run_command(self) -> int:
+        lock, supervisor = self._lock, self._supervisor
+        if self._update_deadline() > 0:
+            for number in FORWARDED:
+                asyncio.get_running_loop().add_signal_handler(number, supervisor.forward, number)
+            supervisor.start({"KVRAFT_FENCE": str(lock.fencing_index)})
+            lost = asyncio.create_task(lock.lost.wait())
+            lost.add_done_callback(lambda _: self._changed.set())
+            while (status := supervisor.poll()) is None:
+                left_s = self._update_deadline()
+                self._changed.clear()
+                with contextlib.suppress(TimeoutError):
+                    pause_s = min(left_s / 2, DEADLINE_POLL_S) if left_s > 0 else None
+                    await asyncio.wait_for(self._changed.wait(), pause_s)
+            lost.cancel()
+            if not supervisor.expired:
+                return status
+        self._say(f"{lock.directory} was lost, and COMMAND ended")
+        return LOST
+
+    def _update_deadline(self) -> float:
+        """Returns the seconds until the command gets SIGTERM, unless the lock is refreshed."""
+        ttl: int = self._settings.ttl
+        held_s = self._lock.remaining_s()
+        term_in_s = held_s - ttl / LOCK_END_SHARE
+        kill_in_s = held_s - ttl / LOCK_KILL_SHARE if held_s else LOCK_LOST_GRACE_S
+        self._supervisor.set_deadline(term_in_s, kill_in_s)
+        return term_in_s
+
+    def _interrupt(self, task: asyncio.Task[int], number: int) -> None:
+        if not self._interrupted_by:  # a second signal must not cancel leaving the queue
+            self._interrupted_by = number
+            task.cancel()
+
+    def _reap(self) -> None:
+        """As pid 1 of a container, this process inherits all orphans."""
+        with contextlib.suppress(ChildProcessError):
+            list(processtree.reap())
+        self._changed.set()
+
+    def _say(self, text: str) -> None:
+        with contextlib.suppress(OSError):  # the terminal may be gone
+            say(self._stderr, f"{_NAME}: {text}")
 
 
 async def begins(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:
@@ -108,27 +242,3 @@ async def begins(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:
             return await rewrite(keys, key, {None: mark, mark: mark}.get, ttl=ttl) is not None
         except OutcomeUnknown:  # the next try finds our mark if it was made
             await asyncio.sleep(QUEUE_PAUSE_S)
-
-
-async def _run(context: Context, command: list[bytes], lock: Exclusive, spare_s: float) -> int:
-    """Run the command as long as the lock holds for more than `spare_s`. Returns its exit code, or
-    LOST."""
-    signal.signal(signal.SIGINT, lambda *_: None)  # a terminal interrupts the command as well
-    prctl = ctypes.CDLL(None).prctl
-    process = subprocess.Popen(  # noqa: ASYNC220 - nothing else is to happen meanwhile
-        command,
-        env=os.environb | {b"KVRAFT_FENCE": b"%d" % lock.fencing_index},
-        preexec_fn=lambda: prctl(1, signal.SIGTERM),  # noqa: PLW1509 - when its parent dies
-    )
-    ended = asyncio.get_running_loop().run_in_executor(None, process.wait)
-    lost = False
-    with contextlib.suppress(asyncio.CancelledError):  # by SIGTERM, which the command has to get
-        while not ended.done() and (left_s := lock.remaining_s() - spare_s) > 0:
-            await asyncio.wait({ended}, timeout=min(left_s, LOCK_LOOK_S))
-        lost = not ended.done()
-    process.terminate()  # unless it has ended
-    status = await ended
-    if lost:
-        say(context.stderr, f"kvraftctl lock: {lock.directory} was lost, and COMMAND ended")
-        return LOST
-    return status if status >= 0 else 128 - status

@@ -1,7 +1,6 @@
 """`lock`: the machine that runs the command, its variables, and its end. Real processes."""
 
 import asyncio
-import os
 import signal
 import subprocess
 import time
@@ -13,13 +12,13 @@ from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
-from tests.cli.conftest import Stream, closed_url, kvraftctl
+from tests.cli.conftest import closed_url, kvraftctl
 from tests.cli.test_main import finished, start
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 PLACES = "/_locks/x"
 # Says that it runs, and when it is told to end.
-LASTING = "trap 'echo told to end; exit 0' TERM; echo runs; while :; do sleep 0.05; done"
+LASTING = "trap 'echo told to end; exit 0' TERM; echo runs; while :; do sleep 0.05 & wait; done"
 
 
 class Machines:
@@ -117,7 +116,7 @@ def test_the_second_starts_a_ttl_after_the_first_was_killed(machines, kvraft_ser
 
 
 def test_deleting_the_key_ends_the_command(machines):
-    process = machines.lasting("--ttl", "1")
+    process = machines.lasting("--ttl", "3s")
     (key,) = machines.places()
     machines.client.delete(key)
     out, complaint = process.communicate()
@@ -172,7 +171,7 @@ def test_one_that_waits_leaves_no_place(machines):
 
 def test_the_signal_that_ends_a_command(machines):
     process = machines.lock("x", "--", "sh", "-c", "kill -KILL $$")
-    assert process.wait() == 128 + signal.SIGKILL
+    assert process.wait() == -signal.SIGKILL
 
 
 @pytest.mark.parametrize(
@@ -182,8 +181,14 @@ def test_the_signal_that_ends_a_command(machines):
         ("x true", "there is no COMMAND: write it behind `--`, as in `lock nightly -- report`"),
         ("x -- no-such", "there is no program 'no-such': install it, or give its path"),
         ("-- true", "the following arguments are required: NAME"),
-        ("--once-per soon x -- true", "argument --once-per: invalid duration value: 'soon'"),
-        ("--ttl 0 x -- true", "argument --ttl: '0' has to be seconds, at least 1"),
+        ("x -- /etc/passwd", "'/etc/passwd' is not executable: run `chmod +x /etc/passwd`"),
+        ("x -- /etc", "'/etc' is a directory: give the path of a program"),
+        (
+            "--once-per soon x -- true",
+            "argument --once-per: invalid value 'soon': "
+            "expected a duration such as 500ms, 30s, 1h30m or 1d",
+        ),
+        ("--ttl 0 x -- true", "argument --ttl: invalid value '0': expected at least 1s"),
     ],
 )
 def test_bad_arguments(words, problem):
@@ -206,27 +211,3 @@ async def test_one_machine_begins_with_any_outcome_of_its_request(fault):
     await keys.settle()
     await asyncio.sleep(3605)
     assert await lock.begins(keys, "/once", "other", 3600)
-
-
-class FailingLock:
-    """A lock of 6 s that cannot be refreshed; a second passes with each look at it."""
-
-    directory = PLACES
-    fencing_index = 7
-
-    def __init__(self):
-        self.left_s = 6.0
-
-    def remaining_s(self):
-        self.left_s -= 1
-        return self.left_s
-
-
-def test_the_command_ends_before_others_have_the_lock(monkeypatch):
-    monkeypatch.setattr(signal, "signal", lambda *_: None)
-    monkeypatch.setattr(lock, "LOCK_LOOK_S", 0.01)
-    failing = FailingLock()
-    context = type("Context", (), {"stderr": Stream()})
-    sleeping = [os.fsencode(word) for word in ("sleep", "1000")]
-    assert asyncio.run(lock._run(context, sleeping, failing, 1)) == lock.LOST
-    assert failing.left_s == 1
