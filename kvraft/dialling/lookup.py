@@ -11,6 +11,12 @@ RESOLVER_FILE = "/etc/resolv.conf"
 Addresses = list[tuple[Any, Any, int, str, Any]]
 
 
+def is_gone(error: BaseException | None) -> bool:
+    """Whether a lookup failed because the name has no address, not because the resolver failed."""
+    codes = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
+    return isinstance(error, socket.gaierror) and error.errno in codes
+
+
 def look_up(host: str, port: int, timeout_s: float | None) -> Addresses:
     """The result of getaddrinfo. Raises TimeoutError, and LookupError with the reason.
 
@@ -34,7 +40,7 @@ def look_up(host: str, port: int, timeout_s: float | None) -> Addresses:
         name_server = first_name_server()
         where = f" on {name_server}:53" if name_server else ""
         why = "server misbehaving" if result.errno == socket.EAI_AGAIN else "no such host"
-        raise LookupError(f"lookup {host}{where}: {why}")
+        raise LookupError(f"lookup {host}{where}: {why}") from result
     return result
 
 

@@ -2,7 +2,8 @@
 
 The system's resolver cannot be interrupted, and takes 5 s and more for each name while the first
 name server is dead. So no look-up counts towards the time that connecting may take; there is one
-per name at a time for all clients; and old addresses stay in use until a newer answer comes.
+per name at a time for all clients; and old addresses stay in use while the name servers fail, but
+not once the name is reported to be gone: its address may belong to another host (RFC 8767).
 A client that fails to connect casts `doubt` on a name: a host may have moved.
 
 `NAMES` serves all threads and event loops of the process.
@@ -20,6 +21,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.dialling import limits
+from kvraft.dialling.lookup import is_gone
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
@@ -96,7 +98,7 @@ class HostNames:
             answer.cancel()  # this loop may end before the thread does
         if isinstance(found, list):
             return found
-        if kept is not None:
+        if kept is not None and not is_gone(found):
             return kept.addresses
         assert found is not None, "without an old answer the new one is waited for"
         raise found
@@ -133,6 +135,8 @@ class HostNames:
                 answer = self._asked.pop(host)
                 if isinstance(found, list):
                     self._keep(host, found)
+                elif is_gone(found):
+                    self._kept.pop(host, None)
             answer.set_result(found)
 
     def _answer(self, host: str) -> list[AddrInfoType] | OSError:

@@ -144,6 +144,18 @@ async def test_failing_name_servers_do_no_harm_for_a_day(names, resolver, time):
         await found(names, "m0")
 
 
+@pytest.mark.parametrize("code", [socket.EAI_NONAME, socket.EAI_NODATA])
+async def test_a_removed_name_loses_its_addresses(names, resolver, time, monkeypatch, code):
+    monkeypatch.setattr(limits, "NAME_PATIENCE_S", 30)
+    resolver.at_once["m0"] = "10.0.0.1"
+    await found(names, "m0")
+    time.now_s += limits.NAME_FRESH_S
+    for error in (socket.gaierror(code, "gone"), socket.gaierror(socket.EAI_AGAIN, "outage")):
+        resolver.at_once["m0"] = error
+        with pytest.raises(OSError, match=error.strerror):
+            await found(names, "m0")
+
+
 async def test_what_is_no_host_name_is_an_unknown_one():
     with pytest.raises(OSError, match="label"):
         await found(HostNames(), "a..b")
