@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from kvraft.dialling.limits import NAME_FRESH_S
 from kvraft.http.answer import Broken, Silent, Unreachable
 from kvraft.http.blocking import Connection, addresses_of, connect, encrypt, reason
 from kvraft.http.fields import Headers, end_to_end
@@ -60,7 +61,7 @@ class Transport:
         self._connect_timeout_s = connect_timeout_s
         self._dial_instead = dial
         self._kept: dict[tuple[str, str], Connection] = {}
-        self._found: dict[tuple[str, int], Sequence[AddrInfoType]] = {}
+        self._found: dict[tuple[str, int], tuple[Sequence[AddrInfoType], float]] = {}
         self._looked_up_s = 0.0
 
     def twin(self) -> Transport:
@@ -113,6 +114,16 @@ class Transport:
                 connection.close()
                 raise
         except (Unreachable, Broken) as error:
+            if isinstance(error, Broken) and error.reused and method == "GET":
+                # The server closed the idle connection just then; a read is safe to repeat.
+                return self.exchange(
+                    method,
+                    url,
+                    headers=headers,
+                    deadline=deadline,
+                    header_timeout_s=header_timeout_s,
+                    receive=receive,
+                )
             unsent = isinstance(error, Unreachable)
             if unsent or isinstance(error, Silent):
                 if deadline is not None and self.now_s() >= deadline:
@@ -139,12 +150,22 @@ class Transport:
         return connection
 
     def _look_up(self, address: tuple[str, int]) -> None:
-        if address not in self._found:
-            began_s = time.monotonic()
-            try:
-                self._found[address] = addresses_of(*address)
-            finally:
-                self._looked_up_s += time.monotonic() - began_s
+        """Renew old addresses; they outlast an outage of the resolver, but not their name."""
+        began_s = time.monotonic()
+        found, found_s = self._found.get(address, ((), 0.0))
+        if found and began_s - found_s < NAME_FRESH_S:
+            return
+        try:
+            found = addresses_of(*address)
+        except Unreachable as error:
+            from kvraft.dialling.lookup import is_gone
+
+            if not found or is_gone(error.__cause__):
+                self._found.pop(address, None)
+                raise
+        finally:
+            self._looked_up_s += time.monotonic() - began_s
+        self._found[address] = found, time.monotonic()
 
     def _dial(self, url: Url, end: float | None) -> Connection:
         limits = [s for s in (self._left_s(end), self._connect_timeout_s) if s is not None]
@@ -153,7 +174,7 @@ class Transport:
             sock = self._dial_instead(limit_s)
         else:
             try:
-                sock = connect(self._found[url.address], limit_s)
+                sock = connect(self._found[url.address][0], limit_s)
             except Unreachable:
                 del self._found[url.address]  # it may have moved
                 raise

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.client.http import basic
-from kvraft.dialling.addresses import server_address
+from kvraft.dialling.addresses import host_header
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class Server(NamedTuple):
 
 def server_of(url: str, user: tuple[str | None, str | None], pool: Pool) -> Server:
     """The server at an URL without a path."""
-    headers = f"Host: {server_address(url).header}\r\n"
+    headers = f"Host: {host_header(url)}\r\n"
     if user[0] is not None:
         headers += f"Authorization: {basic(user[0], user[1] or '')}\r\n"
     return Server(url, headers.encode(), pool)

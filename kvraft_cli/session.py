@@ -202,6 +202,9 @@ class Session:
             location = reply.headers.get("location", "")
             if not location:
                 raise TransportError("Location header not set")
+            from kvraft.http.redirect import escaped  # redirects are rare, and it is slow to load
+
+            location = escaped(location)
             try:
                 target = parse_url(location)
             except UrlError:

@@ -110,8 +110,13 @@ class Dispatcher:
     async def _attempt(self, url: str, call: _Call, limit_s: float) -> Answer | None:
         """Ask one endpoint; None if another one may be asked. Raises OutcomeUnknown."""
         request = call.request
-        answer = await self._ask(url, call, limit_s)
-        if answer is None:
+        try:
+            answer = await self.http.ask(url, request, limit_s)
+        except Failed as failed:
+            self.endpoints.failed(url, self._now_s())
+            if failed.sent and request.changes:
+                raise call.unknown(url, failed.text) from failed
+            call.note(url, failed.text)
             return None
         verdict, text = judge(answer.status, answer.body, request.expected)
         if verdict is AnswerVerdict.ANSWERED:
@@ -120,24 +125,6 @@ class Dispatcher:
         if verdict is AnswerVerdict.UNCLEAR and request.changes:
             raise call.unknown(url, text)
         call.note(url, text)
-        return None
-
-    async def _ask(self, url: str, call: _Call, limit_s: float) -> Answer | None:
-        request = call.request
-        began_s = self._now_s()
-        for may_retry in (True, False):
-            try:
-                return await self.http.ask(url, request, limit_s - (self._now_s() - began_s))
-            except Failed as failed:
-                if failed.sent and request.changes:
-                    self.endpoints.failed(url, self._now_s())
-                    raise call.unknown(url, failed.text) from failed
-                left_s = limit_s - (self._now_s() - began_s)
-                if may_retry and failed.sent and failed.reused and left_s > 0:
-                    continue  # the server may have closed an idle connection, and still work
-                self.endpoints.failed(url, self._now_s())
-                call.note(url, failed.text)
-                return None
         return None
 
     async def _pause(self, number: int, deadline_s: float) -> bool:

@@ -13,40 +13,37 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
 from typing import Final, TypeVar
-from urllib.parse import quote, urljoin
+from urllib.parse import quote
 
 from kvraft.client.answers import Answer
 from kvraft.client.cleartext import exposes, has_password
 from kvraft.client.limits import LOOKUP_S, MAX_ANSWER_BYTES, MAX_ORIGINS, MAX_REDIRECTS
 from kvraft.client.requests import Request
-from kvraft.dialling.addresses import server_address
+from kvraft.dialling.addresses import host_header, server_address
 from kvraft.dialling.names import NAMES
 from kvraft.http.connection import Broken, Unreachable
 from kvraft.http.pool import Dial, Pool
 from kvraft.http.question import Reply
+from kvraft.http.redirect import redirect_url
 from kvraft.http.stream import Stream
 from kvraft.tls import refusal, refuses_certificate, speaks_no_tls, usual_context
 
 _SEE_OTHER: Final = 303
 _REDIRECTS: Final = frozenset((301, 302, _SEE_OTHER, 307, 308))
 _USUAL_HEADERS: Final = "User-Agent: kvraft\r\nAccept: */*\r\n"
-_PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # what stays as it is in the target of a redirect
+_PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # what stays as it is in the path of an endpoint
+_host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
 _Head = TypeVar("_Head", Reply, Stream)
 
 
 class Failed(Exception):
-    """An attempt without an answer.
+    """An attempt without an answer. `sent`: the server may have seen the request."""
 
-    `sent`: the server may have seen the request. `reused`: it was sent over a kept connection,
-    which the server may have closed just then.
-    """
-
-    def __init__(self, text: str, sent: bool, reused: bool = False) -> None:
+    def __init__(self, text: str, sent: bool) -> None:
         super().__init__(text)
         self.text = text
         self.sent = sent
-        self.reused = reused
 
 
 class Http:
@@ -144,9 +141,10 @@ class Http:
             if head.status == _SEE_OTHER and request.changes:
                 # It means "done, look there", which no server of this API says.
                 raise Failed(f"a change was answered with 303 to {location}", sent=True)
-            before, url = url, urljoin(url, location)
-            if not url.startswith(("http://", "https://")):
-                raise Failed(f"{url}: redirected to something else than http", sent=False)
+            try:
+                before, url = url, redirect_url(url, location)
+            except ValueError as error:
+                raise Failed(str(error), sent=False) from None
             if exposes(before, url):
                 with_credentials = False
                 if has_password(request.target, request.body):
@@ -169,19 +167,12 @@ class Http:
 
 
 def _parts(url: str) -> tuple[str, str]:
-    """Origin and target of an URL; in a redirect they may hold any character."""
-    start = url.find("/", url.index("://") + 3)
-    if start < 0:
-        return url, "/"
-    target = url[start:].partition("#")[0]
+    """Origin and target of a URL; the path of an endpoint may hold any character."""
+    start = url.index("/", url.index("://") + 3)
+    target = url[start:]
     if not target.isascii() or not target.isprintable() or " " in target:
         target = quote(target, safe=_PRINTABLE)
     return url[:start], target
-
-
-@lru_cache(MAX_ORIGINS)
-def _host(origin: str) -> str:
-    return server_address(origin).header
 
 
 def basic(username: str, password: str) -> str:
@@ -196,7 +187,7 @@ def _failed(error: Unreachable | Broken) -> Failed:
     sent = isinstance(error, Broken)
     if sent and not kept and refuses_certificate(error.__cause__ or error):
         sent = False
-    return Failed(reason(error), sent, kept)
+    return Failed(reason(error), sent)
 
 
 def reason(error: BaseException) -> str:

@@ -26,7 +26,7 @@ class ServerAddress(NamedTuple):
 
     @property
     def header(self) -> str:
-        """The value of a Host header."""
+        """Host and port, as a CONNECT request or a Host header with a port names them."""
         name = self.host.partition("%")[0]
         return f"[{name}]:{self.port}" if ":" in name else f"{name}:{self.port}"
 
@@ -39,6 +39,13 @@ def server_address(url: str) -> ServerAddress:
         unquote(parts.hostname or ""),
         _DEFAULT_PORTS.get(parts.scheme, 0) if port is None else port,
     )
+
+
+def host_header(url: str) -> str:
+    """The Host header for a URL: with a port only if the URL has one (RFC 9112, section 3.2)."""
+    host, port = server_address(url)
+    header = ServerAddress(host if host.isascii() else host.encode("idna").decode(), port).header
+    return header.rpartition(":")[0] if urlsplit(url).port is None else header
 
 
 def certified_name(host: str) -> str:

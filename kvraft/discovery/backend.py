@@ -10,13 +10,14 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, NamedTuple, Protocol
-from urllib.parse import urljoin, urlsplit, urlunsplit
+from urllib.parse import urlsplit, urlunsplit
 
-from kvraft.dialling.addresses import server_address
+from kvraft.dialling.addresses import host_header
 from kvraft.discovery import limits
 from kvraft.discovery.routes import escape_path, form_value
 from kvraft.http.connection import Broken, Unreachable
 from kvraft.http.pool import Pool
+from kvraft.http.redirect import redirect_url
 from kvraft.http.stream import Stream
 from kvraft.start import limits as start_limits
 from kvraft.tls import usual_context
@@ -97,7 +98,9 @@ class HttpBackend:
         stream = await self._send(question)
         try:
             length = stream.headers.get("Content-Length")
-            lines = stream.headers.lines.decode("utf-8", "surrogateescape").splitlines()
+            lines = (
+                x.decode("utf-8", "surrogateescape") for x in stream.headers.lines.splitlines()
+            )
             headers = tuple((name, value) for name, _, value in (x.partition(": ") for x in lines))
             yield Answer(stream.status, headers, int(length) if length else None, _chunks(stream))
         finally:
@@ -121,7 +124,7 @@ class HttpBackend:
                     if stream.status not in _REDIRECTS:
                         return stream
                     stream.close()
-                    url = urljoin(url, stream.headers.get("Location", ""))
+                    url = redirect_url(url, stream.headers.get("Location", ""))
         except (Unreachable, Broken, TimeoutError, ValueError) as error:
             raise BackendDown(str(error) or "timeout") from error
         raise BackendDown(f"{self._url} redirects again and again")
@@ -131,7 +134,7 @@ def _message(url: str, question: Question) -> tuple[str, bytes]:
     """The server's URL, and the request."""
     parts = urlsplit(url)
     target = urlunsplit(("", "", parts.path, parts.query, ""))
-    lines = [f"{question.method} {target} HTTP/1.1", f"Host: {server_address(url).header}"]
+    lines = [f"{question.method} {target} HTTP/1.1", f"Host: {host_header(url)}"]
     lines += [f"{name}: {value}" for name, value in end_to_end(question.headers)]
     if question.body:
         lines.append(f"Content-Length: {len(question.body)}")

@@ -6,6 +6,7 @@ loop or block.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
@@ -14,6 +15,9 @@ from kvraft.http.fields import Fields, value_of
 from kvraft.http.limits import MAX_ANSWER_HEAD_BYTES
 
 _BODILESS: Final = frozenset((204, 304))
+_END_OF_HEADERS: Final = re.compile(rb"\n\r?\n").search
+_FOLD: Final = re.compile(rb"\r?\n[ \t]+")
+_BARE_LF: Final = re.compile(rb"(?<!\r)\n")
 
 
 class Malformed(ValueError):
@@ -48,6 +52,7 @@ class AnswerReader:
         "_feed",
         "_head_bytes",
         "_head_only",
+        "_line_end",
         "_parser",
         "body",
         "complete",
@@ -79,6 +84,7 @@ class AnswerReader:
         self.body: list[bytes] = []  # what has come and was not taken yet
         self.has_head = self.complete = self.keep_alive = False
         self._head_bytes = 0
+        self._line_end = b""  # held back until the next byte shows whether the line continues
 
     def close(self) -> None:
         """Read no more; what has been read stays."""
@@ -109,7 +115,7 @@ class AnswerReader:
     def feed(self, data: bytes) -> None:
         """Take the next bytes. Raises Malformed."""
         try:
-            self._feed(data)
+            self._feed(data if self.has_head else self._feed_headers(data))
         except HttpParserError as error:
             raise Malformed(f"malformed answer: {error}") from error
         except HttpParserUpgrade as error:
@@ -121,6 +127,21 @@ class AnswerReader:
         elif self._head_only:
             self.complete = True
             self.keep_alive = self.keep_alive and not self.body
+
+    def _feed_headers(self, data: bytes) -> bytes:
+        """Parse the data up to the end of the headers; returns the rest.
+
+        The parser rejects folded lines and bare line feeds, which RFC 9112 has clients accept.
+        """
+        data, self._line_end, start = self._line_end + data, b"", 0
+        while not self.has_head and start < len(data):
+            if found := _END_OF_HEADERS(data, start):
+                lines, start = data[start : found.end()], found.end()
+            else:
+                lines = data[start:].rstrip(b"\r\n")
+                self._line_end, start = data[start + len(lines) :], len(data)
+            self._feed(_BARE_LF.sub(b"\r\n", _FOLD.sub(b" ", lines)))
+        return data[start:]
 
     def end(self) -> bool:
         """Note that the connection has ended; whether the answer is complete with that."""

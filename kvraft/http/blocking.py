@@ -34,13 +34,14 @@ class Connection:
         self._socket = sock
         self._send_error: OSError | None = None
         self._begun = False  # something of the answer has come
+        self._reused = False  # it has served an earlier request
         self.answer = AnswerReader()
 
     def ask(self, request: bytes, limit_s: float | None) -> AnswerReader:
         """Send a request, and read its answer as far as the end of the head. Raises Broken."""
         deadline_s = _deadline(limit_s)
         self.answer.begin()
-        self._begun = False
+        self._reused, self._begun = self._begun, False
         try:
             self._socket.settimeout(limit_s)
             self._socket.sendall(request)
@@ -89,7 +90,7 @@ class Connection:
             raise self._lost(error) from error
         if not data:
             if not self.answer.end():
-                raise Broken("unexpected EOF" if self._begun else "EOF")
+                raise self._ended_early()
             return
         self._begun = True
         try:
@@ -99,15 +100,23 @@ class Connection:
             if not self.answer.complete:  # data after a complete answer belongs to no request
                 raise Broken(_malformed(data)) from error
 
+    def _ended_early(self, text: str = "") -> Broken:
+        text = text or ("unexpected EOF" if self._begun else "EOF")
+        return Broken(text, reused=self._reused and not self._begun)
+
     def _lost(self, error: OSError) -> Broken:
         if _is_our_timeout(error):
             return Silent("i/o timeout")
         if hasattr(error, "library"):  # an ssl.SSLError; that module is loaded for https only
+            from ssl import SSLEOFError
+
             from kvraft.tls import describe
 
+            if isinstance(error, SSLEOFError):
+                return self._ended_early()
             return Broken(describe(error, ""))
         verb, error = ("write", self._send_error) if self._send_error else ("read", error)
-        return Broken(f"{verb} {_addresses(self._socket)}: {verb}: {reason(error)}")
+        return self._ended_early(f"{verb} {_addresses(self._socket)}: {verb}: {reason(error)}")
 
 
 def get(
@@ -121,7 +130,7 @@ def get(
 
     `limit_s` is for connecting, and for the beginning of the answer. Raises Unreachable or Broken.
     """
-    from kvraft.dialling.addresses import server_address
+    from kvraft.dialling.addresses import host_header, server_address
 
     address = server_address(server)
     sock = connect(addresses_of(address.host, address.port), limit_s)
@@ -130,7 +139,12 @@ def get(
 
         sock = encrypt(sock, address.host, context or usual_context(), limit_s)
     connection = Connection(sock)
-    lines = [f"GET {target} HTTP/1.1", f"Host: {address.header}", "Connection: close", *headers]
+    lines = [
+        f"GET {target} HTTP/1.1",
+        f"Host: {host_header(server)}",
+        "Connection: close",
+        *headers,
+    ]
     try:
         connection.ask("\r\n".join([*lines, "", ""]).encode(), limit_s)
     except BaseException:
@@ -155,7 +169,7 @@ def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
         except TimeoutError:
             raise Unreachable(f"dial tcp: lookup {host}: i/o timeout") from None
         except LookupError as error:
-            raise Unreachable(f"dial tcp: {error.args[0]}") from None
+            raise Unreachable(f"dial tcp: {error.args[0]}") from error.__cause__
 
 
 def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
@@ -198,7 +212,9 @@ def encrypt(
 
     sock.settimeout(limit_s)
     try:
-        return context.wrap_socket(sock, server_hostname=certified_name(host))
+        # Without close_notify, a body that ends with the connection may be truncated.
+        name = certified_name(host)
+        return context.wrap_socket(sock, server_hostname=name, suppress_ragged_eofs=False)
     except OSError as error:
         late = _is_our_timeout(error)
         text = "net/http: TLS handshake timeout" if late else describe(error, host)

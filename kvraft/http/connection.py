@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import re
 import select
+import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
@@ -74,6 +75,7 @@ class Connection(asyncio.Protocol):
         "_paused",
         "_pool",
         "_reader",
+        "_repeatable",
         "_since_s",
         "_used",
         "loss_reason",
@@ -97,6 +99,7 @@ class Connection(asyncio.Protocol):
         self._used = False  # for a request before the present one
         self._begun = False  # the asker has heard of the answer
         self._fresh = True  # the reader has seen nothing of the answer
+        self._repeatable = b""  # a safe request on a reused connection, until the server responds
         self._reader = AnswerReader()
         self._input: select.poll | None = None
         self.loss_reason = ""  # why it is over, once it is
@@ -104,8 +107,19 @@ class Connection(asyncio.Protocol):
 
     # --- the asker's side --------------------------------------------------------------
 
-    def ask(self, asker: Asker, request: bytes, head_only: bool, limit_s: float | None) -> None:
-        """Send a request; `limit_s` bounds each silence of the server."""
+    def ask(
+        self,
+        asker: Asker,
+        request: bytes,
+        head_only: bool,
+        limit_s: float | None,
+        repeatable: bool = False,
+    ) -> None:
+        """Send a request; `limit_s` bounds each silence of the server.
+
+        `repeatable`: if the connection ends without any response, send it again on a new one.
+        """
+        self._repeatable = request if repeatable else b""
         self._asker = asker
         asker.connection = self
         if head_only:
@@ -166,7 +180,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> None:
         """The server has closed the connection."""
-        self._ended = True
+        self._ended = _closed_cleanly(self.transport.get_extra_info("ssl_object"))
         self._pool.forget(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -178,6 +192,11 @@ class Connection(asyncio.Protocol):
             self._asker = None
             if self._ended and self._reader.end():
                 self._tell(asker, True)
+            elif self._repeatable:
+                asker.connection = None
+                self._pool.dial(
+                    self.endpoint, asker, self._repeatable, self._head_only, self._limit_s
+                )
             else:
                 error = Broken(self.loss_reason, reused=self._used and self._fresh)
                 error.__cause__ = exc
@@ -193,6 +212,7 @@ class Connection(asyncio.Protocol):
             self.abort()  # there was no request
             return
         self._since_s = self._loop.time()
+        self._repeatable = b""
         if self._fresh and not self._head_only:
             usual = _USUAL_ANSWER(data)
             if usual is not None:
@@ -257,6 +277,17 @@ class Connection(asyncio.Protocol):
         """Whether the rest of this answer is worth waiting for."""
         length = value_of(self._reader.fields, b"content-length")
         return length is not None and int(length) <= SMALL_ANSWER_BYTES
+
+
+def _closed_cleanly(tls: ssl.SSLObject | None) -> bool:
+    """Whether the server ended the stream itself: over TLS only close_notify proves that.
+
+    asyncio reports both kinds of end alike. (RFC 9112, section 9.8.)
+    """
+    try:
+        return tls is None or not tls.read(1)
+    except ssl.SSLError as error:
+        return isinstance(error, ssl.SSLZeroReturnError)
 
 
 def _loss_reason(error: Exception | None) -> str:

@@ -61,9 +61,10 @@ class Headers(Mapping[str, str]):
     def _by_name(self) -> dict[str, str]:
         if self._found is None:
             self._found = {}
-            for line in self.lines.decode("latin-1").splitlines():
-                name, _, value = line.partition(":")
-                self._found.setdefault(name.lower(), value.strip())
+            # As bytes: in a text, parts of UTF-8 characters would count as line ends and spaces.
+            for line in self.lines.splitlines():
+                name, _, value = line.partition(b":")
+                self._found.setdefault(name.lower().decode(), value.strip().decode("latin-1"))
         return self._found
 
     def get(self, name: str, default: str = "") -> str:  # type: ignore[override]

@@ -1,6 +1,7 @@
 """Connections to servers, kept open between requests: for the client library and for proxies.
 
-The caller chooses the server, and decides about retries.
+The caller chooses the server, and decides about retries. Only a safe request that meets an idle
+connection just as the server closes it is repeated here, once (RFC 9112, section 9.3.1).
 """
 
 from __future__ import annotations
@@ -124,9 +125,15 @@ class Pool:
         while idle := self._idle.get(endpoint):
             connection, _ = idle.popitem()
             if safe or not connection.has_input():
-                connection.ask(asker, request, head_only, limit_s)
+                connection.ask(asker, request, head_only, limit_s, repeatable=safe)
                 return
             connection.abort()
+        self.dial(endpoint, asker, request, head_only, limit_s)
+
+    def dial(
+        self, endpoint: str, asker: Asker, request: bytes, head_only: bool, limit_s: float | None
+    ) -> None:
+        """Send a request on a new connection; see `Connection.ask`."""
         dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
         self._dials[asker] = task = self._loop.create_task(dial)
         task.add_done_callback(partial(self._dialled, endpoint, asker, request, head_only, limit_s))

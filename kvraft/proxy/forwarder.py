@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from kvraft.api.exchange import Exchange
+from kvraft.dialling.addresses import host_header
 from kvraft.http.connection import Broken, Connection, Silent, Unreachable
 from kvraft.http.pool import Pool
 from kvraft.program import logs
@@ -229,4 +230,4 @@ class Forwarding:
 
 @lru_cache(MAX_HOSTS)
 def _host(endpoint: str) -> bytes:
-    return endpoint.partition("://")[2].encode()
+    return host_header(endpoint).encode()

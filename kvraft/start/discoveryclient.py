@@ -20,14 +20,15 @@ from http import HTTPStatus
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 from urllib.parse import quote as escape
-from urllib.parse import unquote, urlencode, urljoin, urlsplit
+from urllib.parse import unquote, urlencode, urlsplit
 
-from kvraft.dialling.addresses import server_address
+from kvraft.dialling.addresses import host_header, server_address
 from kvraft.dialling.names import NAMES
 from kvraft.dialling.sockets import connect
 from kvraft.http.connection import Broken, Connection, Silent, Unreachable
 from kvraft.http.pool import Pool
 from kvraft.http.question import Reply
+from kvraft.http.redirect import redirect_url
 from kvraft.start import limits
 from kvraft.tls import usual_context
 
@@ -208,7 +209,10 @@ class DiscoveryClient:
             # A redirected PUT has no body any more, so follow redirects of GET only.
             if reply.status not in _REDIRECTS or method != "GET":
                 break
-            url = urljoin(url, reply.headers.get("Location", ""))
+            try:
+                url = redirect_url(url, reply.headers.get("Location", ""))
+            except ValueError as error:
+                raise ServiceUnreachable(str(error)) from None
             reply = await self._exchange(method, url, body, limit_s)
         if HTTPStatus.MULTIPLE_CHOICES <= reply.status < HTTPStatus.BAD_REQUEST:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
@@ -217,12 +221,12 @@ class DiscoveryClient:
         return reply.status, reply.headers.get("X-Etcd-Index", ""), _unpacked(reply)
 
     async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Reply:
-        """Ask once: a PUT that is repeated would find its own key, and take it for another's."""
+        """Never repeats a PUT: it would find its own key, and take it for another member's."""
         assert self._pool is not None, "used outside of its context"
         parts = urlsplit(url)
         endpoint = f"{parts.scheme}://{parts.netloc}"
         target = url.removeprefix(endpoint)
-        lines = f"Host: {parts.netloc.rpartition('@')[2]}\r\n{_HEADERS}{_login(endpoint)}"
+        lines = f"Host: {host_header(url)}\r\n{_HEADERS}{_login(endpoint)}"
         if self._proxy and parts.scheme == "http":
             endpoint, target = self._proxy, url
             lines += _login(self._proxy, "Proxy-Authorization")
@@ -238,7 +242,7 @@ class DiscoveryClient:
 
         try:
             reply = await self._pool.exchange(
-                endpoint, request, limit_s=limit_s, max_bytes=0, safe=False, receive=receive
+                endpoint, request, limit_s=limit_s, max_bytes=0, safe=body is None, receive=receive
             )
         except (Unreachable, Broken) as error:
             late = isinstance(error.__cause__, TimeoutError)

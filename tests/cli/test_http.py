@@ -159,3 +159,28 @@ def test_credentials_of_the_url(transport):
         get(transport, stub.url.replace("//", "//al:pw@"))
         transport.close()
     assert stub.seen[0].headers["authorization"] == "Basic YWw6cHc="
+
+
+def test_only_a_read_is_repeated_when_an_idle_connection_closes(transport):
+    with Stub(lambda _: None if len(stub.seen) % 2 == 0 else answer(200)) as stub:
+        assert [get(transport, stub.url).status for _ in range(2)] == [200, 200]
+        failing(lambda: transport.exchange("PUT", parse_url(stub.url)))
+    assert [seen.method for seen in stub.seen] == ["GET", "GET", "GET", "PUT"]
+
+
+def test_addresses_outlast_a_resolver_outage_but_not_their_name(transport, monkeypatch):
+    def resolve(host, port, flags=0, **how):
+        if flags or errors:
+            raise socket.gaierror(socket.EAI_NONAME if flags else errors.pop(), "failed")
+        return system("127.0.0.1", port, **how)
+
+    system, errors = socket.getaddrinfo, []
+    with Stub(lambda _: answer(200, Connection="close")) as stub:
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
+        monkeypatch.setattr(http, "NAME_FRESH_S", 0)
+        url = f"http://store.invalid:{stub.port}"
+        assert get(transport, url).status == 200
+        errors.append(socket.EAI_AGAIN)
+        assert get(transport, url).status == 200
+        errors.append(socket.EAI_NONAME)
+        assert "no such host" in failing(lambda: get(transport, url)).text

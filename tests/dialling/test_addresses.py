@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.dialling.addresses import server_address
+from kvraft.dialling.addresses import host_header, server_address
 
 
 @pytest.mark.parametrize(
@@ -31,3 +31,18 @@ def test_a_host_in_its_forms(url, host, certified, header):
 def test_ports_that_are_left_out():
     assert server_address("http://m0").port == 80
     assert server_address("https://m0").port == 443
+
+
+@pytest.mark.parametrize(
+    ("url", "header"),
+    [
+        ("http://m0/a", "m0"),
+        ("https://user:secret@m0", "m0"),
+        ("https://[fe80::1%25eth0]", "[fe80::1]"),
+        ("http://m0:80", "m0:80"),
+        ("http://m0:443", "m0:443"),
+        ("http://bücher.example:2379", "xn--bcher-kva.example:2379"),
+    ],
+)
+def test_the_host_header_has_a_port_only_if_the_url_has_one(url, header):
+    assert host_header(url) == header

@@ -390,6 +390,14 @@ async def test_a_write_on_a_connection_that_dies_is_not_repeated(member, client)
     assert [seen.method for seen in member.seen] == ["GET", "PUT"]
 
 
+async def test_a_read_on_a_connection_that_dies_gets_a_new_one(member, client):
+    member.act = sends(lambda _: None if len(member.seen) == 2 else OK)
+    for _ in range(2):
+        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+    assert len(member.seen) == 3
+    assert await endpoints(client) == [member.url]
+
+
 async def test_no_endpoint_answers(member, client):
     member.cut()
     reply = await client.ask("PUT", "/v2/keys/a", body=b"value=1")
