@@ -106,7 +106,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _number(
                 "snapshot-count",
                 DEFAULT_SNAPSHOT_COUNT,
-                "Changes between two snapshots, at least; 0 stands for the default.",
+                "Changes between snapshots, or 64 MB of them; 0 stands for the default.",
             ),
             _time("heartbeat-interval", 100, "ms", "Milliseconds between two heartbeats."),
             _time(
