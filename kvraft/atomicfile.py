@@ -1,4 +1,4 @@
-"""Writes a file atomically, for confd, fleet and cloud-config; members use `files.py`.
+"""Writes a file atomically, for confd, fleet, cloud-config and commands; members use `files.py`.
 
 Even after a crash, the destination is the old file or the new one.
 """
@@ -37,7 +37,9 @@ class AtomicFile:
     there are descriptors, give them a common `guard`, whose lock covers them all, and `close` them.
     """
 
-    def __init__(self, dest: str, keep: bool = False, guard: AtomicFile | None = None) -> None:
+    def __init__(
+        self, dest: str, keep: bool = False, guard: AtomicFile | None = None, suffix: str = ""
+    ) -> None:
         """Makes an empty file. Raises FileError."""
         directory, name = os.path.split(guard.dest if guard else dest)
         self.dest = dest
@@ -46,11 +48,11 @@ class AtomicFile:
         self._filled = self._closed = False
         start = os.path.join(directory, f".{name}{'' if keep else _REMOVABLE}")
         if guard is None:
-            _sweep(directory, name)
+            _sweep(directory, name, suffix)
         elif not keep:
             start = f"{guard.path}-"
         while True:
-            self.path: str = f"{start}{int.from_bytes(os.urandom(4), 'big')}"
+            self.path: str = f"{start}{int.from_bytes(os.urandom(4), 'big')}{suffix}"
             flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             try:
                 self._handle = os.open(self.path, flags, 0o600)
@@ -127,9 +129,9 @@ class AtomicFile:
             raise failed("write", self.dest, error) from None
 
 
-def _sweep(directory: str, name: str) -> None:
+def _sweep(directory: str, name: str, suffix: str) -> None:
     """Remove the temporary files of processes that were killed, or lost their power."""
-    left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE}\d+)(?:-\d+)?")
+    left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE}\d+{re.escape(suffix)})(?:-\d+)?")
     files = PosixFiles()
     try:
         found = list(filter(None, map(left.fullmatch, os.listdir(directory or "."))))

@@ -42,7 +42,19 @@ _NO_DIRECTORY_SYNC: Final = frozenset(
 )
 
 
-class Files(Protocol):
+class FileReader(Protocol):
+    """The calls that read a file piece by piece."""
+
+    def open_read(self, path: str) -> int: ...
+
+    def read_at(self, handle: int, size: int, offset: int) -> bytes:
+        """Up to `size` bytes from `offset`; fewer only at the end of the file."""
+
+    def close(self, handle: int) -> None:
+        """Close a file, or release a lock."""
+
+
+class Files(FileReader, Protocol):
     """The disk calls. Handles are small integers; paths are absolute and use "/"."""
 
     def create(self, path: str) -> int:
@@ -62,16 +74,8 @@ class Files(Protocol):
         """End the file there, with zeros after what was written; the next write goes where it
         would have gone before. This takes no space, and a file may stay as it is."""
 
-    def open_read(self, path: str) -> int: ...
-
-    def read_at(self, handle: int, size: int, offset: int) -> bytes:
-        """Up to `size` bytes from `offset`; fewer only at the end of the file."""
-
     def read(self, path: str) -> bytes:
         """The whole file."""
-
-    def close(self, handle: int) -> None:
-        """Close a file, or release a lock."""
 
     def lock(self, path: str) -> int:
         """Take the exclusive lock of this file, creating it if needed, without waiting."""

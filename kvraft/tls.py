@@ -15,6 +15,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache
 from typing import Final
 
@@ -42,6 +43,24 @@ def client_context(ca_file: str = "", cert_file: str = "", key_file: str = "") -
     return context
 
 
+def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLContext:
+    """The context for the TLS flags of a command, checked in etcdctl's order. Raises TlsError."""
+    if cert_file and not key_file:
+        with suppress(TlsError):
+            key_file = cert_file if b"PRIVATE KEY-----" in read(cert_file) else ""
+    if bool(cert_file) != bool(key_file):
+        pair = f"[key: {key_file}, cert: {cert_file}]"
+        raise TlsError(f"KeyFile and CertFile must both be present{pair}")
+    for path in filter(None, (cert_file, key_file, ca_file)):
+        read(path)
+    context = bare_client_context()
+    with suppress(TlsError):  # a file without a certificate: no server is trusted, as with etcdctl
+        trust(context, ca_file)
+    if cert_file:
+        load_certificate(context, cert_file, key_file)
+    return context
+
+
 @cache
 def usual_context() -> ssl.SSLContext:
     """The context of clients that were given no files; reading the system's takes 20 ms, once."""
@@ -51,6 +70,8 @@ def usual_context() -> ssl.SSLContext:
 def bare_client_context() -> ssl.SSLContext:
     """A context without authorities."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # Early releases of Python 3.11 set this option, which hides a truncated response.
+    context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", ssl.Options(0))
     harden(context)
     return context
 

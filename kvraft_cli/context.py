@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, TextIO
 
+from kvraft.client import options
 from kvraft_cli.errors import ConfigError
 from kvraft_cli.flags import Flags
 from kvraft_cli.limits import MAX_CONNECT_S
@@ -43,6 +44,7 @@ class Context:
         self.stdin = stdin
         self.stdout = stdout
         self.stderr = stderr
+        self.prompts = stdout  # as with etcdctl
         self._session: Session | None = None
         self._transport: Transport | None = None
         self._tls: ssl.SSLContext | None = None
@@ -93,19 +95,19 @@ class Context:
 
     def endpoints(self) -> list[Url]:
         """The endpoints as given by flags, variables or the DNS. Raises ConfigError."""
-        from kvraft_cli.endpoints import given_endpoints, look_up_service
+        from kvraft_cli.endpoints import with_scheme
 
-        return given_endpoints(self.flags, self.environ, look_up_service)
+        try:
+            _, urls = options.endpoints(self.flags.string, self.environ)
+        except LookupError as error:
+            raise ConfigError(error.args[0]) from None
+        return [with_scheme(url) for url in urls]
 
     def tls_files(self) -> TlsFiles:
         """Each file from its flag or else its variable; the files are not read yet."""
         from kvraft_cli.tls import TlsFiles
 
-        return TlsFiles(*(self._file(name) for name in ("ca", "cert", "key")))
-
-    def _file(self, name: str) -> str:
-        variable = f"ETCDCTL_{name.upper()}_FILE"
-        return self.flags.string(f"{name}-file") or self.environ.get(variable, "")
+        return TlsFiles(*options.tls_files(self.flags.string, self.environ))
 
     @property
     def transport(self) -> Transport:
@@ -113,7 +115,7 @@ class Context:
         if self._transport is None:
             from kvraft_cli.http import Transport
 
-            if any(self._file(name) for name in ("ca", "cert", "key")):
+            if any(options.tls_files(self.flags.string, self.environ)):
                 self._tls_context()  # bad files are refused, whether they will be needed or not
             limit = min(self.total_timeout_s, MAX_CONNECT_S)
             self._transport = Transport(self._tls_context, limit if limit > 0 else None)
@@ -133,7 +135,7 @@ class Context:
             if given and ":" not in given:
                 from kvraft_cli.prompts import ask
 
-                given = f"{given}:{ask('Password: ', self.stdin.buffer, self.stdout)}"
+                given = f"{given}:{ask('Password: ', self.stdin.buffer, self.prompts)}"
             self._credentials = given
         return self._credentials or None
 

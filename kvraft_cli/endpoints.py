@@ -1,24 +1,11 @@
-"""The endpoints that flags, variables and the DNS name, and URLs as Go reads them.
-
-Pure, but for `look_up_service`, which asks the DNS. Go's complaints about URLs are part of the
-interface.
-"""
+"""URLs as Go parses them. Pure. Go's error messages are part of the interface."""
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvraft.client.cleartext import as_safe_as
 from kvraft_cli.errors import ConfigError
-from kvraft_cli.flags import Flags
 
-DEFAULT: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
-# Flag and variable of each name, the newest first: the first that is not empty counts.
-PRECEDENCE: Final = (
-    ("endpoints", "ETCDCTL_ENDPOINTS"),
-    ("endpoint", "ETCDCTL_ENDPOINT"),
-    ("peers", "ETCDCTL_PEERS"),
-)
 PORTS: Final = {"http": 80, "https": 443}
 MAX_PORT: Final = 65535
 
@@ -233,14 +220,6 @@ def clean_path(path: str) -> str:
     return cleaned + "/" if path.endswith("/") and parts else cleaned
 
 
-def chosen(flags: Flags, environ: Mapping[str, str]) -> str:
-    """The value of the first flag or variable in PRECEDENCE that is not empty."""
-    for flag, variable in PRECEDENCE:
-        if text := flags.string(flag) or environ.get(variable, ""):
-            return text
-    return DEFAULT
-
-
 def with_scheme(text: str) -> Url:
     """Parse one given endpoint; without a scheme it is `http`."""
     try:
@@ -251,38 +230,3 @@ def with_scheme(text: str) -> Url:
         return parse_url(str(url._replace(scheme="http")))
     except UrlError as error:
         raise ConfigError(str(error)) from None
-
-
-def given_endpoints(
-    flags: Flags, environ: Mapping[str, str], look_up: Callable[[str], list[str]]
-) -> list[Url]:
-    """The endpoints of flags and variables, before any synchronisation.
-
-    Raises ConfigError for an invalid URL, or a domain without any answer.
-    """
-    domain = flags.string("discovery-srv") or environ.get("ETCDCTL_DISCOVERY_SRV", "")
-    texts = look_up(domain) if domain else []
-    if flags.string("username"):
-        texts = as_safe_as(texts, texts)  # a domain that has both does not want passwords in clear
-    return [with_scheme(text) for text in texts or chosen(flags, environ).split(",")]
-
-
-def look_up_service(domain: str) -> list[str]:
-    """Client URLs from the SRV records of a domain, encrypted ones first; perhaps none.
-
-    Raises ConfigError if neither kind of record can be asked for.
-    """
-    from kvraft.dialling.services import look_up
-
-    urls: list[str] = []
-    errors: list[str] = []
-    for service, scheme in (("etcd-client-ssl", "https"), ("etcd-client", "http")):
-        try:
-            found = look_up(f"_{service}._tcp.{domain}")
-        except LookupError as error:
-            errors.append(str(error.args[0]))
-            continue
-        urls += [f"{scheme}://{each.host}:{each.port}" for each in found]
-    if len(errors) > 1:
-        raise ConfigError(f"dns lookup errors: {errors[0]} and {errors[1]}")
-    return urls

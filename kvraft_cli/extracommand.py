@@ -22,7 +22,6 @@ import importlib
 import math
 import os
 import shutil
-import ssl
 from argparse import (
     ArgumentParser,
     ArgumentTypeError,
@@ -40,7 +39,7 @@ from kvraft.durations import parse_seconds
 from kvraft_cli.errors import Failure, Usage
 from kvraft_cli.exitcodes import OWN_USAGE
 from kvraft_cli.table import PROGRAM, Command
-from kvraft_cli.tls import TlsFiles
+from kvraft_cli.tls import TlsFiles, make_context
 
 if TYPE_CHECKING:
     from kvraft.http.pool import Pool
@@ -97,6 +96,7 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
     """
     prog = f"{PROGRAM} {command.name}"
     is_diff = command.name == "diff"  # its scripts know three codes, and no signal
+    context.prompts = context.stderr  # stdout may be a pipe that takes an export
     try:
         code = _run(command, context, words)
         context.stdout.flush()
@@ -296,7 +296,7 @@ def login_at(context: Context, settings: Settings, side: str) -> Login:
     elif ":" not in given:
         from kvraft_cli.prompts import ask
 
-        given = f"{given}:{ask(f'Password at the {side}: ', context.stdin.buffer, context.stdout)}"
+        given = f"{given}:{ask(f'Password at the {side}: ', context.stdin.buffer, context.stderr)}"
     usual = context.tls_files()
     files = (getattr(settings, f"{side}_{kind}_file") for kind in usual._fields)
     return Login(
@@ -346,29 +346,22 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
             urls,
             username=user[0],
             password=user[1],
-            ca_file=files.ca or None,
-            cert_file=files.cert or None,
-            key_file=files.key or None,
+            tls=make_context(files) if any(files) else None,
             timeout_s=max(TREE_TIMEOUT_S, context.total_timeout_s),
             connect_timeout_s=CONNECT_S,
             sync_endpoints=sync,
         )
-    except ssl.SSLError as error:
-        named = ", ".join(path for path in files if path)
-        raise Trouble(f"the TLS files cannot be used ({named}): {error.reason or error}") from None
-    except OSError as error:
-        raise Trouble(f"a TLS file cannot be read: {explain(error)}; name another") from None
     except ValueError as error:
         raise Trouble(f"{argument}: {error}; give URLs such as http://10.0.0.1:2379") from None
 
 
 @asynccontextmanager
-async def pool_of(files: tuple[str, str, str]) -> AsyncIterator[Pool]:
+async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
     """Connections for many requests, or for one member each."""
     from kvraft.http.pool import Pool
-    from kvraft.tls import client_context, usual_context
+    from kvraft.tls import usual_context
 
-    tls = client_context(*files) if any(files) else None
+    tls = make_context(files) if any(files) else None
     pool = Pool(lambda: tls or usual_context(), dial_timeout_ms=round(CONNECT_S * 1000))
     try:
         yield pool

@@ -13,8 +13,8 @@ from difflib import get_close_matches
 from typing import Final
 
 from kvraft import __version__
+from kvraft.client.options import PRECEDENCE
 from kvraft.quoting import without_credentials
-from kvraft_cli.endpoints import PRECEDENCE
 from kvraft_cli.errors import INVALID_JSON, About, ClusterUnavailable, Failure, ServerRefused, Usage
 from kvraft_cli.flags import BOOL, is_flag, parse
 from kvraft_cli.helptext import aligned

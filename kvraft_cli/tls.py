@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from typing import NamedTuple
 
-from kvraft.tls import TlsError, bare_client_context, load_certificate, read, trust
+from kvraft.tls import TlsError, command_context
 from kvraft_cli.errors import ConfigError
 
 
@@ -17,29 +17,9 @@ class TlsFiles(NamedTuple):
     key: str
 
 
-def check(files: TlsFiles) -> None:
-    """Raises ConfigError if the files do not go together or cannot be read."""
-    if bool(files.cert) != bool(files.key):
-        pair = f"[key: {files.key}, cert: {files.cert}]"
-        raise ConfigError(f"KeyFile and CertFile must both be present{pair}")
-    try:
-        for path in filter(None, (files.cert, files.key, files.ca)):
-            read(path)
-    except TlsError as error:
-        raise ConfigError(str(error)) from None
-
-
 def make_context(files: TlsFiles) -> ssl.SSLContext:
     """A context that verifies servers and shows the client's certificate. Raises ConfigError."""
-    check(files)
-    context = bare_client_context()
     try:
-        trust(context, files.ca)
-    except TlsError:
-        pass  # a file without a certificate: no server is trusted, as with etcdctl
-    try:
-        if files.cert:
-            load_certificate(context, files.cert, files.key)
+        return command_context(*files)
     except TlsError as error:
         raise ConfigError(str(error)) from None
-    return context

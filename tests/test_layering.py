@@ -66,6 +66,7 @@ MAY_IMPORT: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys(WORDS, (*BASE, *WORDS)),
     "kvraft.files": BASE,
     "kvraft.atomicfile": (*BASE, "kvraft.files"),
+    "kvraft.outputfile": (*BASE, "kvraft.atomicfile", "kvraft.files"),
     # under every HTTP server and client
     "kvraft.http": (*BASE, "kvraft.dialling", "kvraft.quoting", "kvraft.tls", "kvraft.urls"),
     "kvraft.program": GROUND,
@@ -146,8 +147,10 @@ MAY_IMPORT: Final[dict[str, tuple[str, ...]]] = {
         "kvraft.start",
         "kvraft.api",
         "kvraft.auth",
+        "kvraft.client.options",
         "kvraft.client.requests",
         "kvraft.http",
+        "kvraft.outputfile",
     ),
     "kvraft.api": (
         *BASE,
@@ -197,6 +200,7 @@ MAY_IMPORT: Final[dict[str, tuple[str, ...]]] = {
         "kvraft.durations",
         "kvraft.gojson",
         "kvraft.http",
+        "kvraft.outputfile",
         "kvraft.quoting",
         "kvraft.urls",
         "kvraft.tls",

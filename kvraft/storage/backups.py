@@ -25,7 +25,7 @@ from typing import Final, NamedTuple, Protocol, cast
 import msgpack
 
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.files import Files, unreadable
+from kvraft.files import FileReader, unreadable
 from kvraft.raft.entry import SnapshotMeta
 from kvraft.storage import snapshots
 from kvraft.storage.framereader import FrameReader
@@ -109,7 +109,7 @@ class BackupReader(FrameReader):
 
     info: BackupInfo
 
-    def __init__(self, files: Files, path: str) -> None:
+    def __init__(self, files: FileReader, path: str) -> None:
         super().__init__(files, path, _ADVICE)
 
     def chunks(self) -> Iterator[bytes]:
@@ -138,12 +138,12 @@ class BackupReader(FrameReader):
 class _SnapshotState(snapshots.SnapshotReader):
     """A snapshot file of a member's data directory as a saved state."""
 
-    def __init__(self, files: Files, path: str) -> None:
+    def __init__(self, files: FileReader, path: str) -> None:
         super().__init__(files, path)
         self.info = BackupInfo(self.header.cluster_id, 0, self.header.meta, None, None, "")
 
 
-def open_state(files: Files, path: str) -> SavedState:
+def open_state(files: FileReader, path: str) -> SavedState:
     """Open a backup or a snapshot file. Raises Corrupt, or ForeignData for anything else."""
     try:
         handle = files.open_read(path)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from typing import NamedTuple
 
 from kvraft.errors import Corrupt
-from kvraft.files import Files, unreadable
+from kvraft.files import FileReader, unreadable
 from kvraft.limits import MAX_SNAPSHOT_CHUNK_BYTES
 from kvraft.storage.record import HEADER_BYTES, OVERHEAD_BYTES, Unframer
 
@@ -30,7 +30,7 @@ class FrameReader:
     Raises Corrupt, with the advice for files of its kind, for any fault.
     """
 
-    def __init__(self, files: Files, path: str, advice: str) -> None:
+    def __init__(self, files: FileReader, path: str, advice: str) -> None:
         self.path = path
         self._files = files
         self._advice = advice

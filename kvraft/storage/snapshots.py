@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, cast
 import msgpack
 
 from kvraft.errors import Corrupt
-from kvraft.files import TEMPORARY, Files, discard, disk_error, write_all
+from kvraft.files import TEMPORARY, FileReader, Files, discard, disk_error, write_all
 from kvraft.limits import MAX_SNAPSHOT_CHUNK_BYTES
 from kvraft.raft.entry import SnapshotMeta
 from kvraft.storage.advice import DAMAGED
@@ -157,7 +157,7 @@ class SnapshotReader(FrameReader):
 
     header: SnapshotHeader
 
-    def __init__(self, files: Files, path: str) -> None:
+    def __init__(self, files: FileReader, path: str) -> None:
         super().__init__(files, path, DAMAGED)
 
     def chunks(self) -> Iterator[bytes]:

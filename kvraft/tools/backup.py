@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from kvraft.auth.model import without_passwords
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent, write_file
+from kvraft.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
 from kvraft.raft.entry import SnapshotMeta
 from kvraft.start import bootstrap
 from kvraft.start.replay import committed_index, last_index, replay
@@ -30,6 +30,7 @@ from kvraft.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.store.store import Store
 
 if TYPE_CHECKING:
+    from kvraft.outputfile import OutputFile
     from kvraft.replica.replica import Replica
     from kvraft.storage import Recovered
 
@@ -83,11 +84,13 @@ def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> Director
     return reread_if_damaged(partial(_open_directory, files, data_dir, wal_dir))
 
 
-def backup_file(files: Files, data_dir: str, wal_dir: str | None, path: str) -> Directory:
-    """Make a backup out of a data directory. Raises as `open_directory` and `write_file`."""
+def backup_file(files: Files, data_dir: str, wal_dir: str | None, output: OutputFile) -> Directory:
+    """Make a backup out of a data directory. Raises as `open_directory`, and OutputError."""
     found = open_directory(files, data_dir, wal_dir)
     copy = OnlineBackup(found.recovered.identity, found.replica, int(time.time()))
-    write_file(files, path, (part() for part in copy.parts()))
+    with output.open() as write:
+        for part in copy.parts():
+            write(part())
     return found
 
 

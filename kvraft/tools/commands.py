@@ -8,25 +8,31 @@ from __future__ import annotations
 
 import argparse
 import getpass
+import math
 import os
-import ssl
+import shlex
 import sys
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NoReturn
 from urllib.parse import urlsplit
 
+from kvraft.client import options
 from kvraft.client.requests import url_list
+from kvraft.durations import parse_seconds
 from kvraft.errors import KvraftError
 from kvraft.ids import format_id
+from kvraft.outputfile import OutputError, OutputFile
 from kvraft.quoting import without_credentials
 from kvraft.start import settings as server_settings
 from kvraft.start.replay import Census, census_of, last_index
 from kvraft.storage import PosixFiles, Storage, datadirstatus
 from kvraft.storage.backups import BackupInfo
 from kvraft.store.errors import CorruptSnapshot
-from kvraft.tls import TlsError, client_context
+from kvraft.tls import command_context
 from kvraft.tools import newcluster
 from kvraft.tools.backup import (
     Directory,
@@ -36,18 +42,39 @@ from kvraft.tools.backup import (
     open_directory,
     reread_if_damaged,
 )
-from kvraft.tools.download import BackupSource, DownloadFailed, download
+from kvraft.tools.download import NO_QUORUM, BackupSource, DownloadFailed, download
+from kvraft.tools.limits import BACKUP_READ_TIMEOUT_S
 
-_ENDPOINTS: Final = "ETCDCTL_ENDPOINTS"  # names the cluster for kvraftctl, too
-_DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 _MIB: Final = 1 << 20
+# kvraftctl's flags, with the other names under which this command accepts them.
+_CONNECTION_FLAGS: Final = (
+    ("--endpoints", "URLS", f"client URLs (default: {options.DEFAULT_ENDPOINTS})"),
+    ("--endpoint", "URLS", "another name of --endpoints"),
+    ("--peers -C", "URLS", "another name of --endpoints"),
+    ("--discovery-srv -D", "DOMAIN", "domain whose SRV records name the endpoints"),
+    ("--username --user -u", "NAME[:PASSWORD]", "user; prompts for a password that is left out"),
+    ("--ca-file --cacert", "FILE", "CA bundle for verifying the members' certificates"),
+    ("--cert-file --cert", "FILE", "client certificate"),
+    ("--key-file --key", "FILE", "key of the client certificate"),
+)
+# Part of an error, what the user can do about it, and the flags for that.
+_REMEDIES: Final = (
+    (NO_QUORUM, "to save what this member has, which may lack the last writes", "--local"),
+    ("x509: certificate signed by unknown", "give the CA of the members", "--ca-file CA.pem"),
+    (
+        "remote error: tls:",
+        "give a client certificate that the members trust",
+        "--cert-file CERT.pem --key-file KEY.pem",
+    ),
+)
 
 _BACKUP: Final = """\
 Copy everything a cluster holds into one file, or a data directory into another one.
 
   of a running cluster, with every write that was acknowledged before:
     kvraft backup --endpoint http://10.0.0.1:2379 --out /backup/monday.backup
-    kvraft backup --endpoint https://10.0.0.1:2379 --cacert ca.pem --user root --out m.backup
+    kvraft backup --endpoint https://10.0.0.1:2379 --ca-file ca.pem --user root --out m.backup
+    kvraft backup --out - | gzip > monday.backup.gz
   of a member that cannot reach the others any more, what it has:
     kvraft backup --endpoint http://10.0.0.1:2379 --local --out m.backup
   of the files of a member, running or stopped:
@@ -55,6 +82,7 @@ Copy everything a cluster holds into one file, or a data directory into another 
   of a data directory under new ids, as etcdctl does; to be started with --force-new-cluster:
     kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
 
+The ETCDCTL_* variables apply as in kvraftctl.
 Members are connected to directly: http_proxy and its like are not used.
 """
 _VERIFY: Final = """\
@@ -81,35 +109,29 @@ Run it once for each member, with the same file and the same flags but for --nam
 
 def backup(argv: list[str]) -> int:
     parser = _parser("backup", _BACKUP)
-    parser.add_argument(
-        *("--endpoint", "--endpoints"),
-        type=_members,
-        help=f"member to ask (default: $ETCDCTL_ENDPOINTS, else {_DEFAULT_ENDPOINT})",
-    )
-    parser.add_argument("--user", default="", help="NAME[:PASSWORD]; asked for if left out")
-    parser.add_argument("--cacert", help="CA that signed the member's certificate")
-    parser.add_argument("--cert", help="own certificate, if members ask for one")
-    parser.add_argument("--key", help="its key")
+    for names, metavar, text in _CONNECTION_FLAGS:
+        parser.add_argument(*names.split(), metavar=metavar, default="", help=text)
+    parser.add_argument("--no-sync", action="store_true", help="use only the given URLs (always)")
+    for name, text in (
+        ("--timeout", f"limit until a member responds (default: {BACKUP_READ_TIMEOUT_S}s)"),
+        ("--total-timeout", "limit for the whole download (default: none)"),
+    ):
+        parser.add_argument(name, type=_duration, metavar="DURATION", help=text)
     parser.add_argument("--local", action="store_true", help="do not ask the other members")
     parser.add_argument("--data-dir", help="copy this data directory instead")
     parser.add_argument("--wal-dir", help="its log, if that is elsewhere")
-    parser.add_argument("--out", metavar="FILE", help="file to write")
+    parser.add_argument("--out", metavar="FILE", help="file to write; - is standard output")
     parser.add_argument("--backup-dir", help="data directory to write")
     parser.add_argument("--backup-wal-dir", help="its log, if that is to be elsewhere")
     flags = parser.parse_args(argv)
-    if flags.endpoint and flags.data_dir:
+    if flags.data_dir and (flags.endpoints or flags.endpoint or flags.peers or flags.discovery_srv):
         parser.error("give either --endpoint or --data-dir")
     if bool(flags.out) == bool(flags.backup_dir):
         parser.error("give either --out FILE or --backup-dir DIR")
     if flags.backup_dir and not flags.data_dir:
         parser.error("--backup-dir needs --data-dir")
     if flags.data_dir is None:
-        if not flags.endpoint:
-            try:
-                flags.endpoint = _members(os.environ.get(_ENDPOINTS) or _DEFAULT_ENDPOINT)
-            except argparse.ArgumentTypeError as error:
-                parser.error(f"{_ENDPOINTS}: {error}")
-        return _guarded(lambda: _backup_online(flags))
+        return _guarded(lambda: _backup_online(parser, flags, argv))
     if flags.backup_dir:
         return _guarded(lambda: _backup_directory(flags))
     return _guarded(lambda: _backup_offline(flags))
@@ -165,19 +187,28 @@ COMMANDS: Final[dict[str, Callable[[list[str]], int]]] = {
 # --- backup ---------------------------------------------------------------------------------
 
 
-def _members(text: str) -> list[str]:
-    """A type for argparse: URLs of members, with commas if they are several."""
-    urls = url_list(text)
-    for url in urls:
+def _duration(text: str) -> float:
+    try:
+        return parse_seconds(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list[str]:
+    """The validated URLs of the members. Raises DownloadFailed if DNS discovery fails."""
+    try:
+        origin, given = options.endpoints(flag, os.environ)
+    except LookupError as error:
+        raise DownloadFailed(error.args[0]) from None
+    urls = url_list(given)
+    for url in urls or [""]:
         try:
             parts = urlsplit(url)
-            _ = parts.port  # raises ValueError if it is none
+            _ = parts.port  # raises ValueError if it is not a number
         except ValueError as error:
-            raise argparse.ArgumentTypeError(f"{url!r}: {error}") from None
+            parser.error(f"{origin}: {url!r}: {error}")
         if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise argparse.ArgumentTypeError(
-                f"{url!r} is no URL of a member, such as {_DEFAULT_ENDPOINT}"
-            )
+            parser.error(f"{origin}: {url!r} is not a URL such as http://10.0.0.1:2379")
     return [url.rstrip("/") for url in urls]
 
 
@@ -191,15 +222,25 @@ def _password(user: str) -> str:
     return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
 
 
-def _backup_online(flags: argparse.Namespace) -> int:
-    context: ssl.SSLContext | None = None
-    try:
-        if flags.cacert or flags.cert:
-            files = (flags.cacert, flags.cert, flags.key)
-            context = client_context(*(path or "" for path in files))
-    except TlsError as error:
-        return _failed(f"cannot use the certificate files: {error}")
-    user = flags.user
+def _output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
+    """The destination of a backup, and a function that prints messages outside of it."""
+    output = OutputFile(name, sys.stdout)
+    if output.is_stdout and sys.stdout.isatty():
+        raise OutputError("cannot write a backup to a terminal: redirect it, or give --out FILE")
+    return output, _complain if output.is_stdout else _say
+
+
+def _backup_online(
+    parser: argparse.ArgumentParser, flags: argparse.Namespace, argv: Sequence[str]
+) -> int:
+    def flag(name: str) -> str:
+        return str(getattr(flags, name.replace("-", "_")))
+
+    endpoints = _endpoints(parser, flag)
+    tls_files = options.tls_files(flag, os.environ)
+    context = command_context(*tls_files) if any(tls_files) else None
+    output, say = _output(flags.out)
+    user = flags.username
     if user and ":" not in user:
         user = f"{user}:{_password(user)}"
     shown = sys.stderr.isatty()
@@ -210,25 +251,37 @@ def _backup_online(flags: argparse.Namespace) -> int:
             sys.stderr.write(f"\rreceived {total / _MIB:.1f} MiB ({rate:.1f} MiB/s) ")
             sys.stderr.flush()
 
-    source = BackupSource(flags.endpoint, user, context, flags.local)
-    left_out: list[str] = []
+    timeout_s = flags.timeout or BACKUP_READ_TIMEOUT_S
+    deadline_s = time.monotonic() + (flags.total_timeout or math.inf)
+    source = BackupSource(endpoints, user, context, flags.local, timeout_s, deadline_s)
     try:
-        info = download(PosixFiles(), source, flags.out, progress, left_out.append)
-    finally:
-        if shown:
-            sys.stderr.write("\n")
-    _say(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
-    for what in left_out:
-        _say(f"left out the {what} of users, and the user root: give --user root to have them")
+        try:
+            info, left_out = download(source, output, progress)
+        finally:
+            if shown:
+                sys.stderr.write("\n")
+    except DownloadFailed as error:
+        # Without its password, which the command prompts for.
+        words = [word.replace(user, user.partition(":")[0]) for word in argv]
+        hints = (
+            f"hint: {what}: `kvraft backup {shlex.join(words)} {more}`"
+            for symptom, what, more in _REMEDIES
+            if symptom in str(error)
+        )
+        return _failed("\n".join([str(error), *hints]))
+    say(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
+    if left_out:
+        say(f"left out the {left_out} of users, and the user root: give --user root to have them")
     return 0
 
 
 def _backup_offline(flags: argparse.Namespace) -> int:
-    found = backup_file(PosixFiles(), flags.data_dir, flags.wal_dir, flags.out)
+    output, say = _output(flags.out)
+    found = backup_file(PosixFiles(), flags.data_dir, flags.wal_dir, output)
     replica = found.replica
-    _say(f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}")
+    say(f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}")
     if found.left_out:
-        _say(f"left out {_not_certain(found)}")
+        say(f"left out {_not_certain(found)}")
     return 0
 
 
@@ -370,13 +423,21 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
 def _guarded(run: Callable[[], int]) -> int:
     """Run a command; an error of files or network becomes one line and exit code 1."""
     try:
-        return run()
-    except (KvraftError, CorruptSnapshot, DownloadFailed) as error:
+        code = run()
+        sys.stdout.flush()
+        return code
+    except (KvraftError, CorruptSnapshot) as error:
         return _failed(str(error))
     except OSError as error:
         return _failed(f"{error.filename or ''}: {error.strerror or error}".lstrip(": "))
     except KeyboardInterrupt:
         return _failed("interrupted")
+    finally:
+        try:
+            sys.stdout.flush()
+        except OSError:  # reported above; Python would report it again when it exits
+            with suppress(OSError):
+                sys.stdout.close()
 
 
 def _parser(command: str, text: str) -> argparse.ArgumentParser:
@@ -394,7 +455,7 @@ class _Parser(argparse.ArgumentParser):
     """Refuses with what to run for help."""
 
     def error(self, message: str) -> NoReturn:
-        self.exit(2, f"{self.prog}: {message}; see {self.prog} --help\n")
+        self.exit(2, f"{self.prog}: {without_credentials(message)}; see {self.prog} --help\n")
 
 
 def _table(rows: Sequence[tuple[str, str]]) -> None:

@@ -1,20 +1,21 @@
-"""Fetches a backup from a running member, for `kvraft backup --endpoint`. Blocks.
+"""Downloads a backup from a running member, for `kvraft backup`. Blocks.
 
-What arrives is written piece by piece and proved before it gets its name, so that a file of that
-name is always a whole backup.
+The backup is verified while it is written, so success means a complete backup even in a pipe.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import math
 import ssl
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import unquote, urlsplit
 
-from kvraft.files import write_file
+from kvraft.errors import KvraftError
 from kvraft.http.answer import Broken, Unreachable
 from kvraft.http.blocking import Connection, get
 from kvraft.http.fields import value_of
@@ -23,84 +24,107 @@ from kvraft.storage.backups import BackupInfo, open_state
 from kvraft.tools.limits import BACKUP_READ_TIMEOUT_S
 
 if TYPE_CHECKING:
-    from kvraft.storage import Files
+    from kvraft.outputfile import OutputFile, Write
 
 Progress = Callable[[int, float], None]
-"""Told the bytes so far and the seconds it took."""
+"""Receives the bytes downloaded so far and the seconds that took."""
+
+NO_QUORUM: Final = "no quorum"
 
 
-class DownloadFailed(Exception):
-    """No backup came; the text says why."""
+class DownloadFailed(KvraftError):
+    """No member sent a backup; the text says why."""
 
 
 class BackupSource(NamedTuple):
-    """The members to ask, and the user."""
+    """The members to download from, and how to connect to them."""
 
     endpoints: Sequence[str]
     user: str = ""  # name:password
     context: ssl.SSLContext | None = None
     local: bool = False  # the state of this member, even if there is no leader
+    timeout_s: float = BACKUP_READ_TIMEOUT_S  # until a response begins
+    deadline_s: float = math.inf  # for everything, on the monotonic clock
+
+    def limited(self, timeout_s: float) -> float:
+        """The timeout, shortened to meet the deadline. Raises DownloadFailed after it."""
+        if (left_s := self.deadline_s - time.monotonic()) <= 0:
+            raise DownloadFailed("--total-timeout exceeded")
+        return min(timeout_s, left_s)
 
 
 def download(
-    files: Files,
-    source: BackupSource,
-    path: str,
-    progress: Progress,
-    left_out: Callable[[str], object] = lambda what: None,
-) -> BackupInfo:
-    """Fetch a backup from the first member that sends one; `left_out` is told what is not in it.
+    source: BackupSource, output: OutputFile, progress: Progress
+) -> tuple[BackupInfo, str]:
+    """Copy a backup from the first member that sends one; also returns what the member left out.
 
-    Raises DownloadFailed, Corrupt if what came is not right, DiskFull or DiskFailed.
+    Raises DownloadFailed, OutputError, or Corrupt or ForeignData if the response is not a backup.
     """
     reasons = []
     for endpoint in source.endpoints:
+        written = False
         try:
-            with closing(_open(endpoint, source)) as connection:
-                write_file(
-                    files, path, _pieces(connection, progress), lambda new: _prove(files, new)
-                )
+            with closing(_open(endpoint, source)) as connection, output.open() as write:
+                written = not output.is_atomic
+                state = open_state(_Copier(source, connection, write, progress), endpoint)
+                for _ in state.chunks():
+                    pass
         except (Unreachable, Broken, DownloadFailed) as error:
             reasons.append(f"{endpoint}: {error}")
-            continue
-        if missing := value_of(connection.answer.fields, b"x-kvraft-left-out"):
-            left_out(missing.decode("latin-1"))
-        state = open_state(files, path)
-        state.close()
-        return state.info
+            if written:  # a second backup would be appended to the beginning of the first
+                break
+        else:
+            left_out = value_of(connection.answer.fields, b"x-kvraft-left-out") or b""
+            return state.info, left_out.decode("latin-1")
     raise DownloadFailed("; ".join(reasons))
 
 
 def _open(endpoint: str, source: BackupSource) -> Connection:
+    url = urlsplit(endpoint)
     headers = []
-    if source.user:
-        word = base64.b64encode(source.user.encode("utf-8", "surrogateescape")).decode()
+    if user := source.user or unquote(url.netloc.rpartition("@")[0]):
+        word = base64.b64encode(user.encode("utf-8", "surrogateescape")).decode()
         headers.append(f"Authorization: Basic {word}")
-    target = "/v2/admin/backup" + ("" if source.local else "?quorum=true")
-    connection = get(endpoint, target, BACKUP_READ_TIMEOUT_S, headers, source.context)
+    target = f"{url.path}/v2/admin/backup{'' if source.local else '?quorum=true'}"
+    connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
     if (status := connection.answer.status) != 200:
         with closing(connection):
             said = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_REFUSAL_BYTES)
-        raise DownloadFailed(_explain(status, said, source.user))
+        raise DownloadFailed(_explain(status, said, user))
     return connection
 
 
-def _pieces(connection: Connection, progress: Progress) -> Iterator[bytes]:
-    began_s = time.monotonic()
-    total = 0
-    while piece := connection.read(BACKUP_READ_TIMEOUT_S):
-        total += len(piece)
-        yield piece
-        progress(total, time.monotonic() - began_s)
+class _Copier:
+    """A `FileReader` of a response body that writes what it receives. Offsets must not decrease."""
 
+    def __init__(
+        self, source: BackupSource, connection: Connection, write: Write, progress: Progress
+    ) -> None:
+        self._source = source
+        self._connection = connection
+        self._write = write
+        self._progress = progress
+        self._began_s = time.monotonic()
+        self._buffer = bytearray()
+        self._offset = 0  # of the buffer
 
-def _prove(files: Files, path: str) -> None:
-    state = open_state(files, path)
-    try:
-        for _ in state.chunks():
-            pass
-    finally:
-        state.close()
+    def open_read(self, path: str) -> int:
+        return 0
+
+    def read_at(self, handle: int, size: int, offset: int) -> bytes:
+        del self._buffer[: offset - self._offset]
+        self._offset = offset
+        while len(self._buffer) < size:
+            piece = self._connection.read(self._source.limited(BACKUP_READ_TIMEOUT_S))
+            if not piece:
+                break
+            self._write(piece)
+            self._buffer += piece
+            self._progress(offset + len(self._buffer), time.monotonic() - self._began_s)
+        return bytes(self._buffer[:size])
+
+    def close(self, handle: int) -> None:
+        """The caller closes the connection."""
 
 
 def _explain(status: int, body: bytes, user: str) -> str:
@@ -113,5 +137,7 @@ def _explain(status: int, body: bytes, user: str) -> str:
     if status == 401:
         return f"{text}; auth is on: give --user root"
     if status == 404:
-        return "this server makes no backups (is it a kvraft member?)"
+        return "this server makes no backups (is it the client URL of a kvraft member?)"
+    if "timed out" in text or "leader" in text:
+        return f"{NO_QUORUM}: {text}"
     return f"{status}: {text}"

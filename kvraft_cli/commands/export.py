@@ -6,16 +6,14 @@ One linearizable read shows the keys at one index. The file is written atomicall
 from __future__ import annotations
 
 import importlib.metadata
-import os
-import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
+from kvraft.outputfile import OutputError, OutputFile
 from kvraft_cli.extracommand import (
     Parser,
     Settings,
@@ -60,19 +58,18 @@ def add_arguments(parser: Parser) -> None:
 
 
 async def run(context: Context, settings: Settings) -> int:
-    with closing(Progress(context, settings.quiet)) as progress:
+    with closing(Progress(context, settings.quiet)) as progress, _output_errors():
+        output = OutputFile(settings.output, context.stdout)
         async with connect(context) as client:
             head, records = await _read(client, settings, progress)
         lines = encode(head, _counted(records, progress))
-        if settings.output == "-" and context.stdout.isatty():
+        if output.is_stdout and context.stdout.isatty():
             progress.close()  # the bar would stand in the first line
             context.stdout.writelines(line.decode() for line in lines)
-        elif settings.output == "-":
-            with _telling("--output: cannot write"):
-                context.stdout.buffer.writelines(lines)
-                context.stdout.buffer.flush()
         else:
-            _write(settings.output, lines)
+            with output.open() as write:
+                for line in lines:
+                    write(line)
     _report(context, settings, head, records)
     return 0
 
@@ -138,44 +135,14 @@ def _counted(records: Sequence[KeyRecord], progress: Progress) -> Iterator[KeyRe
         yield record
 
 
-def _write(output: str, lines: Iterable[bytes]) -> None:
-    # A link stays one; a pipe or a device (/dev/null) is written to and never replaced.
-    path = Path(os.path.realpath(output))
-    if not output or path.is_dir():
-        raise Trouble(f"--output: {output!r} is a directory or nothing; name a file in it")
-    if path.exists() and not path.is_file():
-        with _telling(f"--output: cannot write {output}"), path.open("wb") as file:
-            file.writelines(lines)
-        return
-    directory = path.parent
-    with _telling(f"--output: cannot write to {directory}"):
-        handle, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".part", dir=directory)
-    try:
-        with _telling(f"--output: cannot write {path}"):
-            with open(handle, "wb") as file:
-                file.writelines(lines)
-                file.flush()
-                os.fsync(file.fileno())
-            os.replace(name, path)
-    except BaseException:
-        os.unlink(name)
-        raise
-    handle = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-
-
 @contextmanager
-def _telling(what: str) -> Iterator[None]:
-    """An error of the system ends the command with these words and its own."""
+def _output_errors() -> Iterator[None]:
     try:
         yield
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        raise Trouble(f"{what}: {(error.strerror or str(error)).lower()}") from None
+    except OutputError as error:
+        if isinstance(error.__cause__, BrokenPipeError):
+            raise error.__cause__ from None
+        raise Trouble(f"--output: {error}") from None
 
 
 def _report(

@@ -1,4 +1,4 @@
-"""The order in which endpoints count, and URLs as Go reads them."""
+"""URLs as Go reads them."""
 
 import posixpath
 
@@ -6,97 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.dialling.services import Service
-from kvraft_cli import endpoints
 from kvraft_cli.endpoints import (
-    DEFAULT,
     UrlError,
-    chosen,
     clean_path,
     encode_form,
     escape_path,
-    given_endpoints,
     parse_url,
     with_scheme,
 )
 from kvraft_cli.errors import ConfigError
-from kvraft_cli.flags import parse
-from kvraft_cli.table import GLOBAL_FLAGS
-
-NAMES = (
-    ("flag", "endpoints"),
-    ("variable", "ETCDCTL_ENDPOINTS"),
-    ("flag", "endpoint"),
-    ("variable", "ETCDCTL_ENDPOINT"),
-    ("flag", "peers"),
-    ("variable", "ETCDCTL_PEERS"),
-)
-
-
-def options(*words):
-    parsed = parse(GLOBAL_FLAGS, words)
-    assert parsed.error is None
-    return parsed.flags
-
-
-@given(st.lists(st.sampled_from(["", "set"]), min_size=6, max_size=6))
-def test_the_first_name_that_is_not_empty_counts(given_values):
-    words = []
-    environ = {}
-    expected = DEFAULT
-    for (kind, name), value in reversed(list(zip(NAMES, given_values, strict=True))):
-        text = f"http://{kind}-{name.lower().replace('_', '-')}" if value else ""
-        expected = text or expected
-        if kind == "flag":
-            words.append(f"--{name}={text}")
-        else:
-            environ[name] = text
-    assert chosen(options(*words), environ) == expected
-
-
-def no_records(domain):
-    assert domain == "example.com"
-    return []
-
-
-def test_a_domain_comes_first_but_may_know_nothing():
-    urls = given_endpoints(
-        options("-D", "example.com"), {}, lambda domain: [f"https://a.{domain}:1", "http://b:2"]
-    )
-    assert list(map(str, urls)) == ["https://a.example.com:1", "http://b:2"]
-    login = options("-D", "x", "-u", "al:pw")
-    assert list(map(str, given_endpoints(login, {}, lambda _: ["https://a", "http://b"]))) == [
-        "https://a"
-    ]
-    assert len(given_endpoints(login, {}, lambda _: ["http://a", "http://b"])) == 2
-    variable = {"ETCDCTL_DISCOVERY_SRV": "example.com", "ETCDCTL_PEERS": "http://p"}
-    assert list(map(str, given_endpoints(options(), variable, no_records))) == ["http://p"]
-
-
-@pytest.mark.parametrize(
-    "failing", ["", "etcd-client", "etcd-client-ssl", "etcd-client-ssl etcd-client"]
-)
-def test_service_records(failing, monkeypatch):
-    def look_up(name):
-        service, _, domain = name.removeprefix("_").partition("._tcp.")
-        if service in failing.split():
-            raise LookupError(f"lookup {name}: no such host")
-        return [Service(f"{service}.{domain}.", 2379, 1, 1)]
-
-    monkeypatch.setattr("kvraft.dialling.services.look_up", look_up)
-    if " " in failing:
-        with pytest.raises(ConfigError) as caught:
-            endpoints.look_up_service("d.e")
-        assert caught.value.text == (
-            "dns lookup errors: lookup _etcd-client-ssl._tcp.d.e: no such host"
-            " and lookup _etcd-client._tcp.d.e: no such host\n"
-        )
-        assert caught.value.code == 1
-        return
-    expected = ["https://etcd-client-ssl.d.e:2379", "http://etcd-client.d.e:2379"]
-    if failing:
-        del expected[failing == "etcd-client"]
-    assert endpoints.look_up_service("d.e") == expected
 
 
 @pytest.mark.parametrize(

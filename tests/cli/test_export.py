@@ -82,12 +82,21 @@ def test_export_replaces_files_only(source, tmp_path):
     assert Path("/dev/full").is_char_device()
 
 
+def test_the_password_prompt_is_not_part_of_an_export(source):
+    ran = source.ctl("--username", "root", "export", "-q", typed=b"secret\n")
+    assert (ran.code, ran.err) == (0, "Password: \n")
+    assert json.loads(ran.out.splitlines()[0])["kvraft_export"] == 1
+
+
 def test_export_names_the_argument_that_is_wrong(source):
     for words, text in (
         (["/nope"], "kvraftctl export: KEY: there is no key /nope; "),
         (["--hidden", "/_no"], "kvraftctl export: --hidden: there is no key /_no; "),
-        (["-o", ""], "kvraftctl export: --output: '' is a directory or nothing; name a file in it"),
-        (["-o", "/no/such/place"], "kvraftctl export: --output: cannot write to /no/such: no such"),
+        (["-o", ""], "kvraftctl export: --output: '' is a directory or empty; name a file"),
+        (
+            ["-o", "/no/such/place"],
+            "kvraftctl export: --output: cannot write /no/such/place: no such",
+        ),
         (["/a/../b"], "argument key: '/a/../b' has to be a key without `..`\nsee: "),
         (["--outputt"], "unrecognized arguments: --outputt\nsee: kvraftctl export --help\n"),
     ):

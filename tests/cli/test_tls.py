@@ -11,7 +11,7 @@ import pytest
 from kvraft_cli.endpoints import parse_url
 from kvraft_cli.errors import ConfigError, TransportError
 from kvraft_cli.http import Transport
-from kvraft_cli.tls import TlsFiles, check, make_context
+from kvraft_cli.tls import TlsFiles, make_context
 from tests.scripted import Stub, answer
 from tests.transport.authority import Authority
 
@@ -52,17 +52,17 @@ def refused(call):
 
 def test_files_that_do_not_go_together(files, tmp_path):
     both = "KeyFile and CertFile must both be present"
-    assert refused(lambda: check(TlsFiles("none", "c", ""))) == f"{both}[key: , cert: c]"
-    assert refused(lambda: check(TlsFiles("", "", "k"))) == f"{both}[key: k, cert: ]"
+    assert refused(lambda: make_context(TlsFiles("none", "c", ""))) == f"{both}[key: , cert: c]"
+    assert refused(lambda: make_context(TlsFiles("", "", "k"))) == f"{both}[key: k, cert: ]"
     none = str(tmp_path / "none")
     missing = f"open {none}: no such file or directory"
-    assert refused(lambda: check(TlsFiles("", none, "k"))) == missing
-    assert refused(lambda: check(TlsFiles("", files.cert, none))) == missing
-    assert refused(lambda: check(TlsFiles(none, "", ""))) == missing
-    assert refused(lambda: check(TlsFiles(str(tmp_path), "", ""))) == (
+    assert refused(lambda: make_context(TlsFiles("", none, "k"))) == missing
+    assert refused(lambda: make_context(TlsFiles("", files.cert, none))) == missing
+    assert refused(lambda: make_context(TlsFiles(none, "", ""))) == missing
+    assert refused(lambda: make_context(TlsFiles(str(tmp_path), "", ""))) == (
         f"read {tmp_path}: is a directory"
     )
-    check(TlsFiles("", "", ""))
+    make_context(TlsFiles("", "", ""))
 
 
 def test_files_that_hold_something_else(files, tmp_path):

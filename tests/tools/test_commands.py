@@ -5,7 +5,11 @@ import base64
 import contextlib
 import io
 import itertools
+import os
+import shlex
 import signal
+import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,6 +20,7 @@ from kvraft.api.port import ClientPort
 from kvraft.auth.model import User, stored_user, user_record, user_record_json
 from kvraft.errors import Corrupt
 from kvraft.program.refusal import StartRefused
+from kvraft.replica.replica import TIMED_OUT
 from kvraft.start import settings
 from kvraft.start.initialstate import open_member
 from kvraft.start.replay import census_of
@@ -26,9 +31,11 @@ from kvraft.store.event import Event
 from kvraft.store.request import Op, Request
 from kvraft.tools import backup, newcluster
 from kvraft.tools import commands as tools
+from tests.cli.conftest import closed_url
 from tests.scripted import Stub, answer, breaks, says, sends
 from tests.server import directories
 from tests.server.inprocess import running
+from tests.transport.authority import Authority
 
 THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
 URLS = dict(part.split("=") for part in THREE.split(","))
@@ -104,7 +111,7 @@ def test_a_backup_asks_the_cluster_that_kvraftctl_asks(run, monkeypatch):
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "http://")
     refused = run("backup", "--out", "x")
     assert refused.code == 2
-    assert "ETCDCTL_ENDPOINTS: 'http://' is no URL of a member" in refused.err
+    assert "ETCDCTL_ENDPOINTS: 'http://' is not a URL" in refused.err
 
 
 # --- verify ---------------------------------------------------------------------------------
@@ -401,7 +408,7 @@ async def test_a_backup_of_a_running_member(tmp_path, capsys):
             await asyncio.gather(*(member.put(f"k{number}", b"v" * 500) for number in keys))
         index = member.replica.store.index
         out = tmp_path / "x.backup"
-        words = ["--endpoint", f" http://127.0.0.1:1 , {url}/ ,", "--out", str(out)]
+        words = ["--endpoint", f" {closed_url()} , {url}/ ,", "--out", str(out)]
         saving = asyncio.create_task(asyncio.to_thread(tools.backup, words))
         late = 0
         while not saving.done():
@@ -488,7 +495,7 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
     words = ("backup", "--endpoint", server.url, "--out", tmp_path / "x")
     for status, body, text in (
         (401, b'{"message":"Insufficient credentials"}', "the name or password is wrong, or"),
-        (404, b"404 page not found\n", "is it a kvraft member?"),
+        (404, b"404 page not found\n", "is it the client URL of a kvraft member?"),
         (503, b'{"message":"2 backups are being sent already"}', "2 backups are being sent"),
     ):
         server.act = says(status, body)
@@ -500,8 +507,93 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
     assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
     server.act = says(401, b'{"message":"Insufficient credentials"}')
     assert "auth is on: give --user root" in run(*words).err
-    assert "no URL" in run("backup", "--endpoint", "10.0.0.1:2379", "--out", "x").err
-    assert "refused" in run("backup", "--endpoint", "http://127.0.0.1:1", "--out", "x").err
+    assert "not a URL" in run("backup", "--endpoint", "10.0.0.1:2379", "--out", "x").err
+    assert "refused" in run("backup", "--endpoint", closed_url(), "--out", "x").err
+
+
+@pytest.mark.parametrize("source", ["--endpoint", "--data-dir"])
+def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, server, source):
+    server.act = sends(sent(saved.read_bytes()))
+    place = server.url if source == "--endpoint" else tmp_path / "d"
+    words = [sys.executable, "-m", "kvraft", "backup", source, place, "--out", "-"]
+    done = subprocess.run(words, capture_output=True, check=True, cwd=tmp_path)
+    assert done.stderr.startswith(b"saved -: etcd index")
+    (tmp_path / "piped").write_bytes(done.stdout)
+    assert newcluster.prove(PosixFiles(), str(tmp_path / "piped")).census.keys == 31
+    with open("/dev/full", "wb") as full:
+        done = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, check=False)
+    assert done.returncode == 1
+    assert done.stderr == b"kvraft: cannot write standard output: no space left on device\n"
+
+
+def test_a_stream_is_verified_and_never_gets_a_second_attempt(run, tmp_path, saved, server):
+    whole = saved.read_bytes()
+    words = ("backup", "--endpoint", f"{server.url},{server.url}", "--out")
+    server.act = sends(sent(flipped(whole, 500)))
+    assert "checksum" in run(*words, os.devnull).err
+    server.act = breaks(sent(whole)[:-100])
+    for out, attempts in ((os.devnull, 1), (tmp_path / "y", 2)):
+        server.seen.clear()
+        assert (run(*words, out).code, len(server.seen)) == (1, attempts)
+
+
+def test_a_terminal_gets_no_backup(run, tmp_path, saved, monkeypatch):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    refused = run("backup", "--data-dir", tmp_path / "d", "--out", "-")
+    assert (refused.code, refused.out, "terminal" in refused.err) == (1, "", True)
+
+
+def hinted(failed):
+    """The words of the command in the last hint."""
+    assert failed.code == 1
+    return shlex.split(failed.err.split("`")[-2])[1:]
+
+
+def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, monkeypatch):
+    authority = Authority(tmp_path)
+    client = authority.issue("client")
+    monkeypatch.chdir(tmp_path)
+    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context()) as stub:
+        Path("CA.pem").write_bytes(authority.file.read_bytes())
+        assert run(*hinted(run("backup", "-C", stub.url, "--out", "y"))).code == 0
+    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context(ask=True)) as stub:
+        given = {"ca": authority.file, "cert": client.cert_file, "key": client.key_file}
+        for names in (("--ca-file", "--cert-file", "--key-file"), ("--cacert", "--cert", "--key")):
+            flags = itertools.chain(*zip(names, given.values(), strict=True))
+            assert run("backup", "--endpoints", stub.url, *flags, "--out", "y").code == 0
+        Path("both").write_text(
+            Path(client.cert_file).read_text() + Path(client.key_file).read_text()
+        )
+        monkeypatch.setenv("ETCDCTL_PEERS", stub.url)
+        monkeypatch.setenv("ETCDCTL_CA_FILE", str(authority.file))
+        assert run("backup", "--cert", "both", "--out", "y").code == 0
+        monkeypatch.setenv("ETCDCTL_CERT_FILE", client.cert_file)
+        monkeypatch.setenv("ETCDCTL_KEY_FILE", client.key_file)
+        assert run("backup", "--no-sync", "--timeout", "1m", "--out", "y").code == 0
+
+
+def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
+    server.act = sends(sent(saved.read_bytes()))
+    url = f"http://root:p%40ss@{server.host}/behind/proxy/"
+    assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
+    assert str(server.seen[0]) == "GET /behind/proxy/v2/admin/backup?quorum=true"
+    assert base64.b64decode(server.seen[0].headers["authorization"][6:]) == b"root:p@ss"
+    late = run("backup", "--endpoint", url, "--total-timeout", "1ns", "--out", tmp_path / "y")
+    assert "--total-timeout exceeded" in late.err
+    assert "p%40ss" not in late.err
+
+
+def test_without_a_quorum_the_hint_saves_what_the_member_has(run, tmp_path, saved, monkeypatch):
+    def answering(seen):
+        if "quorum" in seen.target:
+            return answer(503, {"message": TIMED_OUT})
+        return sent(saved.read_bytes())
+
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
+    with Stub(answering) as stub:
+        failed = run("backup", "-C", stub.url, "-u", "root:secret", "--out", tmp_path / "y z")
+        assert "secret" not in failed.err
+        assert run(*hinted(failed)).code == 0
 
 
 def test_progress_is_for_terminals(run, tmp_path, saved, server, monkeypatch):

@@ -1,0 +1,68 @@
+"""Which cluster a command connects to, according to etcdctl's flags and variables.
+
+`kvraftctl` and `kvraft backup` parse their command lines differently, but both resolve them here.
+Loaded by every `kvraftctl` command, so it imports as little as possible.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kvraft.client.cleartext import as_safe_as
+
+DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
+# Flag and variable of each name, the newest first: the first that is not empty counts.
+PRECEDENCE: Final = (
+    ("endpoints", "ETCDCTL_ENDPOINTS"),
+    ("endpoint", "ETCDCTL_ENDPOINT"),
+    ("peers", "ETCDCTL_PEERS"),
+)
+
+FlagValue = Callable[[str], str]
+"""Returns the value of a flag, given its long name; empty if the flag is not set."""
+
+
+def endpoints(flag: FlagValue, environ: Mapping[str, str]) -> tuple[str, list[str]]:
+    """The flag or variable that names the endpoints, and their URLs, which are not validated.
+
+    Raises LookupError if a discovery domain cannot be resolved.
+    """
+    domain = flag("discovery-srv") or environ.get("ETCDCTL_DISCOVERY_SRV", "")
+    if domain and (urls := look_up_service(domain)):
+        # A domain that offers both schemes does not want passwords in clear text.
+        return "--discovery-srv", as_safe_as(urls, urls) if flag("username") else urls
+    for name, variable in PRECEDENCE:
+        for origin, text in ((f"--{name}", flag(name)), (variable, environ.get(variable))):
+            if text:
+                return origin, text.split(",")
+    return "--endpoints", DEFAULT_ENDPOINTS.split(",")
+
+
+def tls_files(flag: FlagValue, environ: Mapping[str, str]) -> list[str]:
+    """The paths of the CA bundle, the certificate and the key; empty where none is set."""
+    return [
+        flag(f"{name}-file") or environ.get(f"ETCDCTL_{name.upper()}_FILE", "")
+        for name in ("ca", "cert", "key")
+    ]
+
+
+def look_up_service(domain: str) -> list[str]:
+    """Client URLs from the SRV records of a domain, encrypted ones first; perhaps none.
+
+    Raises LookupError if neither kind of record can be resolved.
+    """
+    from kvraft.dialling.services import look_up
+
+    urls: list[str] = []
+    errors: list[str] = []
+    for service, scheme in (("etcd-client-ssl", "https"), ("etcd-client", "http")):
+        try:
+            found = look_up(f"_{service}._tcp.{domain}")
+        except LookupError as error:
+            errors.append(str(error.args[0]))
+            continue
+        urls += [f"{scheme}://{each.host}:{each.port}" for each in found]
+    if len(errors) > 1:
+        raise LookupError(f"dns lookup errors: {errors[0]} and {errors[1]}")
+    return urls

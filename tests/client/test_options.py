@@ -1,0 +1,79 @@
+"""The order in which flags, variables and DNS name the endpoints."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.client import options
+from kvraft.client.options import DEFAULT_ENDPOINTS
+from kvraft.dialling.services import Service
+from kvraft_cli.context import Context
+from kvraft_cli.errors import ConfigError
+from kvraft_cli.flags import parse
+from kvraft_cli.table import GLOBAL_FLAGS
+
+NAMES = (
+    ("flag", "endpoints"),
+    ("variable", "ETCDCTL_ENDPOINTS"),
+    ("flag", "endpoint"),
+    ("variable", "ETCDCTL_ENDPOINT"),
+    ("flag", "peers"),
+    ("variable", "ETCDCTL_PEERS"),
+)
+
+
+def chosen(*words, environ=None):
+    parsed = parse(GLOBAL_FLAGS, words)
+    assert parsed.error is None
+    return options.endpoints(parsed.flags.string, environ or {})[1]
+
+
+@given(st.lists(st.sampled_from(["", "set"]), min_size=6, max_size=6))
+def test_the_first_name_that_is_not_empty_counts(given_values):
+    words = []
+    environ = {}
+    expected = DEFAULT_ENDPOINTS
+    for (kind, name), value in reversed(list(zip(NAMES, given_values, strict=True))):
+        text = f"http://{kind}-{name.lower().replace('_', '-')}" if value else ""
+        expected = text or expected
+        if kind == "flag":
+            words.append(f"--{name}={text}")
+        else:
+            environ[name] = text
+    assert ",".join(chosen(*words, environ=environ)) == expected
+
+
+def test_a_domain_comes_first_but_may_know_nothing(monkeypatch):
+    records = {"both": ["https://a:1", "http://b:2"], "plain": ["http://a", "http://b"], "none": []}
+    monkeypatch.setattr(options, "look_up_service", records.__getitem__)
+    assert chosen("-D", "both") == records["both"]
+    assert chosen("-D", "both", "-u", "al:pw") == ["https://a:1"]
+    assert chosen("-D", "plain", "-u", "al:pw") == records["plain"]
+    variables = {"ETCDCTL_DISCOVERY_SRV": "none", "ETCDCTL_PEERS": "http://p"}
+    assert chosen(environ=variables) == ["http://p"]
+
+
+@pytest.mark.parametrize(
+    "failing", ["", "etcd-client", "etcd-client-ssl", "etcd-client-ssl etcd-client"]
+)
+def test_service_records(failing, monkeypatch):
+    def look_up(name):
+        service, _, domain = name.removeprefix("_").partition("._tcp.")
+        if service in failing.split():
+            raise LookupError(f"lookup {name}: no such host")
+        return [Service(f"{service}.{domain}.", 2379, 1, 1)]
+
+    monkeypatch.setattr("kvraft.dialling.services.look_up", look_up)
+    if " " in failing:
+        with pytest.raises(ConfigError) as caught:
+            Context(parse(GLOBAL_FLAGS, ["-D", "d.e"]).flags, {}, None, None, None).endpoints()
+        assert caught.value.text == (
+            "dns lookup errors: lookup _etcd-client-ssl._tcp.d.e: no such host"
+            " and lookup _etcd-client._tcp.d.e: no such host\n"
+        )
+        assert caught.value.code == 1
+        return
+    expected = ["https://etcd-client-ssl.d.e:2379", "http://etcd-client.d.e:2379"]
+    if failing:
+        del expected[failing == "etcd-client"]
+    assert options.look_up_service("d.e") == expected
