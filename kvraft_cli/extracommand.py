@@ -235,6 +235,8 @@ def add_hidden(parser: Parser, text: str) -> None:
     parser.add_argument(
         "--hidden", action="append", default=[], type=parse_key, metavar="KEY", help=text
     )
+    skip = "do not include the hidden keys of fleet, locks, elections and discovery by default"
+    add_switch(parser, "--no-auto-hidden", skip)
 
 
 def add_side(parser: Parser, side: str) -> None:
