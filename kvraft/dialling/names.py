@@ -12,6 +12,7 @@ A client that fails to connect casts `doubt` on a name: a host may have moved.
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import threading
 import time
@@ -50,8 +51,12 @@ class HostNames:
     def __init__(self, ask: Ask = ask_system, now_s: Callable[[], float] = time.monotonic) -> None:
         self._ask = ask
         self._now_s = now_s
-        self._lock = threading.Lock()
         self._kept: dict[str, _Kept] = {}
+        self.forget_threads()
+
+    def forget_threads(self) -> None:
+        """Start without running lookups; a fork inherits them, but not their threads."""
+        self._lock = threading.Lock()
         self._asked: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not answered yet
         self._waiting: deque[str] = deque()  # those of them that no thread has taken
         self._threads = 0
@@ -154,6 +159,7 @@ class HostNames:
 
 NAMES: Final = HostNames()
 """What this process knows."""
+os.register_at_fork(after_in_child=NAMES.forget_threads)
 
 
 def _with_zone(address: tuple[Any, ...]) -> str:
