@@ -30,8 +30,10 @@ class Timeouts(NamedTuple):
     def check(self) -> None:
         """Raises ValueError."""
         for name, value in self._asdict().items():
-            if value is not None and value <= 0:
-                raise ValueError(f"{name} must be positive, not {value}")
+            if value is None and name == "attempt_timeout_s":
+                continue
+            if not (isinstance(value, int | float) and value > 0):
+                raise ValueError(f"{name} must be positive, not {value!r}; give it in seconds")
 
 
 class _Call:
