@@ -20,7 +20,6 @@ Pure: lines in, values out.
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import json
 import re
@@ -39,6 +38,9 @@ ON_PURPOSE: Final = "or say --edited if that was on purpose"
 _ESCAPED: Final = re.compile("[\x85\u2028\u2029\ud800-\udfff]")
 
 _JSON: Final = json.JSONDecoder()
+_COMPACT: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+_SPACE: Final = re.compile(r"[\s\ufeff]*")
+_SPACE_IN_ARRAY: Final = re.compile(r"[\s\ufeff\[,\]]*")
 _KEY: Final = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[^/]+)+").fullmatch
 
 
@@ -124,7 +126,7 @@ def _record_document(record: KeyRecord) -> dict[str, Any]:
 
 
 def _line(document: dict[str, Any]) -> bytes:
-    text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+    text = _COMPACT.encode(document)
     return _ESCAPED.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode() + b"\n"
 
 
@@ -133,8 +135,8 @@ def read(lines: Iterable[bytes], *, edited: bool = False) -> tuple[ExportHead, I
 
     Only when the records have ended is the file known to be whole: until then nothing may be done
     with them that cannot be undone. Editors and transfers change how a file is written and not
-    what it says: line ends, blank lines, a mark at its beginning, the spacing of JSON. With
-    `edited` what it says may have been changed, too.
+    what it says: line ends, a byte order mark, the layout of JSON (as by `jq .` or `jq -s .`).
+    With `edited` what it says may have been changed, too.
     """
     documents = _read_documents(lines)
     first = next(documents, None)
@@ -146,21 +148,18 @@ def read(lines: Iterable[bytes], *, edited: bool = False) -> tuple[ExportHead, I
 
 
 class _Digest:
-    """The digest of the lines as they are, and as `encode` would write them if that differs."""
+    """The digest of the lines as they are, and as `encode` would write them."""
 
     def __init__(self, line: bytes, head: ExportHead) -> None:
-        written = _line(_head_document(head))
         self._as_read = hashlib.sha256(line)
-        self._as_written = None if line == written else hashlib.sha256(written)
+        self._as_written = hashlib.sha256(_line(_head_document(head)))
 
     def add(self, line: bytes, record: KeyRecord) -> None:
         self._as_read.update(line)
-        if self._as_written is not None:
-            self._as_written.update(_line(_record_document(record)))
+        self._as_written.update(_line(_record_document(record)))
 
     def matches(self, digest: object) -> bool:
-        found = (self._as_read, self._as_written)
-        return any(each is not None and each.hexdigest() == digest for each in found)
+        return digest in (self._as_read.hexdigest(), self._as_written.hexdigest())
 
 
 def _records(
@@ -199,23 +198,61 @@ def _records(
 
 
 def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[str, Any]]]:
-    """Each line as JSON, with its number and its bytes without the changes of editors."""
-    for number, raw in enumerate(lines, 1):
-        text = (raw.removeprefix(codecs.BOM_UTF8) if number == 1 else raw).strip()
-        if not text:
+    """Each JSON document, with the number of its first line and its own bytes.
+
+    A document may span lines or share one, and all may be the items of one array.
+    """
+    text, number, between, retry_size = "", 1, _SPACE, 0  # `text` begins in line `number`
+    is_first = True
+    for raw in chain(lines, (None,)):
+        text += _decoded(raw or b"", text, number)
+        if raw is not None and len(text) < retry_size:
             continue
-        try:
-            document = _JSON.decode(text.decode("utf-8", "surrogatepass"))
-        except (ValueError, RecursionError) as error:  # the latter: nested without an end
-            if not raw.endswith(b"\n"):
-                reason = "the file is truncated within this line"
-                raise BadExport(number, reason, "export or copy it again") from None
-            raise BadExport(
-                number, f"no JSON ({error})", "it has to be a file of `export`"
-            ) from None
-        if not isinstance(document, dict):
-            raise BadExport(number, "no JSON object", "it has to be a file of `export`")
-        yield number, text + b"\n", document
+        end = 0
+        while (start := _skip(between, text, end)) < len(text):
+            if is_first and text[start] == "[":
+                between = _SPACE_IN_ARRAY
+                continue
+            is_first = False
+            line = number + text.count("\n", end, start)
+            try:
+                document, stop = _JSON.raw_decode(text, start)
+            except (ValueError, RecursionError) as error:  # the latter: nested without an end
+                place = getattr(error, "pos", start)
+                if raw is not None and place == len(text):
+                    break  # it continues in the next line
+                line += text.count("\n", start, place)
+                reason = f"invalid JSON ({getattr(error, 'msg', error)})"
+                raise _unreadable(line, reason, "\n" not in text[place:]) from None
+            if not isinstance(document, dict):
+                raise BadExport(line, "no JSON object", "it has to be a file of `export`")
+            yield line, text[start:stop].encode("utf-8", "surrogatepass") + b"\n", document
+            number, end = line + text.count("\n", start, stop), stop
+        number += text.count("\n", end, start)
+        text = text[start:]
+        retry_size = 2 * len(text)  # to parse again after each line would take quadratic time
+
+
+def _skip(pattern: re.Pattern[str], text: str, place: int) -> int:
+    found = pattern.match(text, place)
+    return found.end() if found else place
+
+
+def _decoded(raw: bytes, before: str, number: int) -> str:
+    """A line as text; it follows `before`, which begins in line `number`."""
+    try:
+        return raw.decode("utf-8", "surrogatepass")
+    except UnicodeDecodeError as error:
+        is_cut = error.reason == "unexpected end of data"
+        raise _unreadable(number + before.count("\n"), str(error), is_cut) from None
+
+
+def _unreadable(number: int, reason: str, is_cut: bool) -> BadExport:
+    if is_cut:
+        return BadExport(
+            number, "the file is truncated within this line", "export or copy it again"
+        )
+    return BadExport(number, reason, "it has to be a file of `export`, saved as UTF-8")
 
 
 def _head(document: dict[str, Any], number: int) -> ExportHead:

@@ -106,8 +106,8 @@ def with_line(number, text):
         (1, '{"kvraft_export": 1}', "no `time`"),
         (1, '{"kvraft_export": 1, "time": 1, "etcd_index": "7"}', "whole number"),
         (2, "[]", "no JSON object"),
-        (2, "{", "no JSON"),
-        (2, "[" * 100_000, "no JSON"),
+        (2, "{", "line 3: invalid JSON"),
+        (2, "[" * 100_000, "line 2: invalid JSON"),
         (2, '{"key": "a", "value": ""}', "'a' is no key"),
         (2, '{"key": "/", "dir": true}', "'/' is no key"),
         (2, '{"key": "/a//b", "value": ""}', "is no key"),
@@ -141,6 +141,33 @@ def test_a_changed_value_is_noticed():
         decode(changed[:-1], edited=True)
 
 
+def indented():
+    """The file after `jq -S .`."""
+    documents = (json.dumps(json.loads(line), indent=2, sort_keys=True) for line in lines())
+    return "".join(f"{text}\n" for text in documents).encode()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        (b'"x"', b'"y"', "line 34: the digest"),
+        (b'"x"', b"x", "line 16: invalid JSON"),
+        (b'"x"', b'"\xfc"', "line 16: .* byte 0xfc .* saved as UTF-8"),
+        (b'"/d"', b'"/a"', "line 18: the key /a occurs twice"),
+    ],
+)
+def test_errors_in_a_reformatted_file_name_the_line(old, new, message):
+    with pytest.raises(BadExport, match=message):
+        decode(indented().replace(old, new).splitlines(keepends=True))
+
+
+def test_a_reformatted_file_that_is_cut_anywhere_is_truncated():
+    whole = indented().rstrip()
+    for size in range(1, len(whole)):
+        with pytest.raises(BadExport, match="truncated"):
+            decode(whole[:size].splitlines(keepends=True))
+
+
 def test_how_a_file_is_written_does_not_matter():
     """Editors, transfers and tools write the same content in other ways."""
     whole = b"".join(lines())
@@ -152,6 +179,12 @@ def test_how_a_file_is_written_does_not_matter():
         whole.replace(b"\n", b"\n\n"),
         whole.removesuffix(b"\n"),
         b"".join(spaced),
+        b"".join([lines()[0], *spaced[1:]]),
+        whole.replace(b"\n", b""),
+        indented(),
+        indented().replace(b"\n", b"\r\n"),
+        json.dumps(list(map(json.loads, lines())), indent="\t").encode(),
+        json.dumps(list(map(json.loads, lines()))).encode(),
     ):
         assert same != whole
         assert decode(same.splitlines(keepends=True)) == (HEAD, RECORDS)
