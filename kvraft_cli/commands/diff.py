@@ -26,6 +26,7 @@ from kvraft_cli.extracommand import (
     shortened,
 )
 from kvraft_cli.mirror import targetwrites
+from kvraft_cli.mirror.coverage import find_hidden, left_behind
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
 
 if TYPE_CHECKING:
@@ -35,7 +36,8 @@ if TYPE_CHECKING:
 EPILOG: Final = """\
 SOURCE and TARGET are client URLs, several of one cluster separated by commas, and are used as they
 are. Each tree is read as a majority agrees, the two at about the same moment: on servers that are
-being written, what is on its way counts as different. Indices are not compared.
+being written, what is on its way counts as different. Indices, users and roles are not compared.
+Of the hidden keys, those of fleet, locks, elections and discovery are; name others with --hidden.
 
   - /key "value"           only the source has it
   + /key "value"           only the target has it
@@ -72,17 +74,24 @@ async def run(context: Context, settings: Settings) -> int:
         connect_side(context, settings, "source", login_at(context, settings, "source")) as source,
         connect_side(context, settings, "target", login_at(context, settings, "target")) as target,
     ):
-        for root in (settings.prefix, *settings.hidden):
+        roots = [settings.prefix, *settings.hidden]
+        if not settings.no_auto_hidden:
+            for side, client in (("SOURCE", source), ("TARGET", target)):
+                roots += await naming(side, find_hidden(client, roots))
+        for root in roots:
             ours, theirs = await _read(source, target, root)
             if not (ours or theirs or root == "/"):
                 argument = "--prefix" if root == settings.prefix else "--hidden"
                 raise Trouble(f"{argument}: neither SOURCE nor TARGET has a key {root}")
             read.append((ours, theirs))
+        omitted = [] if settings.quiet else await left_behind(source, target, roots)
     tolerance_s = float("inf") if settings.ignore_ttl else settings.tolerance
     found = (each for trees in read for each in compare(*trees, tolerance_s))
     count = _show(context, settings, found)
     if not settings.quiet:
         context.stdout.flush()
+        for text in omitted:
+            say(context.stderr, f"not compared: {text}")
         keys = amount(sum(len(ours) for ours, _ in read), "key")
         what = amount(count, "difference") if count else "no difference"
         say(context.stderr, f"{what}; {keys} at the source")

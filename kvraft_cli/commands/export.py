@@ -27,6 +27,7 @@ from kvraft_cli.extracommand import (
     say,
 )
 from kvraft_cli.jsonstream import Unusual
+from kvraft_cli.mirror.coverage import find_hidden, left_behind
 from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode, in_order, records_of
 from kvraft_cli.mirror.listing import RecordListing
 from kvraft_cli.mirror.tree import REPLACEMENT
@@ -38,12 +39,13 @@ if TYPE_CHECKING:
 EPILOG: Final = """\
 The file has a head, one line of JSON for each key, and an end with a count and a digest. It is for
 you alone (mode 0600), since values may be secrets. Listings do not show hidden keys (a component
-begins with `_`): name them with --hidden.
+begins with `_`). Those of fleet, locks, elections and discovery are included; name others with
+--hidden. Users and roles are not exported.
 
 examples:
   kvraftctl export -o etcd.json                        all keys
   kvraftctl export /config -o config.json              what is below /config
-  kvraftctl export --hidden /_coreos.com -o all.json   hidden keys, too
+  kvraftctl export --hidden /_private -o all.json      a hidden key, too
   kvraftctl export | gzip > etcd.json.gz               to stdout
 
 exit codes: 0 written; 2 bad arguments, no server, or the file cannot be written (nothing is left)
@@ -61,7 +63,10 @@ async def run(context: Context, settings: Settings) -> int:
     with closing(Progress(context, settings.quiet)) as progress, _output_errors():
         output = OutputFile(settings.output, context.stdout)
         async with connect(context) as client:
+            if not settings.no_auto_hidden:
+                settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
             head, records = await _read(client, settings, progress)
+            omitted = await left_behind(client, None, (settings.key, *settings.hidden))
         lines = encode(head, _counted(records, progress))
         if output.is_stdout and context.stdout.isatty():
             progress.close()  # the bar would stand in the first line
@@ -70,6 +75,8 @@ async def run(context: Context, settings: Settings) -> int:
             with output.open() as write:
                 for line in lines:
                     write(line)
+    for text in () if settings.quiet else omitted:
+        say(context.stderr, f"not exported: {text}")
     _report(context, settings, head, records)
     return 0
 

@@ -38,6 +38,7 @@ from kvraft_cli.extracommand import (
     naming,
     say,
 )
+from kvraft_cli.mirror.coverage import WELL_KNOWN, find_hidden, left_behind, unlisted
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.status import DIFFERENCE
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
@@ -61,6 +62,9 @@ What is deleted or expires at the source while the mirror runs goes at the targe
 with all that the target has in it. Other keys that only the target has stay, unless --delete is
 given. Nothing outside the prefix is touched.
 
+No listing shows hidden keys (`_name`). Those of fleet, locks, elections and discovery are copied;
+name others with --hidden. Users and roles are not copied: the verdict names the missing ones.
+
 TTLs: while the mirror runs, copies live --grace seconds longer than their originals, since nobody
 is told when an original is refreshed; their end is followed as it happens. Indices (modifiedIndex,
 X-Etcd-Index) are the target's own: programs that remember one have to read anew.
@@ -69,7 +73,7 @@ examples:
   kvraftctl sync --dry-run http://10.0.0.4:2379 http://10.0.0.1:2379
   kvraftctl sync http://10.0.0.4:2379 http://10.0.0.1:2379,http://10.0.0.2:2379
   kvraftctl sync --once --prefix /config --merge http://old:2379 http://new:2379
-  kvraftctl sync --hidden /_coreos.com http://old:2379 http://new:2379
+  kvraftctl sync --hidden /_private http://old:2379 http://new:2379
 
 exit codes: 0 identical (with --dry-run: the plan is shown); 1 not identical in the end; 2 bad
 arguments, or refused, or a server cannot be reached; 130 aborted
@@ -119,13 +123,6 @@ async def run(context: Context, settings: Settings) -> int:
             f"--grace: {settings.grace} s is too short for --ttl-poll {settings.ttl_poll:g}: a "
             "refresh might be seen too late; give more than twice as much, or 0 for no grace"
         )
-    how = MirrorSettings(
-        roots=(settings.prefix, *settings.hidden),
-        delete_extra=settings.delete,
-        grace_s=settings.grace,
-        poll_s=settings.ttl_poll,
-        check_s=settings.check,
-    )
     logins = {side: login_at(context, settings, side) for side in ("source", "target")}
     async with (
         connect_side(context, settings, "source", logins["source"]) as source,
@@ -136,20 +133,35 @@ async def run(context: Context, settings: Settings) -> int:
         for side, client in (("SOURCE", source), ("TARGET", target)):
             with suppress(KeyNotFound, NotADirectory):  # name the side that we may not read
                 await naming(side, client.get(settings.prefix, quorum=True))
+        roots = [settings.prefix, *settings.hidden]
+        if not settings.no_auto_hidden:
+            hidden = await naming("SOURCE", find_hidden(source, roots))
+            # There may be too many discovery tokens to watch each: `_settle` adds their keys.
+            is_live = not (settings.once or settings.dry_run)
+            roots += [key for key in hidden if key in WELL_KNOWN or not is_live]
+        how = MirrorSettings(
+            roots=tuple(roots),
+            delete_extra=settings.delete,
+            grace_s=settings.grace,
+            poll_s=settings.ttl_poll,
+            check_s=settings.check,
+        )
         mirror = Mirror(source, target, how, time.monotonic, lanes)
         found = await mirror.survey()
         if (settings.once or settings.dry_run) and not (
             settings.prefix == "/" or mirror.status.keys or mirror.status.target_keys
         ):
             raise Trouble(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
-        _show_survey(context, settings, mirror, found)
+        _show_survey(context, mirror, found)
         if settings.dry_run:
+            for text in (*await left_behind(source, target, roots), unlisted(settings.prefix)):
+                say(context.stdout, f"not copied: {text}")
             _show_plan(context, settings, found)
             return 0
         if mirror.status.target_keys:
             _refuse_a_stranger(settings, found)
         del found  # there may be very many
-        return await _SyncRun(context, settings, mirror).run()
+        return await _SyncRun(context, settings, mirror, source, target).run()
 
 
 # --- before anything is written ---------------------------------------------------------
@@ -196,9 +208,7 @@ def _refuse_a_stranger(settings: Settings, found: Sequence[Difference]) -> None:
         )
 
 
-def _show_survey(
-    context: Context, settings: Settings, mirror: Mirror, found: Sequence[Difference]
-) -> None:
+def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) -> None:
     status = mirror.status
     say(
         context.stdout,
@@ -211,8 +221,8 @@ def _show_survey(
             f"kvraftctl sync: warning: {amount(status.replaced, 'key')} with bytes that are "
             "no UTF-8, which the API does not show: those copies will not be exact",
         )
-    if settings.prefix == "/" and not settings.hidden:
-        say(context.stdout, "hidden keys (a part begins with `_`) are not listed: --hidden KEY")
+    if hidden := [key for key in mirror.roots if key in WELL_KNOWN]:
+        say(context.stdout, f"including the hidden keys {', '.join(hidden)}")
 
 
 def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]) -> None:
@@ -236,10 +246,14 @@ def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]
 class _SyncRun:
     """One run from the first write to the verdict."""
 
-    def __init__(self, context: Context, settings: Settings, mirror: Mirror) -> None:
+    def __init__(
+        self, context: Context, settings: Settings, mirror: Mirror, source: Client, target: Client
+    ) -> None:
         self._context = context
         self._settings = settings
         self._mirror = mirror
+        self._source = source
+        self._target = target
         self._phase = "copying"
         self._wanted_end = asyncio.Event()
         self._main = asyncio.current_task()
@@ -287,16 +301,29 @@ class _SyncRun:
         mirror = self._mirror
         try:
             async with asyncio.timeout(FINISH_S if self._wanted_end.is_set() else None):
-                found = await mirror.settle(SETTLE_ROUNDS)
+                found = await self._settle()
                 before = mirror.status.source_index
+                omitted = await left_behind(self._source, self._target, mirror.roots)
                 after = await mirror.source_index()
                 await mirror.drained()  # a key may have expired at the source just now
-                return mirror.status.verdict(found, before, after)
+                identical, lines = mirror.status.verdict(found, before, after, not omitted)
+                omitted.append(unlisted(self._settings.prefix))
+                return identical, [*(f"not copied: {text}" for text in omitted), *lines]
         except TimeoutError:
             problem = mirror.status.trouble or "it took too long"
         except ClientError as error:
             problem = explain(error)
         return False, [f"NOT VERIFIED: {problem}; give the same command again to go on"]
+
+    async def _settle(self) -> list[Difference]:
+        """Settle the mirror, including well-known hidden keys that appeared while it ran."""
+        while True:
+            found = await self._mirror.settle(SETTLE_ROUNDS)
+            if self._settings.no_auto_hidden:
+                return found
+            if not (hidden := await find_hidden(self._source, self._mirror.roots)):
+                return found
+            self._mirror.include(hidden)
 
     @contextmanager
     def _signals(self) -> Iterator[None]:

@@ -82,6 +82,7 @@ class _Root:
         self.model = Model(key)
         self.adopted = False  # the model holds what the source had
         self.index = 0  # events up to here are in the model
+        self.read_index = 0  # the source's index when this root was last read in full
         self.resyncs = 0
         self.journal: list[tuple[WatchEvent, float]] | None = None
         self.watch: Watching | None = None
@@ -166,6 +167,14 @@ class Mirror:
             self._start(self._poll_ttls())
             self._start(self._check_now_and_then())
 
+    @property
+    def roots(self) -> list[str]:
+        return [root.key for root in self._roots]
+
+    def include(self, keys: Iterable[str]) -> None:
+        """Add roots after `begin`. They are not watched: each check reads and copies them."""
+        self._roots += map(_Root, keys)
+
     async def drained(self) -> None:
         """Wait until nothing is pending. Raises the error that ended the mirror."""
         await self._until(lambda: not self._writer.pending)
@@ -231,6 +240,8 @@ class Mirror:
         async with self._reading:
             for root in self._roots:
                 await self._reread(root)
+            # The oldest read counts: its root may have changed while the others were read.
+            self.status.source_index = min(root.read_index for root in self._roots)
             touched = self._writer.pending.follow()
             try:
                 target, _ = await self._read_all(self._target, None)
@@ -291,7 +302,7 @@ class Mirror:
         index does: each change and each new TTL moves that.
         """
         if root.watch is None and root.index == await self.source_index():
-            self.status.source_index = root.index
+            root.read_index = root.index
             return
         root.journal = []
         resyncs = root.resyncs
@@ -305,7 +316,7 @@ class Mirror:
                     newer.apply(event, arrived)
             root.index = max(root.index, index)
             self._add(root.model.become(newer, NEVER))
-            self.status.source_index = index
+            root.read_index = index
         finally:
             root.journal = None
 

@@ -70,12 +70,12 @@ class MirrorStatus:
         return text + (f" ({self.trouble})" if self.trouble else "")
 
     def verdict(
-        self, found: Sequence[Difference], before: int, after: int
+        self, found: Sequence[Difference], before: int, after: int, is_complete: bool = True
     ) -> tuple[bool, list[str]]:
         """True if both sides are identical; and lines that say whether it is safe to switch.
 
         `found` is the result of the last comparison; `before` and `after` are the source's index at
-        that and after it.
+        that and after it. Without `is_complete`, the source has data that was not copied.
         """
         moved = before != after
         keys = [each.key for each in found]
@@ -87,10 +87,11 @@ class MirrorStatus:
                 *(f"  {key}: {self.conflicts.get(key, 'differs')}" for key in keys[:SHOWN]),
             ]
         more = f"; {self.extra} more keys only at the target" if self.extra else ""
+        advice = "it is safe to switch" if is_complete else "review `not copied` before you switch"
         return True, [
             f"IDENTICAL: {self.keys} keys at the source's index {before}{more}",
             f"the source's index has moved since (now {after}): stop what writes there, and run "
             "this again before you switch"
             if moved
-            else "the source did not change while both were compared: it is safe to switch",
+            else f"the source did not change while both were compared: {advice}",
         ]

@@ -4,6 +4,7 @@ import pytest
 
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
+from kvraft_cli.mirror.engine import Mirror
 from tests.cli.conftest import closed_url, interrupt, kvraftctl
 
 
@@ -38,6 +39,88 @@ def test_a_target_with_a_life_of_its_own_is_refused(source, target):
     ran = kvraftctl("sync", "--once", "--force", "--delete", source.url, target.url)
     assert ran.code == 0
     assert target.keys() == source.keys()
+
+
+KNOWN = (
+    "/_coreos.com/fleet/job/a",
+    "/_elections/a/1",
+    "/_etcd/registry/token/_config/size",
+    "/_locks/a/1",
+)
+
+
+def set_known(member):
+    for key in KNOWN:
+        member.client.set(key, "x")
+
+
+def has_known(member):
+    return all(member.client.get(key).value == "x" for key in KNOWN)
+
+
+def test_well_known_hidden_keys_are_compared_and_copied(source, target):
+    urls = source.url, target.url
+    set_known(source)
+    assert kvraftctl("sync", "--once", "--prefix", "/app", *urls).code == 0
+    ran = kvraftctl("sync", "--once", "--no-auto-hidden", *urls)
+    assert "not copied: the hidden keys /_coreos.com, /_elections, /_etcd, /_locks, " in ran.out
+    assert (ran.code, "safe to switch" in ran.out) == (0, False)
+    assert kvraftctl("diff", "--no-auto-hidden", *urls).code == 0
+    for sides in (urls, urls[::-1]):
+        ran = kvraftctl("diff", *sides)
+        assert (ran.code, [key for key in KNOWN if key not in ran.out]) == (1, [])
+    *_, omitted, _, verdict = kvraftctl("sync", "--once", *urls).out.splitlines()
+    assert omitted.startswith("not copied: any other hidden keys")
+    assert verdict.endswith("it is safe to switch")
+    assert has_known(target)
+    assert kvraftctl("diff", *urls).code == 0
+
+
+def test_well_known_hidden_keys_are_exported(source, target):
+    set_known(source)
+    source.client.auth.add_user("alice", "secret")
+    ran = source.ctl("export")
+    assert ran.err.startswith("not exported: user alice; ")
+    assert target.ctl("import-json", "-", typed=ran.out.encode()).code == 0
+    assert has_known(target)
+    assert "/_locks" not in source.ctl("export", "--no-auto-hidden").out
+
+
+def test_hidden_keys_that_appear_during_the_run_are_copied(source, target):
+    writer = target.at_next_write(lambda: (set_known(source), interrupt()))
+    ran = kvraftctl("sync", source.url, target.url)
+    writer.join()
+    assert ran.code == 0, ran
+    assert has_known(target)
+
+
+def test_a_change_between_the_reads_of_two_roots_is_noticed(source, target, monkeypatch):
+    reread = Mirror._reread
+
+    async def write_then_reread(self, root):
+        if root.key == "/_hidden":
+            await self._source.set("/late", "x")
+        await reread(self, root)
+
+    monkeypatch.setattr(Mirror, "_reread", write_then_reread)
+    ran = kvraftctl("sync", "--once", "--hidden", "/_hidden", source.url, target.url)
+    assert "the source's index has moved" in ran.out
+
+
+def test_users_and_roles_that_the_target_lacks_are_named(source, target):
+    for member in (source, target):
+        member.client.auth.add_user("root", "secret")
+    source.client.auth.add_role("web")
+    source.client.auth.add_user("alice", "secret")
+    for mode in ("--dry-run", "--once"):
+        ran = kvraftctl("sync", mode, source.url, target.url)
+        assert "not copied: role web, user alice; recreate " in ran.out
+        assert (ran.code, "safe to switch" in ran.out) == (0, False)
+    assert "not compared: role web, user alice; " in kvraftctl("diff", source.url, target.url).err
+    source.client.auth.enable()
+    ran = kvraftctl("sync", "--once", source.url, target.url)
+    assert "not copied: authentication is enabled at the source; " in ran.out
+    assert "not copied: users and roles, which cannot be listed (" in ran.out
 
 
 def test_a_loop_is_refused(source):
