@@ -68,7 +68,7 @@ def test_a_complete_configuration(address):
 
 
 def test_an_included_file(address):
-    (block,) = re.findall(r"```toml\n(check_cmd.*?)```", PAGE, re.DOTALL)
+    block = Path("included-check.toml").read_text()
     template = Path("web/templates/site.conf.j2")
     template.write_text(template.read_text().replace("server {", f"server {{ listen {address};"))
     Path("enabled").mkdir()
