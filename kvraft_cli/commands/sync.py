@@ -38,7 +38,7 @@ from kvraft_cli.extracommand import (
     naming,
     say,
 )
-from kvraft_cli.mirror.coverage import WELL_KNOWN, find_hidden, left_behind, unlisted
+from kvraft_cli.mirror.coverage import WELL_KNOWN, find_hidden, left_behind, undetectable
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.status import DIFFERENCE
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
@@ -154,7 +154,8 @@ async def run(context: Context, settings: Settings) -> int:
             raise Trouble(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
         _show_survey(context, mirror, found)
         if settings.dry_run:
-            for text in (*await left_behind(source, target, roots), unlisted(settings.prefix)):
+            omitted = await left_behind(source, target, roots)
+            for text in omitted + await undetectable(source, settings.prefix):
                 say(context.stdout, f"not copied: {text}")
             _show_plan(context, settings, found)
             return 0
@@ -307,7 +308,7 @@ class _SyncRun:
                 after = await mirror.source_index()
                 await mirror.drained()  # a key may have expired at the source just now
                 identical, lines = mirror.status.verdict(found, before, after, not omitted)
-                omitted.append(unlisted(self._settings.prefix))
+                omitted += await undetectable(self._source, self._settings.prefix)
                 return identical, [*(f"not copied: {text}" for text in omitted), *lines]
         except TimeoutError:
             problem = mirror.status.trouble or "it took too long"

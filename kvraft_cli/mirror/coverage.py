@@ -54,9 +54,6 @@ async def left_behind(source: Client, target: Client | None, roots: Sequence[str
     if hidden := await find_hidden(source, roots):
         found.append(f"the hidden keys {_names(hidden)}; add --hidden KEY")
     if "/" in roots:
-        with suppress(ClientError):  # a gateway may forward only the keys API
-            if str((await source.version()).get("etcdserver", "")).startswith("3."):
-                found.append("v3 keys, if there are any; kvraft has only the v2 API")
         found += await _auth_left_behind(source, target)
     return found
 
@@ -83,10 +80,13 @@ async def _accounts(client: Client) -> set[str]:
     return users | {f"role {role.name}" for role in await client.auth.roles()} - {"role root"}
 
 
-def unlisted(prefix: str) -> str:
-    """What every copy of this prefix may omit, though no request can detect it."""
-    outside = "" if prefix == "/" else f"keys outside {prefix}, and "
-    return f"{outside}any other hidden keys (`_name`), which cannot be listed; add --hidden KEY"
+async def undetectable(source: Client, prefix: str) -> list[str]:
+    """What a copy of this prefix may omit as well, though no request shows whether it exists."""
+    found = [] if prefix == "/" else [f"any keys outside {prefix}"]
+    with suppress(ClientError):  # a gateway may forward only the keys API
+        if str((await source.version()).get("etcdserver", "")).startswith("3."):
+            found.append("any v3 keys; kvraft has only the v2 API")
+    return [*found, "any other hidden keys (`_name`), which cannot be listed; add --hidden KEY"]
 
 
 def _names(names: Sequence[str]) -> str:

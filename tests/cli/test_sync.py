@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
 from kvraft_cli.mirror.engine import Mirror
@@ -121,6 +122,16 @@ def test_users_and_roles_that_the_target_lacks_are_named(source, target):
     ran = kvraftctl("sync", "--once", source.url, target.url)
     assert "not copied: authentication is enabled at the source; " in ran.out
     assert "not copied: users and roles, which cannot be listed (" in ran.out
+
+
+def test_data_that_cannot_be_detected_is_mentioned(source, target, monkeypatch):
+    async def version(_self):
+        return {"etcdserver": "3.4.23"}
+
+    monkeypatch.setattr(Client, "version", version)
+    ran = kvraftctl("sync", "--once", "--prefix", "/app", source.url, target.url)
+    assert "not copied: any keys outside /app\nnot copied: any v3 keys; " in ran.out
+    assert "it is safe to switch" in ran.out
 
 
 def test_a_loop_is_refused(source):
