@@ -1,68 +1,108 @@
-"""Runs the program of `-exec`, usually while kvraft-confd is the first process of a container.
+"""Runs the command of `-exec`, usually while kvraft-confd is pid 1 of a container.
 
-kvraft-confd passes its signals on to the program, and sends another one when files have changed. It
-ends with the program, and with its exit code.
+kvraft-confd forwards its signals to the command, and sends another signal when files have changed.
+It exits after the command's last process, with the command's status.
 """
 
 from __future__ import annotations
 
+import contextlib
+import os
+import re
+import shlex
 import signal
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from kvraft.confd.commands import Commands
+from kvraft.confd.commands import SHELL, Commands
 from kvraft.confd.limits import HANDLER_POLL_S, HANDLER_S
 from kvraft.confd.lines import log
 
-if TYPE_CHECKING:
-    import subprocess
-
-_FORWARDED: Final = tuple(
-    signal.Signals[f"SIG{name}"] for name in "HUP INT QUIT TERM USR1 USR2 WINCH".split()
-)
-_SIGNAL_BASE: Final = 128  # plus the signal: the exit code of what a signal has ended, as in shells
+# Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
+_PLAIN_WORDS: Final = r"""(?:[\w @%+=:,./-]|'[^']*'|"[^"$`\\]*")+"""
+_LITERAL: Final = r"""(?s)\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\([^()]*\)+|[<>]&|>\|"""
+_OPERATOR: Final = r"[;&|(\n]"
+_ASSIGNMENTS: Final = r"^(?:[A-Za-z_]\w*=\S*\s+)*"
+_SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"  # as in /proc/PID/cmdline
 
 
 class Child:
-    """A program that runs once."""
+    """A command that runs once. Create it before any thread or signal handler."""
 
-    def __init__(self, command: str, on_change: int, commands: Commands) -> None:
+    def __init__(self, command: str, on_change: int, grace_s: float) -> None:
         """`on_change` is the signal for changed files; 0 for none."""
+        from kvraft.program.supervisor import Supervisor  # most runs have no -exec
+
         self._command = command
         self._on_change = on_change
-        self._commands = commands
         self._lock = threading.Lock()  # held while it starts, so that `notify` knows if it has
-        self._process: subprocess.Popen[bytes] | None = None
+        words = [os.fsencode(word) for word in arguments(command)]
+        self._supervisor = Supervisor("kvraft-confd", words, grace_s)
 
     def notify(self) -> bool:
-        """Tell the program that files have changed; False if it has not started yet."""
+        """Signal the command that files have changed; False if it has not started yet."""
         with self._lock:
-            process = self._process
-        if process and self._on_change:
+            pid = self._supervisor.pid
+        if pid and self._on_change:
             deadline_s = time.monotonic() + HANDLER_S
-            while not survives(process.pid, self._on_change) and time.monotonic() < deadline_s:
+            while not (found := _handler(pid, self._on_change)) and time.monotonic() < deadline_s:
                 time.sleep(HANDLER_POLL_S)
-            process.send_signal(self._on_change)
-        return process is not None
+            self._supervisor.send(found or pid, self._on_change)
+        return bool(pid)
 
-    def run(self, next_signal: Callable[[], int]) -> int:
-        """Run the program to its end; returns its exit code, as shells have it.
+    def run(self, next_signal: Callable[[], int], commands: Commands) -> int:
+        """Run the command to its end; returns its exit code, or its negated signal.
 
         `next_signal` waits for a signal that has a handler.
         """
-        for number in (*_FORWARDED, signal.SIGCHLD):
-            signal.signal(number, lambda *_: None)
+        from kvraft.program.supervisor import FORWARDED
+
         log.info("Starting %s", self._command)
+        for number in (*FORWARDED, signal.SIGCHLD):
+            signal.signal(number, lambda *_: None)
         with self._lock:
-            process = self._process = self._commands.start_program(self._command)
-        while (status := process.poll()) is None:
-            got = next_signal()
-            if got in _FORWARDED:
-                process.send_signal(got)
-            self._commands.collect_orphans()
-        return status if status >= 0 else _SIGNAL_BASE - status
+            self._supervisor.start({})
+        while (status := self._supervisor.poll()) is None:
+            if (number := next_signal()) in FORWARDED:
+                self._supervisor.forward(number)
+            commands.collect_orphans()
+        self._supervisor.close()
+        return status
+
+
+def arguments(command: str) -> list[str]:
+    """The arguments that run a line of shell syntax.
+
+    Signals go to the first process, so a single command replaces the shell. Plain words do without
+    one, because a shell changes the environment and the signal mask.
+    """
+    command = command.strip()
+    masked = re.sub(_LITERAL, lambda found: "-" * len(found[0]), command)
+    if re.search(_OPERATOR, masked) or re.match(rf"{_ASSIGNMENTS}exec\s", masked):
+        return [SHELL, "-c", command]
+    start = len(re.findall(_ASSIGNMENTS, masked)[0])
+    if not start and re.fullmatch(_PLAIN_WORDS, command):
+        return shlex.split(command)
+    return [SHELL, "-c", f"{command[:start]}exec {command[start:]}"]
+
+
+def _handler(pid: int, number: int) -> int:
+    """The process that is ready for a signal to the command; 0 if there is none yet.
+
+    The shell of `sh -c 'prepare; serve'` would die of the signal, which is meant for its child.
+    """
+    from kvraft.program.processtree import descendants, is_alive
+
+    if survives(pid, number):
+        return pid
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
+        if re.match(_SHELL_WITHOUT_EXEC, file.read()):
+            for child in descendants(pid):
+                if survives(child, number) and is_alive(child):
+                    return child
+    return 0
 
 
 def survives(pid: int, number: int) -> bool:

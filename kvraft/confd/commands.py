@@ -1,4 +1,4 @@
-"""Runs the shell commands of a resource, check and reload, and the program of `-exec`.
+"""Runs the shell commands of a resource, check and reload.
 
 Both may name the file with `{{.src}}` and `{{.dest}}`. A check is a template, as in confd. In a
 reload only those two are replaced, so that `docker ps --format '{{.Names}}'` stays as it is.
@@ -30,7 +30,7 @@ from kvraft.quoting import quote
 if TYPE_CHECKING:
     import subprocess
 
-_SHELL: Final = "/bin/sh"
+SHELL: Final = "/bin/sh"
 FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")
 
 
@@ -67,13 +67,9 @@ class Commands:
                 if is_check:
                     _kill(process)
 
-    def start_program(self, text: str) -> subprocess.Popen[bytes]:
-        """Start the program of `-exec`; it shares our output."""
-        self._is_init = True
-        return self._start(f"exec {text}", None, is_check=False)
-
     def collect_orphans(self) -> None:
         """Read the status of orphans that have ended, so that the system forgets them."""
+        self._is_init = True
         how = os.WEXITED | os.WNOHANG | os.WNOWAIT
         with self._lock, contextlib.suppress(ChildProcessError):
             own = {process.pid for process in self._running}
@@ -95,16 +91,14 @@ class Commands:
         if status:
             raise CommandError(_describe(status))
 
-    def _start(
-        self, command: str, output: IO[bytes] | None, is_check: bool
-    ) -> subprocess.Popen[bytes]:
+    def _start(self, command: str, output: IO[bytes], is_check: bool) -> subprocess.Popen[bytes]:
         import subprocess
 
         with self._lock:
             if self._ended and is_check:
                 raise CommandError("the program ends")
             process = subprocess.Popen(
-                [_SHELL, "-c", command],
+                [SHELL, "-c", command],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

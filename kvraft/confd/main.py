@@ -50,13 +50,18 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     lines.configure(given.log_level)
     for remark in given.remarks:
         log.warning("%s", remark)
+    child = Child(given.exec, given.exec_signal, given.exec_kill_after) if given.exec else None
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, a failed check seems to pass
     for number in _SIGNAL_NAMES:
         signal.signal(number, _signalled)
     pause = _Pause()
     try:
-        status = _run(given, pause)
-        if given.exec:
-            _exit_at_once(status)
+        status = _run(given, pause, child)
+        if child:
+            from kvraft.program.supervisor import exit_as
+
+            sys.stdout.flush()
+            exit_as(status)
         sys.exit(status)
     except KvraftError as error:
         log.critical("%s", error)
@@ -101,7 +106,7 @@ class _Pause:
         return os.read(self._wakeups, 1)[0]
 
 
-def _run(given: ConfdSettings, pause: _Pause) -> int:
+def _run(given: ConfdSettings, pause: _Pause, child: Child | None) -> int:
     log.info("Backend set to %s", given.backend)
     log.info("Starting confd")
     backend, lock = open_backend(given, os.environ)
@@ -110,7 +115,6 @@ def _run(given: ConfdSettings, pause: _Pause) -> int:
         if given.explain:
             return _explain(given, backend)
         show = _show if given.diff else None
-        child = Child(given.exec, given.exec_signal, commands) if given.exec else None
         run_settings = RunSettings(given.noop, given.sync_only, given.keep_stage_file, show, child)
         updater = Updater(backend, lock, commands, run_settings)
         if given.onetime:
@@ -118,7 +122,9 @@ def _run(given: ConfdSettings, pause: _Pause) -> int:
         if child:
             while _run_each(given, backend, updater):
                 pause(RETRY_S)
-            return _watch(given, backend, updater, commands, lambda: child.run(pause.next_signal))
+            return _watch(
+                given, backend, updater, commands, lambda: child.run(pause.next_signal, commands)
+            )
         if given.watch:
             return _watch(given, backend, updater, commands, pause)
         while True:

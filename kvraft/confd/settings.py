@@ -15,6 +15,7 @@ from kvraft import __version__
 from kvraft.client.requests import url_list
 from kvraft.confd.lines import LEVELS
 from kvraft.confd.toml import Table, TomlError
+from kvraft.durations import parse_seconds
 from kvraft.program.flags import (
     Exit,
     Flag,
@@ -26,6 +27,7 @@ from kvraft.program.flags import (
     read_time,
     refuse,
 )
+from kvraft.program.limits import GRACE_S
 from kvraft.quoting import quote
 
 BACKENDS: Final = ("etcd", "env", "file")
@@ -67,6 +69,7 @@ Not in confd:
   -explain FILE             show the keys that the template of this resource sees
   -exec COMMAND             with -watch: start this once all files are made, and end with it
   -exec-signal SIGNAL       what it gets whenever files have changed, such as HUP
+  -exec-kill-after DURATION time from SIGTERM to SIGKILL for its processes (default: 10s)
 """
 
 
@@ -104,6 +107,7 @@ class ConfdSettings(NamedTuple):
     explain: str = ""
     exec: str = ""
     exec_signal: int = 0
+    exec_kill_after: float = GRACE_S
 
 
 # The names of flags in the settings file; the others are given on the command line only.
@@ -132,7 +136,10 @@ def parse(
 ) -> ConfdSettings | Exit:
     """Read the settings; `load` reads the settings file, or raises OSError or TomlError."""
     known = flags_of(
-        ConfdSettings._field_defaults, exec_signal=_read_signal, interval=read_time("s")
+        ConfdSettings._field_defaults,
+        exec_signal=_read_signal,
+        exec_kill_after=_read_seconds,
+        interval=read_time("s"),
     )
     flags = FlagSet([*known, Flag("secret-keyring", refuse("secret-keyring"), "")])
     try:
@@ -161,6 +168,13 @@ def parse(
         return _checked(ConfdSettings(**flags.fields(ConfdSettings._fields, remarks=remarks)))
     except FlagValueError as error:
         return Exit(1, f"{error}\n")
+
+
+def _read_seconds(text: str) -> float:
+    try:
+        return parse_seconds(text)
+    except ValueError as error:
+        raise FlagValueError(str(error)) from None
 
 
 def _read_signal(text: str) -> int:

@@ -46,7 +46,7 @@ FORWARDED: Final = _CATCHABLE - _FAULTS - _IGNORED_BY_PYTHON - {signal.SIGCHLD}
 """All signals but those that the kernel sends about the owner's own actions."""
 FATAL: Final = FORWARDED - _SUSPENDING - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
-SHELL: Final = b"/bin/sh"
+_SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
 _NOT_FOUND: Final = 127
 _SIGNAL_BASE: Final = 128
@@ -91,9 +91,9 @@ class Supervisor:
         if not _send(self._relay, number):
             _send(self._channel, "forward", number, -math.inf)
 
-    def send(self, number: int) -> None:
-        """Signal the command's main process only."""
-        _send(self._channel, "send", number)
+    def send(self, pid: int, number: int) -> None:
+        """Signal one process, if it still is one of the command's."""
+        _send(self._channel, "send", pid, number)
 
     def poll(self) -> int | None:
         """The command's exit code or negated signal, once all of its processes are gone."""
@@ -170,7 +170,7 @@ class _Command:
             except OSError as error:
                 if error.errno != errno.ENOEXEC:
                     raise
-            os.execve(SHELL, [SHELL, program, *self._words[1:]], environ)  # a script without #!
+            os.execve(_SHELL, [_SHELL, program, *self._words[1:]], environ)  # a script without #!
         except OSError as error:
             cause = os.strerror(error.errno or 0).lower()
             if error.errno == errno.ENOENT:
@@ -251,9 +251,9 @@ class _Tree:
                     self._deadline_term_s, self._deadline_kill_s = term_s, kill_s
             case ["forward", number, group_signaled_s]:
                 self._forward(number, group_signaled_s)
-            case ["send", number]:
-                if self._status is None:
-                    processtree.send(self._main, number)
+            case ["send", pid, number]:
+                if pid in self._all():
+                    processtree.send(pid, number)
             case _:
                 return False
         return True

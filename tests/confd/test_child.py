@@ -6,21 +6,14 @@ import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 from typing import Final
 
 import pytest
 
 from jepsen_like.procs.members import wait_until
-from kvraft.confd.child import survives
+from kvraft.confd.child import arguments, survives
+from kvraft.program.processtree import is_alive
 
-# Outside of a container, a process has to ask for its orphans.
-FIRST: Final = """\
-import runpy, sys
-from kvraft.fleet.process.processes import adopt_orphans
-adopt_orphans()
-runpy.run_module("kvraft.confd", run_name="__main__", alter_sys=True)
-"""
 # Logs its signals, and ends with a status of its own.
 PROGRAM: Final = """\
 trap 'echo HUP >> log' HUP
@@ -44,10 +37,10 @@ def start(tmp_path):
         )
     (tmp_path / "program").write_text(PROGRAM)
 
-    def run(command, *flags):
+    def run(command, *flags, **options):
         words = ("-watch", "-backend", "file", "-file", "keys.yml", "-confdir", ".", "-exec")
         process = subprocess.Popen(
-            [sys.executable, "-c", FIRST, *words, command, *flags], cwd=tmp_path
+            [sys.executable, "-m", "kvraft.confd", *words, command, *flags], cwd=tmp_path, **options
         )
         started.append(process)
         return process
@@ -87,10 +80,11 @@ def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path)
 def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
     """Before it handles the signal, the signal would end it."""
     set_key(tmp_path, "1")
-    (tmp_path / "program").write_text(f"while ! test -e go; do sleep 0.01; done\n{PROGRAM}")
+    (tmp_path / "program").write_text(
+        f"touch started; while ! test -e go; do sleep 0.01; done\n{PROGRAM}"
+    )
     process = start("sh program", "-exec-signal", "HUP", "-log-level", "info")
-    comm = Path(f"/proc/{process.pid}/task/{process.pid}/children")
-    wait_until("the program starts", comm.read_text)
+    wait_until("the program starts", (tmp_path / "started").exists)
     set_key(tmp_path, "2")
     wait_until("the file changes", lambda: (tmp_path / "b").read_text() == "2\n")
     (tmp_path / "go").touch()
@@ -116,7 +110,7 @@ def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
 
 @pytest.mark.parametrize(
     ("command", "status"),
-    [("true", 0), ("sh -c 'exit 5'", 5), ("sh -c 'kill -9 $$'", 137), ("/no/such/program", 127)],
+    [("true", 0), ("sh -c 'exit 5'", 5), ("sh -c 'kill -9 $$'", -9), ("/no/such/program", 127)],
 )
 def test_its_status_comes_back(start, tmp_path, command, status):
     set_key(tmp_path, "1")
@@ -143,3 +137,65 @@ def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
     process.terminate()
     assert process.wait() == 0
     assert not (tmp_path / "log").exists()
+
+
+@pytest.mark.parametrize(
+    ("command", "output"),
+    [
+        ("printf a && printf b", "ab"),
+        ("printf a; exec printf b", "ab"),
+        ("printf a\nprintf b", "ab"),
+        ("false || printf a | tr a b", "b"),
+        ("A='1; 2' B=$(echo 3) sh -c 'printf \"$A$B\"'", "1; 23"),
+        ("printenv dotted.name", "kept\n"),
+        ("cat", "input"),
+    ],
+)
+def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output):
+    set_key(tmp_path, "1")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    process = start(command, env={**os.environ, "dotted.name": "kept"}, **pipes)
+    assert (process.communicate("input")[0], process.returncode) == (output, 0)
+
+
+def test_signals_reach_the_program_below_a_shell(start, tmp_path):
+    command = "sh -c 'true; sh program; true'"
+    set_key(tmp_path, "1")
+    process, log = start(command, "-exec-signal", "HUP"), tmp_path / "log"
+    wait_until("the program starts", log.read_text)
+    set_key(tmp_path, "2")
+    wait_until("the signal", lambda: "HUP" in log.read_text())
+    process.terminate()
+    process.wait()
+    assert log.read_text().endswith("TERM\n")
+
+
+def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
+    set_key(tmp_path, "1")
+    (tmp_path / "program").write_text("trap '' TERM; echo $$; exec sleep 1000")
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    process = start("sh program", "-exec-kill-after", "10ms", **pipes)
+    pid = int(process.stdout.readline())
+    process.terminate()
+    assert "kvraft-confd: the command did not stop in time" in process.communicate()[1]
+    assert not is_alive(pid)
+
+
+def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
+    set_key(tmp_path, "1")
+    process = start(
+        "sh -c 'exit 5'", preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    )
+    assert process.wait() == 5
+
+
+@pytest.mark.parametrize(
+    ("command", "line"),
+    [
+        ("serve $A 2>&1", "exec serve $A 2>&1"),
+        ("A='1 2' serve 'x;' a\\&b", "A='1 2' exec serve 'x;' a\\&b"),
+        ("A=1 exec serve", "A=1 exec serve"),
+    ],
+)
+def test_a_single_command_replaces_its_shell(command, line):
+    assert arguments(command) == ["/bin/sh", "-c", line]

@@ -108,6 +108,7 @@ def test_where_the_dns_is_asked():
         (["-exec=x"], None, 1, "-exec goes with -watch"),
         (["-exec=x", "-watch", "-onetime"], None, 1, "and not with -onetime or -noop"),
         (["-exec=x", "-watch", "-noop"], None, 1, "and not with -onetime or -noop"),
+        (["-exec-kill-after=soon"], None, 2, "expected a duration such as"),
         (["-exec-signal=HUP"], None, 1, "give both"),
         (["-exec-signal=HOP"], None, 2, 'invalid value "HOP" for flag -exec-signal: it is a name'),
         ([], "a = [", 1, "/etc/confd/confd.toml: line 1: "),
