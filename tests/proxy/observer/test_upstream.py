@@ -1,3 +1,5 @@
+"""A member's response is held until the observer has applied the change, but not for too long."""
+
 import asyncio
 
 import pytest
