@@ -24,6 +24,10 @@ from __future__ import annotations
 class KvraftError(Exception):
     """Anything this package raises on purpose."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default calls the class with `args`, which fails if `__init__` has other parameters.
+        return type(self).__new__, (type(self),), {**self.__dict__, "args": self.args}
+
 
 class CallerError(KvraftError):
     """The caller asked for what cannot be done; state is unchanged."""

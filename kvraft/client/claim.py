@@ -31,6 +31,7 @@ from kvraft.client.limits import QUEUE_LEAVE_S, QUEUE_PAUSE_S
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
+from kvraft.client.requests import stored_key
 
 Outranks = Callable[[str], bool]
 """Whether a holder with this value has to yield."""
@@ -65,7 +66,7 @@ class Claim(Exclusive):
         clock: Clock = boot_time,
         resume: bool = True,
     ) -> None:
-        key = "/" + key.strip("/")
+        key = stored_key(key)
         self._claimed = _ClaimedKey(operations, key, value, ttl, outranks, clock, resume)
         super().__init__(self._claimed, key)
 
@@ -118,8 +119,7 @@ class _ClaimedKey:
     async def reach_front(self, *, wait: bool = True) -> bool:
         """Get the key; False if `wait` is false and another client has it.
 
-        Goes on through outages; without `wait` one raises DidNotHappen, OutcomeUnknown or
-        ReadFailed.
+        An outage raises DidNotHappen, OutcomeUnknown or ReadFailed.
         """
         while True:
             try:
@@ -134,11 +134,6 @@ class _ClaimedKey:
                     await self._until_changed(other)
             except (KeyNotFound, CompareFailed):
                 continue  # it has changed hands meanwhile
-            except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
-                if not wait:
-                    raise
-                log.info("claim %s: %s; trying again", self.key, error)
-                await asyncio.sleep(QUEUE_PAUSE_S)
 
     async def leave(self) -> None:
         """Give the key back: best effort within `QUEUE_LEAVE_S`, its TTL does it otherwise."""

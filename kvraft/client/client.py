@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import random
 import ssl
 from collections.abc import Callable, Sequence
@@ -26,14 +27,14 @@ from kvraft.client.auth import Auth
 from kvraft.client.cleartext import as_safe_as
 from kvraft.client.dispatch import Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints, normal_url, origin_of
-from kvraft.client.errors import ClientError, ReadFailed
+from kvraft.client.errors import ClientError, ReadFailed, fork_problem
 from kvraft.client.http import Http, basic
 from kvraft.client.keymethods import KeyMethods
-from kvraft.client.limits import PARSE_INLINE_BYTES, ROUNDS, SYNC_INTERVAL_S
+from kvraft.client.limits import ROUNDS, SYNC_INTERVAL_S
 from kvraft.client.model import MemberRecord, Result
 from kvraft.client.outage import Outage
 from kvraft.client.requests import Receiver, Request
-from kvraft.client.watcher import Watch
+from kvraft.client.watcher import Watch, parse_result
 from kvraft.tls import TlsError, client_context
 
 if TYPE_CHECKING:
@@ -89,18 +90,23 @@ class Client(KeyMethods):
         self._given = self._endpoints.urls
         self._timeouts = Timeouts(timeout_s, connect_timeout_s, attempt_timeout_s)
         self._timeouts.check()
+        self._timeout_s = timeout_s
         self._authorization = _authorization(username, password)
         self._tls = _context(tls, ca_file, cert_file, key_file)
         self._connector = connector
         self._origins = frozenset(map(origin_of, self._given))
         self._sync_due_s: float | None = 0.0 if sync_endpoints else None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._pid = 0  # of the process that opened the connections
         self._http: Http | None = None
         self._dispatcher: Dispatcher | None = None
         self._closed = False
         self._watches: WeakSet[Watch] = WeakSet()
         self._outage = Outage(self._endpoints)
         self.auth = Auth(self._call)
+
+    def __repr__(self) -> str:
+        return f"<Client {','.join(self.endpoints)}{', closed' if self._closed else ''}>"
 
     async def __aenter__(self) -> Self:
         return self
@@ -109,13 +115,18 @@ class Client(KeyMethods):
         await self.close()
 
     async def close(self) -> None:
-        """End all watches, close all connections. May be called more than once."""
-        self._closed = True
-        for watch in list(self._watches):
-            await watch.aclose()
-        self._outage.close()
-        if self._http is not None:
-            await self._http.close()
+        """Release locks and leases, end watches, close connections. May be called repeatedly."""
+        if fork_problem(self._pid):
+            return  # all of these belong to the parent process
+        try:
+            await self._holdings.close()
+        finally:
+            self._closed = True
+            for watch in list(self._watches):
+                await watch.aclose()
+            self._outage.close()
+            if self._http is not None:
+                await self._http.close()
 
     @property
     def endpoints(self) -> list[str]:
@@ -254,10 +265,7 @@ class Client(KeyMethods):
     async def _perform(self, request: Request) -> Result:
         answer = await self._call(request)
         with understood(answer, request.changes):
-            if len(answer.body) <= PARSE_INLINE_BYTES:
-                return answers.result_of(answer)
-            # Long enough to be felt; in a thread, the loop gets its turns in between.
-            return await asyncio.to_thread(answers.result_of, answer)
+            return await parse_result(answer)
 
     async def _document(self, target: str, endpoint: str | None = None) -> dict[str, Any]:
         only = None if endpoint is None else [normal_url(endpoint)]
@@ -314,9 +322,11 @@ class Client(KeyMethods):
     def _open(self) -> Dispatcher:
         if self._closed:
             raise RuntimeError("the client is closed")
+        if problem := fork_problem(self._pid):
+            raise RuntimeError(problem)
         loop = asyncio.get_running_loop()
         if self._dispatcher is None:
-            self._loop = loop
+            self._loop, self._pid = loop, os.getpid()
             self._http = Http(
                 authorization=self._authorization,
                 tls=self._tls,

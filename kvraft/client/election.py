@@ -43,7 +43,7 @@ class Election(Held):
         async for leader in client.election("scheduler").observe():
             print(leader.value if leader else "nobody leads")
 
-    One object belongs to one task, except that `leader()` and `observe()` may be called anywhere.
+    Tasks and threads that campaign with one object take turns.
     """
 
     _noun = "leadership"
@@ -59,8 +59,8 @@ class Election(Held):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        mark = f"{uuid.uuid4().hex} {value}"
-        super().__init__(QueuePlace(operations, path, mark, ttl, clock), path)
+        place = QueuePlace(operations, path, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock)
+        super().__init__(place, path)
         self._operations = operations
         self._observes_only = value is None
 
@@ -72,7 +72,9 @@ class Election(Held):
         return self
 
     async def resign(self) -> None:
-        """Lead no more, or give up campaigning: the next candidate leads."""
+        """Give up the leadership. If this candidate is still campaigning, that raises LockLost."""
+        if not self._held:
+            self._abort_waiters()
         await self._release()
 
     async def leader(self) -> Leader | None:

@@ -10,6 +10,7 @@
     +-- DidNotHappen          no server took the request; it may be repeated
     +-- OutcomeUnknown        a change was sent, and no answer told its outcome
     +-- ReadFailed            a read had no answer in time; nothing depends on it
+    |   +-- MappingTimeout      a mapping could not be loaded in time
     +-- LockLost, LeaseLost   a lock, leadership or key is lost
     +-- LockTimeout           a lock, or an election, was not won in time
 
@@ -21,6 +22,7 @@ be. To find out, read the key with `quorum=True`, or make changes that can be re
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from kvraft.errors import KvraftError
@@ -46,7 +48,7 @@ class EtcdError(ClientError):
         self.index = index
 
 
-class KeyNotFound(EtcdError):
+class KeyNotFound(EtcdError, LookupError):
     """100: the key, or a directory above it, does not exist."""
 
 
@@ -114,6 +116,10 @@ class ReadFailed(ClientError):
     """A read was not answered by any endpoint in time."""
 
 
+class MappingTimeout(ReadFailed, TimeoutError):
+    """A mapping could not be loaded or refreshed in time."""
+
+
 class LockLost(ClientError):
     """A lock or leadership is lost: its key was not kept alive."""
 
@@ -150,3 +156,16 @@ _BY_CODE: Final[dict[int, type[EtcdError]]] = {
 def etcd_error(code: int, message: str, cause: str = "", index: int = 0) -> EtcdError:
     """The error of the class that its code names; `EtcdError` itself for an unknown code."""
     return _BY_CODE.get(code, EtcdError)(code, message, cause, index)
+
+
+def fork_problem(pid: int) -> str:
+    """Why an object first used in process `pid` is unusable here; empty if it is usable.
+
+    `pid` is 0 for an object that has not been used yet.
+    """
+    if pid in (0, os.getpid()):
+        return ""
+    return (
+        f"process {os.getpid()} is a fork of {pid}, which owns the connections and locks; "
+        "make a new client or node after the fork"
+    )

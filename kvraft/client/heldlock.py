@@ -3,14 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import logging
+import os
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Final, Protocol, Self
 
-from kvraft.client.errors import LockLost, LockTimeout
+from kvraft.client.errors import (
+    DidNotHappen,
+    LockLost,
+    LockTimeout,
+    OutcomeUnknown,
+    ReadFailed,
+    fork_problem,
+)
+from kvraft.client.holdings import Holdings
+from kvraft.client.limits import QUEUE_PAUSE_S, QUEUE_WARN_S
 from kvraft.client.lockqueue import index_of
 
 INTERRUPTED: Final = "the place was lost"  # message of the cancellation
+
+CALLING_THREAD: Final[ContextVar[object]] = ContextVar("calling_thread")
+"""The thread on whose behalf a task acquires. If it is unset, the task itself is the caller."""
+
+log = logging.getLogger(__name__)
 
 
 class KeptKey(Protocol):
@@ -36,7 +53,10 @@ class HeldPlace(Protocol):
         """Keeps the place; None until there is something to keep."""
 
     async def reach_front(self, *, wait: bool = True) -> bool:
-        """Get the place; False if `wait` is false and another client has it."""
+        """Get the place; False if `wait` is false and another client has it.
+
+        After DidNotHappen, OutcomeUnknown or ReadFailed it may be called again.
+        """
 
     async def leave(self) -> None:
         """Give the place up, or the attempt to get it."""
@@ -46,7 +66,8 @@ class Held:
     """A place, once it is reached; base of `Lock`, `Claim` and `Election`.
 
     As an asynchronous context manager it interrupts its block (by cancellation, as
-    `asyncio.timeout` does) when the place is lost, and raises `LockLost` then.
+    `asyncio.timeout` does) when the place is lost, and raises `LockLost` then. Tasks and threads
+    that share one object take turns.
     """
 
     _noun = "place"  # in messages
@@ -54,12 +75,23 @@ class Held:
     def __init__(self, place: HeldPlace, directory: str) -> None:
         self.directory = directory
         self._place = place
-        self._busy = False  # from the beginning of acquiring to the end of releasing
-        self._held = False
-        self._never_lost = asyncio.Event()
+        self._holdings = Holdings()  # replaced by those of the client that creates this
+        self._turn = asyncio.Lock()  # held from the start of acquiring to the end of releasing
+        self._waiters: dict[object, asyncio.Timeout] = {}  # by task or thread
+        self._holder: object = None
+        self._pid = 0  # of the process that acquired
+        self._last_error = ""
+        self._lost_by_close = asyncio.Event()
         self._guarded: asyncio.Task[object] | None = None
         self._cancelling = 0
         self._interrupted = False
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.directory}, {'held' if self.held else 'not held'}>"
+
+    @property
+    def _held(self) -> bool:
+        return self._holder is not None and not fork_problem(self._pid)
 
     @property
     def held(self) -> bool:
@@ -75,7 +107,7 @@ class Held:
     def lost(self) -> asyncio.Event:
         """Set as soon as it is known that what was acquired is no longer held."""
         refresher = self._place.refresher
-        return refresher.lost if self._held and refresher is not None else self._never_lost
+        return refresher.lost if self._held and refresher is not None else self._lost_by_close
 
     @property
     def key(self) -> str:
@@ -105,36 +137,109 @@ class Held:
 
     async def _acquire(self, timeout_s: float | None) -> None:
         """Reach the front. Raises LockTimeout, or what a refusal raises; nothing is left then."""
-        if self._busy:
+        if problem := fork_problem(self._pid):
+            raise RuntimeError(problem)
+        caller = CALLING_THREAD.get(asyncio.current_task())
+        if caller is self._holder or caller in self._waiters:
             raise RuntimeError(f"the {self._noun} {self.directory} is in use: it is not reentrant")
-        self._busy = True
+        self._holdings.add(self)
+        wait = timeout_s is None or timeout_s > 0
+        limit = asyncio.timeout(timeout_s if wait else None)
+        has_turn = reached = False
         try:
-            if timeout_s is not None and timeout_s <= 0:
-                self._held = await self._place.reach_front(wait=False)
-            else:
-                async with asyncio.timeout(timeout_s):
-                    self._held = await self._place.reach_front()
+            async with limit:
+                busy = self._turn.locked() or bool(self._waiters)
+                self._waiters[caller] = limit
+                if wait or not busy:
+                    has_turn = await self._turn.acquire()
+                    reached = await self._reach_front(wait)
         except TimeoutError:
             pass
         finally:
-            if not self._held:
-                try:
-                    await self._place.leave()
-                finally:
-                    self._busy = False
-        if not self._held:
-            raise LockTimeout(f"the {self._noun} {self.directory}: not within {timeout_s} s")
+            aborted = self._waiters.get(caller) is not limit
+            if not aborted:
+                del self._waiters[caller]
+            if reached and not aborted:
+                self._holder, self._pid = caller, os.getpid()
+            elif has_turn:
+                await self._leave()
+            self._unregister_if_idle()
+        if aborted and self._holdings.closed:
+            raise RuntimeError("the client was closed")
+        if aborted:
+            raise LockLost(f"the {self._noun} {self.directory} was given up while waiting for it")
+        if not reached:
+            cause = f"; last error: {self._last_error}" if self._last_error else ""
+            raise LockTimeout(f"the {self._noun} {self.directory}: not within {timeout_s} s{cause}")
+
+    async def _reach_front(self, wait: bool) -> bool:
+        """With `wait`, retry during outages, and log them: a wrong URL looks the same."""
+        now_s = asyncio.get_running_loop().time
+        self._last_error, warn_at_s = "", now_s()
+        while True:
+            try:
+                return await self._place.reach_front(wait=wait)
+            except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
+                if not wait:
+                    raise
+                self._last_error = str(error)
+            if now_s() >= warn_at_s:
+                warn_at_s = now_s() + QUEUE_WARN_S
+                what = f"{self._noun} {self.directory}"
+                log.warning("cannot acquire the %s, retrying: %s", what, self._last_error)
+            await asyncio.sleep(QUEUE_PAUSE_S)
 
     async def _release(self) -> None:
-        self._held = False
+        if problem := fork_problem(self._pid):
+            raise RuntimeError(problem)
+        if self._holder is not None:
+            self._holder = None
+            await self._leave()
+
+    async def _leave(self) -> None:
         try:
             await self._place.leave()
         finally:
-            self._busy = False
+            self._turn.release()
+            self._unregister_if_idle()
+
+    def _unregister_if_idle(self) -> None:
+        if not self._waiters and not self._turn.locked():
+            self._holdings.discard(self)
+
+    async def _abandon(self, caller: object) -> None:
+        """Undo the acquisition of a thread whose call was interrupted and is being cancelled."""
+        self._waiters.pop(caller, None)
+        if caller is self._holder:
+            await self._release()
+
+    def _abort_waiters(self) -> None:
+        while self._waiters:
+            _, limit = self._waiters.popitem()
+            if not limit.expired():
+                limit.reschedule(0)
+
+    def _close(self) -> Awaitable[None]:
+        """See `Holding`."""
+        self._abort_waiters()
+        if self._held:
+            self.lost.set()
+            self._lost_by_close.set()
+            if self._guarded is not asyncio.current_task():  # the closing task has to finish
+                self._interrupt()
+        return self._release_and_wait()
+
+    async def _release_and_wait(self) -> None:
+        await self._release()
+        async with self._turn:
+            pass  # aborted waiters have deleted their keys, too
 
     def _loss(self) -> str:
         refresher = self._place.refresher
         reason = refresher.reason if refresher is not None else ""
+        if self._holdings.closed:
+            reason = "the client was closed"
+        reason = fork_problem(self._pid) or reason
         return f"the {self._noun} {self.directory} is not held" + (f": {reason}" if reason else "")
 
     def _guard(self) -> None:
@@ -184,8 +289,9 @@ class Exclusive(Held):
 
         Raises LockTimeout after that time (and a few seconds more, if no server answers when the
         place is given up), EtcdError if the servers refuse (no permission, a file where a directory
-        should be, or the other way round), RuntimeError if this object is in use. After an error or
-        a cancellation nothing is held, and no key is left if a server can be reached.
+        should be, or the other way round), RuntimeError if the calling task or thread already holds
+        it. After an error or a cancellation nothing is held, and no key is left if a server can be
+        reached.
         """
         await self._acquire(timeout_s)
         return self

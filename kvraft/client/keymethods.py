@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
+from functools import cached_property
+from typing import TypeVar
 
 from kvraft.client import requests
 from kvraft.client.claim import Claim, Outranks, nobody
 from kvraft.client.election import ELECTIONS, Election
 from kvraft.client.errors import EventIndexCleared
+from kvraft.client.holdings import Holdings
 from kvraft.client.lease import Lease
 from kvraft.client.lock import LOCKS, Lock
 from kvraft.client.mapping import SharedMapping
@@ -18,9 +21,13 @@ from kvraft.client.readmodifywrite import Derive, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.requests import Request, Value
 
+H = TypeVar("H", Lock, Claim, Election, Lease)
+
 
 class KeyMethods(KeyOperations):
     """All operations on keys but `watch`, with locks, elections and the like."""
+
+    _timeout_s: float | None = None  # of one request, where there is such a limit
 
     @abstractmethod
     async def _perform(self, request: Request) -> Result:
@@ -152,6 +159,14 @@ class KeyMethods(KeyOperations):
 
     # --- locks and the like ---------------------------------------------------------------
 
+    @cached_property
+    def _holdings(self) -> Holdings:
+        return Holdings()
+
+    def _track(self, holding: H) -> H:
+        holding._holdings = self._holdings
+        return holding
+
     def lock(
         self,
         name: str,
@@ -161,7 +176,7 @@ class KeyMethods(KeyOperations):
         clock: Clock = boot_time,
     ) -> Lock:
         """A lock that one client of the cluster holds at a time; see `kvraft.client.lock`."""
-        return Lock(self, name, ttl=ttl, directory=directory, clock=clock)
+        return self._track(Lock(self, name, ttl=ttl, directory=directory, clock=clock))
 
     def claim(
         self,
@@ -173,7 +188,7 @@ class KeyMethods(KeyOperations):
         clock: Clock = boot_time,
     ) -> Claim:
         """A claim on one given key, with a value of one's own; see `kvraft.client.claim`."""
-        return Claim(self, key, value, ttl=ttl, outranks=outranks, clock=clock)
+        return self._track(Claim(self, key, value, ttl=ttl, outranks=outranks, clock=clock))
 
     def election(
         self,
@@ -185,15 +200,19 @@ class KeyMethods(KeyOperations):
         clock: Clock = boot_time,
     ) -> Election:
         """An election to campaign in with `value`, or to observe; see `kvraft.client.election`."""
-        return Election(self, name, value, ttl=ttl, directory=directory, clock=clock)
+        return self._track(Election(self, name, value, ttl=ttl, directory=directory, clock=clock))
 
     def lease(self, ttl: int, *, clock: Clock = boot_time) -> Lease:
         """Keys that live as long as they are refreshed together; see `kvraft.client.lease`."""
-        return Lease(self, ttl, clock=clock)
+        return self._track(Lease(self, ttl, clock=clock))
 
-    def mapping(self, directory: str) -> SharedMapping:
-        """A dictionary that all machines share; see `kvraft.client.mapping`."""
-        return SharedMapping(self, directory)
+    def mapping(self, directory: str, *, timeout_s: float | None = None) -> SharedMapping:
+        """A dictionary that all machines share; see `kvraft.client.mapping`.
+
+        Loading it raises MappingTimeout after `timeout_s` (default: the client's timeout). Pass
+        `math.inf` to wait for the cluster indefinitely.
+        """
+        return SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
 
     async def rewrite(self, key: str, derive: Derive, *, ttl: int | None = None) -> Result | None:
         """Change a value by what it is; see `kvraft.client.readmodifywrite`.

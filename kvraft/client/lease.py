@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Self
 
 from kvraft.client.errors import (
@@ -23,11 +23,12 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
-from kvraft.client.limits import KEEP_MIN_PAUSE_S, KEEP_TRIES_PER_TTL, LEASE_PARALLEL
+from kvraft.client.holdings import Holdings
+from kvraft.client.limits import KEEP_MIN_PAUSE_S, KEEP_TRIES_PER_TTL, LEASE_PARALLEL, QUEUE_LEAVE_S
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time, check_ttl
-from kvraft.client.requests import Value, value_bytes
+from kvraft.client.requests import Value, stored_key, value_bytes
 
 log = logging.getLogger(__name__)
 
@@ -52,9 +53,9 @@ class Lease:
             await lease.lost.wait()      # until some key is lost
             print(lease.lost_keys)       # {key: reason}
 
-    Keys are refreshed from when they are put; leaving deletes them. A lost key is reported, and no
-    longer refreshed: put it again with `restore` or `set`, if that is right. If the process dies,
-    its keys are gone after `ttl` seconds.
+    Keys are refreshed from when they are put; leaving the block or closing the client deletes them.
+    A lost key is reported, and no longer refreshed: put it again with `restore` or `set`, if that
+    is right. If the process dies, its keys are gone after `ttl` seconds.
     """
 
     def __init__(self, operations: KeyOperations, ttl: int, *, clock: Clock = boot_time) -> None:
@@ -68,6 +69,10 @@ class Lease:
         self._interval_s = ttl / KEEP_TRIES_PER_TTL
         self._keys: dict[str, _Leased] = {}
         self._gate = asyncio.Semaphore(LEASE_PARALLEL)
+        self._holdings = Holdings()  # replaced by those of the client that creates this
+
+    def __repr__(self) -> str:
+        return f"<Lease ttl={self.ttl} keys={list(self._keys)} lost={list(self.lost_keys)}>"
 
     @property
     def keys(self) -> tuple[str, ...]:
@@ -76,7 +81,7 @@ class Lease:
 
     def remaining_s(self, key: str) -> float:
         """For how long a key certainly lives if no refresh succeeds any more; 0 if it is lost."""
-        leased = self._keys.get(key)
+        leased = self._keys.get(stored_key(key))
         return 0.0 if leased is None else max(0.0, leased.deadline_s - self._clock())
 
     def check(self) -> None:
@@ -96,7 +101,7 @@ class Lease:
         """Set a key, whether it exists or not; from now on it is leased."""
         value_bytes(value)  # what cannot be sent must not end the lease of what is there
         sent_s = self._clock()
-        self._let_go(key)  # a refresh must not meet the new value
+        self._let_go(stored_key(key))  # a refresh must not meet the new value
         return self._hold(await self._operations.set(key, value, ttl=self.ttl), sent_s)
 
     async def adopt(self, node: KeyNode) -> Result:
@@ -113,6 +118,7 @@ class Lease:
 
         Raises KeyExists then, and KeyError if no such key was lost.
         """
+        key = stored_key(key)
         reason = self.lost_keys[key]
         sent_s = self._clock()
         result = await self._operations.create(key, self._lost_values[key], ttl=self.ttl)
@@ -121,7 +127,7 @@ class Lease:
 
     def detach(self, key: str) -> None:
         """Refresh a key no more: it lives until its TTL ends. Raises KeyError."""
-        if self._let_go(key) is None:
+        if self._let_go(stored_key(key)) is None:
             raise KeyError(key)
 
     async def revoke(self) -> None:
@@ -140,16 +146,27 @@ class Lease:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *rest: object) -> None:
+    async def __aexit__(self, *exception: object) -> None:
         try:
             await self.revoke()
         except ClientError as error:
             log.warning("lease: keys are left to their TTL: %s", error)
 
+    def _close(self) -> Awaitable[None]:
+        """See `Holding`."""
+        self.lost_keys.update(dict.fromkeys(self._keys, "the client was closed"))
+        self.lost.set()
+        return self._revoke_briefly()
+
+    async def _revoke_briefly(self) -> None:
+        with contextlib.suppress(TimeoutError):  # the remaining keys expire
+            await asyncio.wait_for(self.__aexit__(), QUEUE_LEAVE_S)
+
     # --- one key --------------------------------------------------------------------------------
 
     def _hold(self, result: Result, sent_s: float) -> Result:
         self._let_go(result.key)
+        self._holdings.add(self)
         leased = self._keys[result.key] = _Leased(result.node, sent_s + self.ttl)
         leased.keeping = asyncio.create_task(self._keep(leased), name=f"lease {result.key}")
         self.lost_keys.pop(result.key, None)
@@ -161,6 +178,8 @@ class Lease:
     def _let_go(self, key: str) -> _Leased | None:
         """Refresh a key no more; None if it is not under the lease."""
         leased = self._keys.pop(key, None)
+        if not self._keys:
+            self._holdings.discard(self)
         if leased is not None and leased.keeping is not None:
             leased.keeping.cancel()
         return leased
@@ -239,6 +258,8 @@ class Lease:
         key = leased.node.key
         if self._keys.get(key) is leased:
             del self._keys[key]
+            if not self._keys:
+                self._holdings.discard(self)
             self.lost_keys[key] = reason
             self._lost_values[key] = leased.node.value or ""
             self.lost.set()

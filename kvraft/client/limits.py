@@ -9,9 +9,12 @@ KEEP_TRIES_PER_TTL: Final = 3  # refreshes in a TTL: two may fail before what is
 KEEP_MIN_PAUSE_S: Final = 0.1  # before a refresh that failed is tried again, for TTLs of a second
 QUEUE_PAUSE_S: Final = 0.2  # after an outage; many who wait for a lock must not hammer the servers
 LEASE_PARALLEL: Final = 8  # requests at a time for the keys of one lease: a burst three times a TTL
-REWRITE_TRIES: Final = 20  # of a value that others change, too: for each lost one, another won
+QUEUE_WARN_S: Final = 60  # between warnings while a lock cannot reach the cluster
+REWRITE_TRIES: Final = 50  # with the pauses below, about 10 s of losing to other writers
+REWRITE_PAUSE_MIN_S: Final = 0.01  # about one read and one write; doubles with each conflict
+REWRITE_PAUSE_MAX_S: Final = 0.5  # spreads out a hundred writers of one key
 QUEUE_LEAVE_S: Final = 3.0  # for deleting the own key; then its TTL does it
-MAPPING_SEE_S: Final = 5  # for a write to come back by the watch, which may have lost its member
+MAPPING_SEE_S: Final = 0.5  # for the watch to show a write; a healthy member takes milliseconds
 
 # --- client ------------------------------------------------------------------------------
 MAX_ANSWER_BYTES: Final = 1 << 30  # one document: a tree of some millions of keys

@@ -47,7 +47,7 @@ class Lock(Exclusive):
 
     The block is interrupted when the lock is lost, and `LockLost` is raised; `held`, `check()` and
     `lost` tell at any time. If a process dies, its lock is free after `ttl` seconds. Not
-    reentrant; may be used again after it was released. One object belongs to one task.
+    reentrant; may be used again after it was released. Tasks and threads that share one take turns.
     """
 
     _noun = "lock"
@@ -62,7 +62,7 @@ class Lock(Exclusive):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        super().__init__(QueuePlace(operations, path, _holder(), ttl, clock), path)
+        super().__init__(QueuePlace(operations, path, _holder, ttl, clock), path)
 
 
 def _holder() -> str:

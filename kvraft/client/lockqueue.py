@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvraft.client.errors import (
@@ -26,12 +26,12 @@ from kvraft.client.errors import (
     DidNotHappen,
     KeyNotFound,
     OutcomeUnknown,
-    ReadFailed,
 )
 from kvraft.client.limits import QUEUE_LEAVE_S, QUEUE_PAUSE_S
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, Refresher, check_ttl
+from kvraft.client.requests import stored_key
 
 DIGITS: Final = 20  # of the name of an in-order key
 
@@ -54,22 +54,29 @@ def queue_directory(parent: str, name: str) -> str:
     """The directory of a queue. Raises ValueError."""
     if not name.strip("/"):
         raise ValueError(f"the name must not be empty: {name!r}")
-    return f"/{parent.strip('/')}/{name.strip('/')}"
+    return stored_key(f"{parent}/{name}")
 
 
 class QueuePlace:
     """One place in a queue, from `reach_front()` to `leave()`; then it may be used again.
 
-    `mark` is the value of the key; each place needs its own.
+    `new_mark` returns a unique value for the key. It is called on first use, because processes
+    that inherit an unused lock through a fork must not share a mark.
     """
 
     def __init__(
-        self, operations: KeyOperations, directory: str, mark: str, ttl: int, clock: Clock
+        self,
+        operations: KeyOperations,
+        directory: str,
+        new_mark: Callable[[], str],
+        ttl: int,
+        clock: Clock,
     ) -> None:
         self.refresher: Refresher | None = None
         self._operations = operations
         self._directory = directory
-        self._mark = mark
+        self._new_mark = new_mark
+        self._mark = ""
         self._ttl = check_ttl(ttl)
         self._clock = clock
         self._creating: asyncio.Task[Result] | None = None
@@ -81,26 +88,21 @@ class QueuePlace:
     async def reach_front(self, *, wait: bool = True) -> bool:
         """Queue up and wait for the front; False if `wait` is false and another client is there.
 
-        Goes on through outages, and queues up again if the place expires meanwhile. Without
-        `wait` an outage raises DidNotHappen, OutcomeUnknown or ReadFailed. A refusal (no
-        permission, a file in the way) raises EtcdError. Whatever is raised, `leave()` cleans up.
+        Queues up again if the place expires meanwhile. An outage raises DidNotHappen,
+        OutcomeUnknown or ReadFailed; a rejection (no permission, a file in the way) raises
+        EtcdError. Whatever is raised, `leave()` cleans up.
         """
+        self._mark = self._mark or self._new_mark()
         while True:
-            try:
-                if self.refresher is None or self.refresher.lost.is_set():
-                    await self._enter()
-                ahead, index = await self._ahead()
-                if not ahead and self._alive():
-                    return True
-                if ahead and not wait:
-                    return False
-                if ahead:
-                    await self._until_gone(ahead[-1], index)
-            except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
-                if not wait:
-                    raise
-                log.info("queue %s: %s; trying again", self._directory, error)
-                await asyncio.sleep(QUEUE_PAUSE_S)
+            if self.refresher is None or self.refresher.lost.is_set():
+                await self._enter()
+            ahead, index = await self._ahead()
+            if not ahead and self._alive():
+                return True
+            if ahead and not wait:
+                return False
+            if ahead:
+                await self._until_gone(ahead[-1], index)
 
     async def leave(self) -> None:
         """Give the place up: best effort within `QUEUE_LEAVE_S`, its TTL does it otherwise.

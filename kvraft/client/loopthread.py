@@ -12,31 +12,31 @@ A class whose objects live in that thread gets a synchronous `Twin` from it:
 
 Knows nothing of what it runs. Any thread may call, several at a time; so may a thread that runs an
 event loop of its own, which then waits like any other. Ctrl-C cancels the call that is waited for.
-A portal does not survive a fork: threads are not copied, and the child gets a clear error.
+The thread runs as long as any twin or iterator refers to the portal. A portal does not survive a
+fork: threads are not copied, and the child gets a clear error.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError, Future
-from contextlib import AsyncExitStack
-from functools import wraps
-from inspect import isawaitable
+from concurrent.futures import Future
+from functools import partial, wraps
 from typing import (
     Any,
     Concatenate,
     Final,
     Generic,
+    NoReturn,
     ParamSpec,
     Self,
     TypeVar,
     cast,
     overload,
 )
+
+from kvraft.client.backgroundloop import BackgroundLoop
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -48,14 +48,15 @@ class Portal:
     """Runs coroutines in a thread of its own, which starts with the first call."""
 
     def __init__(self, name: str = "kvraft-portal") -> None:
-        self._name = name
-        self._lock = threading.Lock()
-        self._thread: threading.Thread | None = None
-        self._pid = 0  # the process that has the thread
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._stop: asyncio.Event | None = None
-        self._closed = False
-        self._at_end: list[Callable[[], Awaitable[None]]] = []
+        self._loop = BackgroundLoop(name)
+        # At exit the loop closes itself, later than a finalizer would.
+        weakref.finalize(self, self._loop.close).atexit = False
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "cannot pickle a client, a node or one of their locks, watches and mappings; "
+            "pass the URL, and create a client in the other process"
+        )
 
     @overload
     def call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T: ...
@@ -69,108 +70,50 @@ class Portal:
         Raises RuntimeError if the portal is closed, or belongs to the parent of this process, or
         if it is called from its own thread, which would wait for itself.
         """
-        future = self.submit(function, *args, **kwargs)
+        return self._loop.call(partial(function, *args, **kwargs))
+
+    def clean_up(self, function: Callable[[], object]) -> None:
+        """As `call`, but without an error if the portal is closed: closing has cleaned up."""
         try:
-            return future.result()
-        except CancelledError:
-            if self._closed:
-                raise RuntimeError("this client or node was closed") from None
-            raise
-        except BaseException:
-            future.cancel()  # Ctrl-C here; has no effect if the exception is the call's own
-            raise
+            self.call(function)
+        except RuntimeError:
+            if not self.closed:
+                raise
 
     def submit(
         self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> Future[T]:
         """As `call`, without waiting; `asyncio.wrap_future` makes it awaitable elsewhere."""
-        # Before the lock: at the moment of a fork, another thread may have held it.
-        if self._pid not in (0, os.getpid()):
-            raise RuntimeError(
-                f"process {os.getpid()} is a fork of {self._pid}, whose background thread it does "
-                "not have: make a new client or node after the fork"
-            )
-        if self._thread is not None and self._thread is threading.current_thread():
-            raise RuntimeError("called from the portal's own thread, it would wait for itself")
+        future: Future[T] = Future()
+        self._loop.submit(partial(function, *args, **kwargs), future)
+        return future
 
-        async def run() -> T:
-            outcome = function(*args, **kwargs)
-            return await outcome if isawaitable(outcome) else outcome
-
-        with self._lock:
-            if self._closed:
-                raise RuntimeError("this client or node is closed")
-            loop = self._loop or self._start()
-            # Within the lock, so that it comes before the loop's end.
-            return asyncio.run_coroutine_threadsafe(run(), loop)
-
-    def iterate(self, iterator: AsyncIterator[T], owner: object = None) -> Iteration[T]:
-        """A plain iterator over an asynchronous one; an item is fetched when it is asked for.
-
-        `owner` is kept alive as long as the iterator is.
-        """
-        return Iteration(self, iterator, owner)
+    def iterate(self, iterator: AsyncIterator[T]) -> Iteration[T]:
+        """A plain iterator over an asynchronous one; an item is fetched when it is asked for."""
+        return Iteration(self, iterator)
 
     def at_end(self, function: Callable[[], Awaitable[None]]) -> None:
         """Have this awaited in the portal's thread, if that has started, when it is closed."""
-        self._at_end.append(function)
+        self._loop.at_end.append(function)
 
     def close(self) -> None:
         """Do what is to be done at the end, cancel what still runs, end the thread.
 
         May be called more than once, and from any thread.
         """
-        if self._pid not in (0, os.getpid()):
-            return  # the parent's thread is the parent's business
-        with self._lock:
-            thread, loop, stop = self._thread, self._loop, self._stop
-            if not self._closed:
-                self._closed = True
-                if loop is not None and stop is not None:
-                    loop.call_soon_threadsafe(stop.set)
-        if thread is not None and thread is not threading.current_thread():
-            thread.join()
+        self._loop.close()
 
     @property
     def closed(self) -> bool:
         """Whether no more calls are taken."""
-        return self._closed
-
-    # --- the thread ---------------------------------------------------------------------
-
-    def _start(self) -> asyncio.AbstractEventLoop:
-        ready: Future[asyncio.AbstractEventLoop] = Future()
-        self._thread = threading.Thread(
-            target=self._serve, args=(ready,), name=self._name, daemon=True
-        )
-        self._thread.start()
-        self._pid = os.getpid()
-        self._loop = ready.result()
-        return self._loop
-
-    def _serve(self, ready: Future[asyncio.AbstractEventLoop]) -> None:
-        async def serve() -> None:
-            self._stop = asyncio.Event()
-            ready.set_result(asyncio.get_running_loop())
-            await self._stop.wait()
-            async with AsyncExitStack() as stack:
-                for function in self._at_end:
-                    stack.push_async_callback(function)
-
-        try:
-            asyncio.run(serve())  # at its end it cancels all other tasks and waits for them
-        except BaseException as error:
-            if ready.done():
-                raise
-            ready.set_exception(error)
+        return self._loop.closed
 
 
 class Iteration(Generic[T]):
     """An iterator over what comes in the portal's thread; also a context manager."""
 
-    def __init__(self, portal: Portal, iterator: AsyncIterator[T], owner: object = None) -> None:
+    def __init__(self, portal: Portal, iterator: AsyncIterator[T]) -> None:
         self._portal = portal
-        self._owner = owner
         self._iterator = iterator
         self._step_task: asyncio.Task[object] | None = None
         self._closed = False
@@ -201,8 +144,8 @@ class Iteration(Generic[T]):
 
     def close(self) -> None:
         """End the iteration, also for another thread that waits for an item."""
-        if not self._closed and not self._portal.closed:
-            self._portal.call(self._finish)
+        if not self._closed:
+            self._portal.clean_up(self._finish)
         self._closed = True
 
     async def _step(self, timeout_s: float | None) -> object:
@@ -239,6 +182,9 @@ class Twin(Generic[T]):
         self._portal = portal
         self._original = original
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._original!r}>"
+
 
 @overload
 def blocking(
@@ -270,7 +216,7 @@ class ThreadOwner:
     _finish: Callable[[], object]
 
     def _own(self, portal: Portal) -> None:
-        self._finish = weakref.finalize(self, portal.close)
+        self._finish = portal.close
 
     def __enter__(self) -> Self:
         return self

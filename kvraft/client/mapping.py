@@ -1,6 +1,8 @@
 """A dictionary that all machines share: a directory whose keys hold JSON, and a copy of it here.
 
-Reads come from the copy, which a watch keeps current. A write waits until the copy shows it.
+Reads come from the copy, which a watch keeps current. A write waits until the copy shows it. If
+that takes long, the watched member is probably stuck: the copy is reloaded, and the watch moves to
+the member that responded.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import os
 from collections.abc import ItemsView, Iterator, Mapping
 from typing import Any, Self
 
-from kvraft.client.errors import KeyExists, KeyNotFound
+from kvraft.client.errors import KeyExists, KeyNotFound, MappingTimeout, fork_problem
 from kvraft.client.limits import MAPPING_SEE_S, SHOWN_BYTES
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
@@ -30,23 +32,24 @@ class SharedMapping(Mapping[str, Any]):
     what was there before.
     """
 
-    def __init__(self, operations: KeyOperations, directory: str) -> None:
+    def __init__(
+        self, operations: KeyOperations, directory: str, timeout_s: float | None = None
+    ) -> None:
         self._operations = operations
+        self._timeout_s = timeout_s
         self._tree = Tree(directory)
         self._prefix = f"{self._tree.root.rstrip('/')}/"
         self._texts: dict[str, str] = {}  # other threads read it, so it changes key by key
         self._updated = asyncio.Condition()
+        self._reloading = asyncio.Lock()
         self._following: asyncio.Task[None] | None = None
-        self._pid = os.getpid()  # in a fork nothing keeps the copy current
+        self._pid = 0  # of the process that keeps the copy current
+
+    def __repr__(self) -> str:
+        return self._describe(type(self).__name__)
 
     async def __aenter__(self) -> Self:
-        changes = self._operations.watch(self._tree.root, recursive=True, initial=True)
-        try:
-            self._take(await anext(changes))
-        except BaseException:
-            await changes.aclose()
-            raise
-        self._following = asyncio.create_task(self._follow(changes), name=f"copy {self._prefix}")
+        self._follow_from(*await self._load())
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -54,8 +57,26 @@ class SharedMapping(Mapping[str, Any]):
             self._following.cancel()
             await asyncio.wait({self._following})
 
+    async def refresh(self) -> None:
+        """Reload the copy, so that it shows all earlier writes of any client.
+
+        Raises MappingTimeout; the previous copy then stays in use.
+        """
+        self._current()
+        before = self._tree.index
+        state, changes = await self._load()
+        assert self._following is not None
+        # The old watch may have overtaken the read. An index below `before` is a replaced store.
+        if self._following.done() or before <= state.index < self._tree.index:
+            await changes.aclose()
+        else:
+            self._follow_from(state, changes)
+
     async def set(self, name: str, value: Any) -> None:
-        """Write a value, as `Client.set` does. Raises TypeError if it is no JSON."""
+        """Write a value, as `Client.set` does. Raises TypeError if it is not JSON.
+
+        MappingTimeout means that the write succeeded, but the copy does not show it yet.
+        """
         key, text = self._encode(name, value)
         await self._wait_until_shown((await self._operations.set(key, text)).node.modified_index)
 
@@ -113,12 +134,48 @@ class SharedMapping(Mapping[str, Any]):
             text = text[:SHOWN_BYTES]
             raise ValueError(f"{self._prefix}{name} has to be JSON, not {text!r}") from None
 
+    def _describe(self, kind: str) -> str:
+        try:
+            content = repr(dict(self.items()))
+        except (RuntimeError, ValueError) as error:
+            content = f"({error})"
+        return f"<{kind} {self._tree.root} {content}>"
+
     def _current(self) -> dict[str, str]:
         task = self._following
-        if task is None or task.done() or self._pid != os.getpid():
+        # The second look at `_following` is for other threads: `refresh` may have replaced it.
+        stopped = task is None or (task.done() and task is self._following)
+        if (forked := fork_problem(self._pid)) or stopped:
             cause = task.exception() if task and task.done() and not task.cancelled() else None
-            raise RuntimeError(f"the copy of {self._prefix} is not kept current here") from cause
+            why = forked or cause or "the mapping is not open, or its client is closed"
+            text = f"the copy of {self._prefix} is not kept current here: {why}"
+            raise RuntimeError(text) from cause
         return self._texts
+
+    async def _load(self) -> tuple[WatchEvent | Resync, Watching]:
+        """The current state, from a linearizable read, and a watch that continues after it."""
+        changes = self._operations.watch(self._tree.root, recursive=True, initial=True)
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await anext(changes), changes
+        except BaseException as error:
+            await changes.aclose()
+            if isinstance(error, StopAsyncIteration):
+                raise RuntimeError("the client was closed") from None
+            if not isinstance(error, TimeoutError):
+                raise
+        cause = getattr(changes, "problem", "") or f"no response from {self._operations!r}"
+        raise MappingTimeout(
+            f"cannot load the mapping {self._tree.root} within {self._timeout_s} s: {cause}"
+        )
+
+    def _follow_from(self, state: WatchEvent | Resync, changes: Watching) -> None:
+        self._take(state)
+        self._pid = os.getpid()
+        previous = self._following
+        self._following = asyncio.create_task(self._follow(changes), name=f"copy {self._prefix}")
+        if previous is not None:
+            previous.cancel()
 
     async def _follow(self, changes: Watching) -> None:
         async with changes:
@@ -139,3 +196,7 @@ class SharedMapping(Mapping[str, Any]):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(MAPPING_SEE_S), self._updated:
                 await self._updated.wait_for(lambda: self._tree.index >= index)
+        if self._tree.index < index and self._following and not self._following.done():
+            async with self._reloading:  # one reload serves all writes that are waiting
+                if self._tree.index < index:
+                    await self.refresh()

@@ -6,10 +6,12 @@ change a key at once, neither undoes the change of the other.
 
 from __future__ import annotations
 
+import asyncio
+import random
 from collections.abc import Callable
 
 from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
-from kvraft.client.limits import REWRITE_TRIES
+from kvraft.client.limits import REWRITE_PAUSE_MAX_S, REWRITE_PAUSE_MIN_S, REWRITE_TRIES
 from kvraft.client.model import Result
 from kvraft.client.operations import KeyOperations
 from kvraft.client.requests import Value
@@ -28,7 +30,9 @@ async def rewrite(
     change may have happened.
     """
     last: CompareFailed | KeyExists | KeyNotFound | None = None
-    for _ in range(REWRITE_TRIES):
+    for conflicts in range(REWRITE_TRIES):
+        if conflicts:
+            await _back_off(conflicts)
         try:
             node = (await operations.get(key, quorum=True)).node
         except KeyNotFound:
@@ -46,3 +50,9 @@ async def rewrite(
             last = error
     assert last is not None
     raise last
+
+
+async def _back_off(conflicts: int) -> None:
+    # Seeding with the loop's clock keeps simulations in virtual time reproducible.
+    jitter = random.Random(asyncio.get_running_loop().time()).random()
+    await asyncio.sleep(jitter * min(REWRITE_PAUSE_MIN_S * 2**conflicts, REWRITE_PAUSE_MAX_S))

@@ -65,6 +65,11 @@ def clean_key(key: str) -> str:
     return "/" + "/".join(parts) + trailing
 
 
+def stored_key(key: str) -> str:
+    """A key as responses and events spell it: `clean_key` without the trailing slash."""
+    return clean_key(key).rstrip("/") or "/"
+
+
 def key_target(key: str, query: Mapping[str, str] | None = None) -> str:
     """The target of a request on this key; the characters of the key may be any."""
     path = KEYS + quote(clean_key(key), safe=_SAFE, errors="surrogateescape")

@@ -70,7 +70,7 @@ class SyncKeyOperations(Twin[KeyMethods]):
         watch = self._original.watch(
             key, recursive=recursive, after_index=after_index, initial=initial
         )
-        return self._portal.iterate(watch, owner=self)
+        return self._portal.iterate(watch)
 
     def lock(self, name: str, *, ttl: int = 30, directory: str = LOCKS) -> SyncLock:
         """A lock that one client of the cluster holds at a time; see `kvraft.client.lock`."""
@@ -94,9 +94,9 @@ class SyncKeyOperations(Twin[KeyMethods]):
         """Keys that live as long as they are refreshed together."""
         return SyncLease(self._portal, self._original.lease(ttl))
 
-    def mapping(self, directory: str) -> SyncMapping:
-        """A dictionary that all machines share; see `kvraft.client.mapping`."""
-        return SyncMapping(self, self._portal, self._original.mapping(directory))
+    def mapping(self, directory: str, *, timeout_s: float | None = None) -> SyncMapping:
+        """A dictionary that all machines share; see `Client.mapping`."""
+        return SyncMapping(self._portal, self._original.mapping(directory, timeout_s=timeout_s))
 
 
 class SyncAuth(Twin[Auth]):
@@ -123,9 +123,10 @@ class SyncAuth(Twin[Auth]):
 class SyncClient(SyncKeyOperations, ThreadOwner):
     """A connection to a cluster for programs without an event loop; arguments as for `Client`.
 
-    Threads may share one. Close it, or use it in a `with`; what is forgotten is closed at the end
-    of the process. After a fork, the child needs one of its own. `scan` calls its receivers in the
-    client's thread.
+    Threads and signal handlers may share one. Close it, or use it in a `with`; otherwise it is
+    closed at exit, or once neither it nor any of its locks, leases, watches and mappings is
+    referenced. After a fork, the child needs its own client. The callbacks of `scan`, `rewrite` and
+    `claim` run in the client's thread.
     """
 
     def __init__(
@@ -170,7 +171,7 @@ class SyncClient(SyncKeyOperations, ThreadOwner):
         """One for a client that belongs to the loop of this portal, which outlives it."""
         self = cls.__new__(cls)
         self._use(portal, client)
-        self._finish = lambda: None if portal.closed else portal.call(client.close)
+        self._finish = lambda: portal.clean_up(client.close)
         return self
 
     def _use(self, portal: Portal, client: Client) -> None:

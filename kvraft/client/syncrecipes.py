@@ -9,16 +9,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
+import threading
+from collections.abc import Awaitable, Callable, ItemsView, Iterator, MutableMapping, ValuesView
 from typing import Any, Self, TypeVar
 
 from kvraft.client.election import Election, Leader
-from kvraft.client.heldlock import Exclusive, Held
+from kvraft.client.errors import ClientError
+from kvraft.client.heldlock import CALLING_THREAD, Exclusive, Held
 from kvraft.client.lease import Lease
 from kvraft.client.loopthread import Iteration, Portal, Twin, blocking
 from kvraft.client.mapping import SharedMapping
 
 H = TypeVar("H", bound=Held)
+T = TypeVar("T")
 
 
 class SyncHeld(Twin[H]):
@@ -59,14 +62,30 @@ class SyncHeld(Twin[H]):
         """Wait until it is lost; False if that was not within the time."""
         return self._portal.call(_wait_set, self._original.lost, timeout_s)
 
-    _release = blocking(Held._release)
+    def _acquire(self, acquire: Callable[..., Awaitable[T]], **options: float | None) -> T:
+        """Call an acquiring method of the original on behalf of this thread."""
+        thread = threading.current_thread()
+
+        async def on_behalf() -> T:
+            CALLING_THREAD.set(thread)
+            return await acquire(**options)
+
+        try:
+            return self._portal.call(on_behalf)
+        except (ClientError, RuntimeError):
+            raise
+        except BaseException:
+            # The wait was interrupted, possibly just after the loop had acquired the lock.
+            with contextlib.suppress(RuntimeError):
+                self._portal.submit(self._original._abandon, thread)
+            raise
 
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
         try:
             if kind is None:
                 self.check()
         finally:
-            self._release()
+            self._portal.clean_up(self._original._release)
 
 
 class SyncLock(SyncHeld[Exclusive]):
@@ -74,11 +93,16 @@ class SyncLock(SyncHeld[Exclusive]):
 
     def acquire(self, *, timeout_s: float | None = None) -> Self:
         """Wait until the lock is held; see `Lock.acquire`."""
-        self._portal.call(self._original.acquire, timeout_s=timeout_s)
+        self._acquire(self._original.acquire, timeout_s=timeout_s)
         return self
 
-    try_acquire = blocking(Exclusive.try_acquire)
-    release = blocking(Exclusive.release)
+    def try_acquire(self) -> bool:
+        """Acquire the lock if it is free; see `Lock.try_acquire`."""
+        return self._acquire(self._original.try_acquire)
+
+    def release(self) -> None:
+        """Release the lock if it is held. Any thread may call this."""
+        self._portal.clean_up(self._original.release)
 
     def __enter__(self) -> Self:
         return self.acquire()
@@ -89,15 +113,18 @@ class SyncElection(SyncHeld[Election]):
 
     def campaign(self, *, timeout_s: float | None = None) -> Self:
         """Wait until this candidate leads; see `Election.campaign`."""
-        self._portal.call(self._original.campaign, timeout_s=timeout_s)
+        self._acquire(self._original.campaign, timeout_s=timeout_s)
         return self
 
-    resign = blocking(Election.resign)
+    def resign(self) -> None:
+        """Give up the leadership or the campaign; see `Election.resign`."""
+        self._portal.clean_up(self._original.resign)
+
     leader = blocking(Election.leader)
 
     def observe(self) -> Iteration[Leader | None]:
         """Iterate over the leaders, as `Election.observe` does; the iterator has `close()`."""
-        return self._portal.iterate(self._original.observe(), owner=self)
+        return self._portal.iterate(self._original.observe())
 
     def __enter__(self) -> Self:
         return self.campaign()
@@ -131,7 +158,8 @@ class SyncLease(Twin[Lease]):
     def __enter__(self) -> Self:
         return self
 
-    __exit__ = blocking(Lease.__aexit__)
+    def __exit__(self, *error: object) -> None:
+        self._portal.clean_up(self._original.__aexit__)
 
 
 class SyncMapping(MutableMapping[str, Any]):
@@ -140,10 +168,16 @@ class SyncMapping(MutableMapping[str, Any]):
     It is kept current until its client is closed, or its `with` ends.
     """
 
-    def __init__(self, client: object, portal: Portal, mapping: SharedMapping) -> None:
-        self._client = client  # lives as long as this
+    def __init__(self, portal: Portal, mapping: SharedMapping) -> None:
         self._portal = portal
         self._mapping = self._portal.call(mapping.__aenter__)
+
+    def __repr__(self) -> str:
+        return self._mapping._describe(type(self).__name__)
+
+    def refresh(self) -> None:
+        """Wait until all earlier writes of any client are visible; see `SharedMapping.refresh`."""
+        self._portal.call(self._mapping.refresh)
 
     def __getitem__(self, name: str) -> Any:
         return self._mapping[name]
@@ -184,7 +218,7 @@ class SyncMapping(MutableMapping[str, Any]):
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._portal.call(self._mapping.__aexit__)
+        self._portal.clean_up(self._mapping.__aexit__)
 
 
 async def _wait_set(event: asyncio.Event, timeout_s: float | None) -> bool:

@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import Final
 
 from kvraft.client.model import KeyNode, Resync, WatchEvent
+from kvraft.client.requests import stored_key
 
 REMOVING: Final = frozenset(("delete", "compareAndDelete", "expire"))
 """The actions after which a key is gone, with all that was below it."""
@@ -26,7 +27,7 @@ class Tree:
     """The files at and below one key."""
 
     def __init__(self, root: str = "/") -> None:
-        self.root = "/" + root.strip("/")
+        self.root = stored_key(root)
         self.index = 0
         self._files: dict[str, KeyNode] = {}
         self.files: Mapping[str, KeyNode] = MappingProxyType(self._files)

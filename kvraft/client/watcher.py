@@ -48,6 +48,7 @@ from kvraft.client.http import Failed, reason
 from kvraft.client.limits import (
     MAX_ANSWER_BYTES,
     MAX_REFUSAL_BYTES,
+    PARSE_INLINE_BYTES,
     STREAM_HEAD_S,
     WATCH_BEHIND,
     WATCH_HEAD_S,
@@ -58,7 +59,7 @@ from kvraft.client.limits import (
     WATCH_STEADY_S,
     WATCH_TOO_FAR,
 )
-from kvraft.client.model import KeyNode, Resync, WatchEvent
+from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.outage import Outage
 from kvraft.http.connection import Broken
 from kvraft.http.stream import Stream
@@ -307,7 +308,7 @@ class Watch:
         self._cluster = answer.headers.get(answers.CLUSTER, "")
         try:
             with understood(answer):
-                result = await asyncio.to_thread(answers.result_of, answer)
+                result = await parse_result(answer)
         except _NOT_THERE as error:
             return None, error.index
         return result.node, result.etcd_index
@@ -445,6 +446,18 @@ class Watch:
         if rounds or self._failures == 1:
             pause_s = min(WATCH_PAUSE_MIN_S * 2.0 ** min(rounds, 16), WATCH_PAUSE_MAX_S)
             await asyncio.sleep(pause_s * (0.5 + self._rng.random() / 2))
+
+
+async def parse_result(answer: Answer) -> Result:
+    """`answers.result_of`; in a thread for a large body, so that the event loop keeps running."""
+    if len(answer.body) > PARSE_INLINE_BYTES:
+        try:
+            parsing = asyncio.get_running_loop().run_in_executor(None, answers.result_of, answer)
+        except RuntimeError:
+            pass  # Python shuts its thread pools down once the main thread has ended
+        else:
+            return await parsing
+    return answers.result_of(answer)
 
 
 def quiet_interval_s(last_s: float, behind: int) -> float:

@@ -9,6 +9,7 @@ the end of the process; after a fork only the parent has it.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from typing import Any, Self
 
@@ -117,6 +118,7 @@ class SyncNode(SyncMember, _StartedByWith):
         portal = Portal("kvraft-node")
         super().__init__(portal, Node(data_dir, **settings))
         portal.at_end(self.node.stop)
+        portal.at_end(self.node._holdings.close)
         self._own(portal)
 
 
@@ -143,7 +145,12 @@ class SyncCluster(Twin[Cluster], _StartedByWith):
         super().__init__(portal, cluster)
         self._members = {node: SyncMember(portal, node) for node in cluster.nodes}
         self.links = SyncLinks(portal, cluster.links)
+
+        async def release() -> None:
+            await asyncio.gather(*(node._holdings.close() for node in cluster.nodes))
+
         portal.at_end(cluster.stop)
+        portal.at_end(release)
         self._own(portal)
 
     start = blocking(Cluster.start)

@@ -203,3 +203,65 @@ async def test_giving_up_at_any_moment_leaves_nothing(
         if fault is Fault.LATE:
             await asyncio.sleep(TTL)
         assert keys.keys() == []
+
+
+@of_each_kind
+@VIRTUAL
+async def test_tasks_take_turns_with_one_object(kind: str) -> None:
+    keys = FakeKeys()
+    place, fences = KINDS[kind](keys, 0), []
+
+    async def work() -> None:
+        async with place:
+            await asyncio.sleep(HOLD_S)
+            fences.append(place.fencing_index)
+
+    workers = asyncio.gather(work(), work(), work())
+    await asyncio.sleep(1)
+    with pytest.raises(LockTimeout):
+        await place.acquire(timeout_s=1)
+    await workers
+    assert len(set(fences)) == 3
+    assert keys.keys() == []
+
+
+@of_each_kind
+@VIRTUAL
+async def test_an_outage_is_logged_once_and_named_in_the_timeout(
+    kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    keys = FakeKeys()
+    keys.down = True
+    with pytest.raises(LockTimeout, match="last error: no server"):
+        await KINDS[kind](keys, 0).acquire(timeout_s=30)
+    (warning,) = [text for text in caplog.messages if text.startswith("cannot acquire")]
+    assert warning.endswith("retrying: no server")
+
+
+@VIRTUAL
+async def test_closing_interrupts_the_holder() -> None:
+    keys = FakeKeys()
+
+    async def work() -> None:
+        async with keys.lock("x", clock=now):
+            await asyncio.Event().wait()
+
+    holder = asyncio.create_task(work())
+    await asyncio.sleep(1)
+    await keys._holdings.close()
+    with pytest.raises(LockLost, match="the client was closed"):
+        await holder
+    assert keys.keys() == []
+
+
+@VIRTUAL
+async def test_resigning_ends_a_campaign() -> None:
+    keys = FakeKeys()
+    leader, candidate = (keys.election("x", clock=now) for _ in range(2))
+    async with leader:
+        campaign = asyncio.create_task(candidate.campaign())
+        await asyncio.sleep(1)
+        await candidate.resign()
+        with pytest.raises(LockLost, match="given up"):
+            await campaign
+        assert keys.keys() == [leader.key]

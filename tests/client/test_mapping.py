@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from kvraft.client.client import Client
-from kvraft.client.errors import DidNotHappen
+from kvraft.client.errors import DidNotHappen, MappingTimeout
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.sync import SyncClient
 from kvraft.client.syncrecipes import SyncMapping
 from kvraft.testing import Cluster
-from kvraft.testing.fakekeys import FakeKeys
+from kvraft.testing.fakekeys import FakeKeys, FakeWatch
 from tests.client.conftest import raised_in_fork
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
@@ -166,5 +166,50 @@ def test_a_closed_client_has_no_copy(url: str, root: str) -> None:
 def test_a_fork_has_no_copy(url: str, root: str) -> None:
     with SyncClient(url) as client, client.mapping(root) as settings:
         settings["a"] = 1
-        assert "not kept current here" in raised_in_fork(lambda: settings["a"])
+        raised = raised_in_fork(lambda: settings["a"])
+        assert "not kept current here" in raised
+        assert "is a fork of" in raised
         assert settings["a"] == 1
+
+
+class StuckWatch(FakeWatch):
+    """A watch whose member freezes after it has sent the initial state."""
+
+    async def __anext__(self) -> Any:
+        return await (super().__anext__() if self._initial else asyncio.Event().wait())
+
+
+class StuckKeys(FakeKeys):
+    def watch(self, key: str, **options: Any) -> FakeWatch:
+        return StuckWatch(self, key, True, None, True)
+
+
+@VIRTUAL
+async def test_own_writes_are_visible_although_the_watch_is_stuck() -> None:
+    async with StuckKeys().mapping("/s") as settings:
+        await asyncio.gather(settings.set("a", 1), settings.set("b", 2))
+        assert dict(settings) == {"a": 1, "b": 2}
+        await settings.delete("a")
+        assert await settings.setdefault("c", 3) == 3
+        assert dict(settings) == {"b": 2, "c": 3}
+    assert len(asyncio.all_tasks()) == 1
+
+
+@VIRTUAL
+async def test_refresh_shows_the_writes_of_other_clients() -> None:
+    keys = StuckKeys()
+    async with keys.mapping("/s", timeout_s=3) as settings:
+        await keys.set("/s/a", "1")
+        await settings.refresh()
+        assert settings["a"] == 1
+        keys.down = True
+        with pytest.raises(MappingTimeout):
+            await settings.refresh()
+        assert settings["a"] == 1
+
+
+@pytest.mark.parametrize(("of_client", "of_mapping"), [(0.05, None), (60, 0.05)])
+def test_a_wrong_url_times_out(nowhere: str, of_client: float, of_mapping: float | None) -> None:
+    expected = pytest.raises(MappingTimeout, match=f"mapping /s within 0.05 s: .*{nowhere}")
+    with SyncClient(nowhere, timeout_s=of_client) as client, expected:
+        client.mapping("/s", timeout_s=of_mapping)

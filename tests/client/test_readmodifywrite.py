@@ -25,6 +25,17 @@ async def test_no_change_of_many_writers_is_lost() -> None:
     assert keys.nodes["/n"].value == "8"
 
 
+async def test_busy_writers_back_off_until_all_succeed() -> None:
+    keys = FakeKeys()
+
+    async def count() -> None:
+        for _ in range(40):
+            await rewrite(keys, "/n", one_more)
+
+    await asyncio.gather(*(count() for _ in range(8)))
+    assert keys.nodes["/n"].value == "320"
+
+
 async def test_none_leaves_the_key_as_it_is() -> None:
     keys = FakeKeys()
     assert await rewrite(keys, "/n", lambda old: None) is None

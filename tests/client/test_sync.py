@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import gc
 import inspect
+import pickle
+import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import kvraft
 from kvraft.client.auth import Auth
 from kvraft.client.client import Client
-from kvraft.client.errors import KeyExists
+from kvraft.client.errors import KeyExists, LockLost
 from kvraft.client.model import WatchEvent
 from kvraft.client.sync import SyncAuth, SyncClient
 
@@ -71,6 +76,135 @@ def test_a_forgotten_client_takes_its_thread_along(nowhere: str) -> None:
     del client
     gc.collect()
     assert threading.active_count() == 1
+
+
+@pytest.mark.parametrize(
+    ("create", "use"),
+    [
+        (lambda client, key: client.lock(key), lambda lock: lock.acquire().release()),
+        (lambda client, key: client.claim(key, "me"), lambda claim: claim.acquire().release()),
+        (lambda client, key: client.election(key), lambda election: election.campaign().resign()),
+        (lambda client, key: client.lease(5), lambda lease: lease.revoke()),
+        (lambda client, key: client.auth, lambda auth: auth.is_enabled()),
+    ],
+    ids=["lock", "claim", "election", "lease", "auth"],
+)
+def test_what_a_client_returns_keeps_it_alive(
+    url: str, root: str, create: Callable[..., Any], use: Callable[[Any], object]
+) -> None:
+    returned = create(SyncClient(url), root)
+    gc.collect(1)
+    use(returned)
+    del returned
+    gc.collect(1)
+    assert threading.active_count() == 1
+
+
+def test_threads_take_turns_with_one_lock(url: str, root: str) -> None:
+    with SyncClient(url) as client, ThreadPoolExecutor(4) as pool:
+        lock, fences = client.lock(root), []
+
+        def work(_number: int) -> None:
+            with lock:
+                fence = lock.fencing_index
+                client.get("/")
+                fences.append((fence, lock.fencing_index))
+
+        list(pool.map(work, range(8)))
+        assert len({first for first, last in fences if first == last}) == 8
+        with lock:
+            assert not pool.submit(lock.try_acquire).result()
+            with pytest.raises(RuntimeError, match="not reentrant"):
+                lock.acquire()
+
+
+def test_an_interrupted_acquire_holds_nothing(url: str, root: str) -> None:
+    """The lock is acquired while the signal handler runs, and then the handler raises."""
+    with SyncClient(url) as client, ThreadPoolExecutor(1) as pool:
+        other, lock = client.lock(root).acquire(), client.lock(root)
+        index = client.get("/").etcd_index
+
+        def interrupt_once_queued() -> None:
+            client.wait(lock._original.directory, recursive=True, after_index=index)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+        def handler(*_frame: object) -> None:
+            other.release()
+            while not lock.held:
+                client.get("/")
+            raise KeyboardInterrupt
+
+        previous = signal.signal(signal.SIGUSR1, handler)
+        try:
+            pool.submit(interrupt_once_queued)
+            with pytest.raises(KeyboardInterrupt):
+                lock.acquire()
+        finally:
+            signal.signal(signal.SIGUSR1, previous)
+        other.acquire(timeout_s=20)
+        assert not lock.held
+
+
+def test_closing_releases_everything(url: str, root: str) -> None:
+    with SyncClient(url) as client, SyncClient(url) as other, ThreadPoolExecutor(1) as pool:
+        held = [
+            client.lock("lock", directory=root).acquire(),
+            client.claim(f"{root}/claim", "me").acquire(),
+            client.election("election", directory=root).campaign(),
+        ]
+        lease = client.lease(30)
+        index = lease.set(f"{root}/leased", "1").etcd_index
+        waiting = pool.submit(client.lock("lock", directory=root).acquire)
+        other.wait(f"{root}/lock", recursive=True, after_index=index)
+        with pytest.raises(LockLost, match="the client was closed"), client.lock(root):
+            client.close()
+        with pytest.raises(RuntimeError, match="closed"):
+            waiting.result()
+        assert [(each.held, each.lost) for each in held] == [(False, True)] * 3
+        assert (lease.keys, list(lease.lost_keys)) == ((), [f"{root}/leased"])
+        assert all(node.dir for node in other.get(root, recursive=True).node.walk())
+        held[0].release()
+
+
+def test_keys_that_are_not_clean(url: str, root: str) -> None:
+    with SyncClient(url) as client:
+        key = f"{root}//a/"
+        settings = client.mapping(f"{key}/settings")
+        settings["x"] = 1
+        assert dict(settings) == {"x": 1}
+        assert client.claim(f"{key}/claim", "me").acquire(timeout_s=20).held
+        election = client.election("b//c", "me", directory=key).campaign(timeout_s=20)
+        with election.observe() as leaders:
+            assert next(leaders).value == "me"
+        lease = client.lease(30)
+        lease.set(f"{key}/leased/", "1")
+        lease.detach(f"{key}/leased/")
+        for create in (client.lock, client.election, client.mapping):
+            with pytest.raises(ValueError, match="has a component"):
+                create("a/../b")
+
+
+def test_reprs(url: str, root: str) -> None:
+    with SyncClient(url) as client:
+        settings = client.mapping(root)
+        settings["a"] = [1]
+        assert repr(settings) == f"<SyncMapping {root} {{'a': [1]}}>"
+        assert repr(client) == f"<SyncClient of <Client {url}>>"
+        assert repr(client.lock("x")) == "<SyncLock of <Lock /_locks/x, not held>>"
+        assert repr(client.lease(5)) == "<SyncLease of <Lease ttl=5 keys=[] lost=[]>>"
+    assert "its client is closed" in repr(settings)
+
+
+def test_a_client_cannot_be_pickled(nowhere: str) -> None:
+    with SyncClient(nowhere) as client, pytest.raises(TypeError, match="pass the URL"):
+        pickle.dumps(client)
+
+
+@pytest.mark.parametrize("name", ["timeout_s", "connect_timeout_s"])
+@pytest.mark.parametrize("value", [None, "5", float("nan")])
+def test_invalid_timeouts_are_rejected_at_once(name: str, value: Any) -> None:
+    with pytest.raises(ValueError, match=f"^{name} must be positive"):
+        SyncClient(**{name: value})
 
 
 def test_a_process_ends_with_a_watch_open(nowhere: str) -> None:

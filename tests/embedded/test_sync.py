@@ -94,3 +94,21 @@ def test_a_start_that_fails_ends_the_thread() -> None:
             pass
         names = [thread.name for thread in threading.enumerate()]
         assert names.count("kvraft-node") == 1
+
+
+def test_a_lock_keeps_its_node_alive_and_is_released_by_close(tmp_path: Path) -> None:
+    node = kvraft.SyncNode(tmp_path)
+    node.start()
+    lock, close = node.lock("job"), node._finish
+    del node
+    assert lock.acquire().held
+    close()
+    assert not lock.held
+    with kvraft.SyncNode(tmp_path) as node:
+        assert node.lock("job").try_acquire()
+
+
+def test_closing_a_cluster_releases_the_locks_of_its_members() -> None:
+    with kvraft.SyncCluster(1, sockets=False) as cluster:
+        lock = cluster.leader().lock("job").acquire()
+    assert not lock.held

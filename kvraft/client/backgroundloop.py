@@ -1,0 +1,256 @@
+"""An event loop in an operating system thread, and blocking calls into it; see `loopthread`.
+
+Invariant: a caller never holds a lock that the loop or another call needs. A signal handler or a
+finalizer can therefore interrupt one call at any point and make another.
+
+Under gevent the loop still gets a real thread. As a greenlet it would mark the application's thread
+as running asyncio, which Django rejects, and it could not refresh locks during a computation.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import atexit
+import itertools
+import os
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import CancelledError, Future, InvalidStateError
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from importlib import import_module
+from inspect import isawaitable
+from typing import Any, Final
+
+from kvraft.client.errors import fork_problem
+
+
+class BackgroundLoop:
+    """The thread starts with the first call and exits at `close`."""
+
+    def __init__(self, name: str) -> None:
+        self.closed = False
+        self.at_end: list[Callable[[], Awaitable[None]]] = []
+        self._name = name
+        self._pid = 0  # of the process that started the thread
+        # Concurrent first calls each start a thread. Only the first one listed here keeps running.
+        self._started: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
+        self._pending: set[Future[Any]] = set()  # cancelled when the thread exits
+        self._stop = asyncio.Event()
+        self._exited = False
+        self._closers = itertools.count()
+
+    def call(self, function: Callable[[], object]) -> Any:
+        """Run a function in the loop and wait for it. An interrupted wait cancels the function."""
+        future: Future[Any] = Future()
+        try:
+            _wait(future, partial(self.submit, function, future))
+        except BaseException:
+            self._post(future.cancel)
+            raise
+        try:
+            return future.result()
+        except CancelledError:
+            if self.closed:
+                raise RuntimeError("this client or node was closed") from None
+            raise
+
+    def submit(self, function: Callable[[], object], future: Future[Any]) -> None:
+        """Run a function in the loop; `future` gets the result. Raises RuntimeError."""
+        if problem := fork_problem(self._pid):
+            raise RuntimeError(problem)
+        if _AtExit.closing or sys.is_finalizing():
+            raise RuntimeError(
+                "this client or node is closed because the interpreter is shutting down; "
+                "use it in an atexit handler at the latest"
+            )
+        if self._is_current():
+            raise RuntimeError(
+                "cannot use a client or node in its own callback: it would wait for itself"
+            )
+        if not self._started and not self.closed:
+            self._start()
+        future.add_done_callback(self._pending.discard)
+        # Added before the check: a later `close` then finds the future and cancels it.
+        self._pending.add(future)
+        if self.closed:
+            self._pending.discard(future)
+            raise RuntimeError("this client or node is closed")
+        self._post(lambda: asyncio.create_task(self._execute(function, future)))
+
+    def close(self) -> None:
+        """Run the `at_end` functions, cancel all calls, and wait for the thread to exit."""
+        if fork_problem(self._pid) or sys.is_finalizing():
+            return  # the thread does not run here, or not any more
+        self.closed = True
+        if not self._started:
+            return
+        self._post(self._stop.set)
+        if self._is_current():
+            return
+        exited: Future[None] = Future()
+
+        def register() -> None:
+            self._pending.add(exited)
+            if self._exited:
+                exited.cancel()
+
+        _wait(exited, register)
+        # One caller only: a signal handler could interrupt a join while that holds its lock.
+        if next(self._closers) == 0 and _gevent() is None:
+            self._started[0][1].join()
+
+    def _is_current(self) -> bool:
+        return bool(self._started) and asyncio._get_running_loop() is self._started[0][0]
+
+    def _post(self, callback: Callable[[], object]) -> None:
+        if self._started and not fork_problem(self._pid):
+            with suppress(RuntimeError):  # the loop is closed, and pending calls are cancelled
+                self._started[0][0].call_soon_threadsafe(callback)
+
+    def _start(self) -> None:
+        self._pid = os.getpid()
+        ready: Future[None] = Future()
+        # `Thread.start` takes a lock that every new thread needs, so the caller must not run it.
+        target = self._run if _gevent() else self._launch
+        _wait(ready, partial(_native("start_new_thread"), target, (ready,)))
+        ready.result()
+
+    # --- in the thread ------------------------------------------------------------------
+
+    def _launch(self, ready: Future[None]) -> None:
+        try:
+            threading.Thread(target=self._run, args=(ready,), name=self._name, daemon=True).start()
+        except RuntimeError as error:
+            ready.set_exception(error)
+
+    def _run(self, ready: Future[None]) -> None:
+        thread = threading.current_thread()
+        try:
+            # On exit the runner cancels all other tasks and waits for them.
+            with asyncio.Runner(loop_factory=_Loop) as runner:
+                runner.run(self._serve(ready))
+        except BaseException as error:
+            if ready.done():
+                raise
+            ready.set_exception(error)
+        finally:
+            if gevent := _gevent():
+                gevent.get_hub().join()  # name lookups that other clients may be waiting for
+                gevent.get_hub().destroy()
+            if self._started and self._started[0][1] is thread:
+                _RUNNING.discard(self)
+                self._exited = True
+                for future in self._pending.copy():
+                    future.cancel()
+
+    async def _serve(self, ready: Future[None]) -> None:
+        self._started.append((asyncio.get_running_loop(), threading.current_thread()))
+        _RUNNING.add(self)
+        ready.set_result(None)
+        if not self._is_current():
+            return
+        if not self.closed:
+            await self._stop.wait()
+        async with AsyncExitStack() as stack:
+            for function in self.at_end:
+                stack.push_async_callback(function)
+
+    async def _execute(self, function: Callable[[], object], future: Future[Any]) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        future.add_done_callback(lambda _: future.cancelled() and self._post(task.cancel))
+        with suppress(InvalidStateError):  # the caller has cancelled the future
+            try:
+                outcome = function()
+                future.set_result(await outcome if isawaitable(outcome) else outcome)
+            except asyncio.CancelledError:
+                future.cancel()
+            except BaseException as error:
+                future.set_exception(error)
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """Runs executor jobs itself where thread pools do not work.
+
+    Python shuts all pools down once the main thread has ended. Under gevent their workers would be
+    greenlets of this thread, which the main thread cannot join at exit.
+    """
+
+    def run_in_executor(  # type: ignore[override]
+        self, executor: Any, func: Callable[..., Any], *args: Any
+    ) -> asyncio.Future[Any]:
+        if _gevent() is None:
+            with suppress(RuntimeError):
+                return super().run_in_executor(executor, func, *args)
+
+        async def inline() -> Any:
+            return func(*args)
+
+        return self.create_task(inline())
+
+    async def shutdown_default_executor(self, *timeout: Any) -> None:
+        with suppress(RuntimeError):  # it needs a new thread, which Python 3.12 denies at exit
+            await super().shutdown_default_executor(*timeout)
+
+
+def _gevent() -> Any:
+    """The gevent package if it has patched this process, otherwise None."""
+    monkey = sys.modules.get("gevent.monkey")
+    return sys.modules["gevent"] if monkey and monkey.is_module_patched("socket") else None
+
+
+def _native(name: str) -> Any:
+    """A function of `_thread`, without gevent's patches."""
+    gevent = _gevent()
+    return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
+
+
+def _wait(future: Future[Any], hand_over: Callable[[], object]) -> None:
+    """Call `hand_over`, which passes the future to another thread, and wait until it is done.
+
+    `Future.result` would take the future's lock. A signal handler that interrupted it there would
+    block the loop, and with it the handler's own call.
+    """
+    gevent = _gevent()
+    hub = gevent and gevent.get_hub()
+    if gevent and gevent.getcurrent() is not hub:
+        finished = import_module("gevent.event").Event()
+        future.add_done_callback(lambda _: hub.loop.run_callback_threadsafe(finished.set))
+        with hub.loop.async_() as keep_alive:  # or the hub would see nothing left to wait for
+            keep_alive.start(lambda: None)
+            hand_over()
+            finished.wait()
+        return
+    # gevent runs signal handlers in its hub, which cannot yield and has to block the thread.
+    done = _native("allocate_lock")()
+    done.acquire()
+    future.add_done_callback(lambda _: done.release())
+    hand_over()
+    done.acquire()
+
+
+class _AtExit:
+    """Closes the remaining loops after the last atexit handler, so that handlers can use them.
+
+    Handlers run in reverse order of registration, and the application's may be older than this
+    one. But Python drops its references to the handlers only after all have run.
+    """
+
+    closing = False
+    _called = False
+
+    def __call__(self) -> None:
+        self._called = True
+
+    def __del__(self) -> None:
+        if self._called:
+            _AtExit.closing = True
+            for loop in _RUNNING.copy():
+                loop.close()
+
+
+_RUNNING: Final[set[BackgroundLoop]] = set()
+atexit.register(_AtExit())
