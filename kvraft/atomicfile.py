@@ -42,7 +42,7 @@ class AtomicFile:
     ) -> None:
         """Makes an empty file. Raises FileError."""
         directory, name = os.path.split(guard.dest if guard else dest)
-        self.dest = dest
+        self.dest: str = dest
         self.keep = keep
         self.replaced = False
         self._filled = self._closed = False
