@@ -122,11 +122,16 @@ class HostNames:
             self._asked[host] = answer
             answer.set_running_or_notify_cancel()  # nobody cancels it for others
             self._waiting.append(host)
-            if self._threads < limits.NAME_THREADS:
-                self._threads += 1
-                # A daemon: a process does not wait for a dead name server to end.
-                threading.Thread(target=self._work, name="names", daemon=True).start()
-            return answer
+            if self._threads >= limits.NAME_THREADS:
+                return answer
+            self._threads += 1
+        # Outside the lock: under gevent the worker runs in this thread, before `start` returns.
+        try:
+            # A daemon: a process does not wait for a dead name server to end.
+            threading.Thread(target=self._work, name="names", daemon=True).start()
+        except RuntimeError:  # Python 3.12 starts no threads in atexit handlers
+            self._work()
+        return answer
 
     def _work(self) -> None:
         while True:
