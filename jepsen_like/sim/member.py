@@ -286,7 +286,7 @@ class Member:
         self.replica.tick()
         self.rounds.save_commit_index()
         self.replica.store.reclaim(limits.RECLAIM_SLICE_NODES)
-        self.feeds.tick()
+        self.feeds.poll()
         self._dial()
         if self.replica.may_leave():
             self.world.fault("removed member left", self.number)

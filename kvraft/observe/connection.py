@@ -48,7 +48,7 @@ class ObserverConnection(asyncio.Protocol):
 
 
 def admit(
-    feeds: Feeds, index: int, term: int, urls: Sequence[str]
+    feeds: Feeds, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None
 ) -> asyncio.Protocol | Sequence[str]:
-    feed = feeds.admit(index, term, urls)
+    feed = feeds.admit(index, term, urls, verify)
     return ObserverConnection(feeds, feed) if isinstance(feed, Feed) else feed

@@ -5,6 +5,10 @@ enough, then entries. They leave as the frames of a leader, so that an observer 
 code of any replica. A slow reader is passed over until it has caught up. Its next entries stay in
 the log, or else it gets another snapshot.
 
+An observer is fed only after the source has verified its history (`history.py`). Heartbeats report
+when the source last had all committed entries: a member finds out by a linearizable read, an
+observer from its own source. A stale source sends no heartbeats, and disconnects its observers.
+
 It knows no connections: links carry the bytes, and say when they can take more.
 """
 
@@ -14,21 +18,26 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from kvraft.observe.history import UNKNOWN, log_checksum
+from kvraft.observe.limits import AHEAD_MARGIN_S, SOURCE_SILENCE_S
+from kvraft.observe.notices import FRAME_NUMBERS, Notice, NoticeKind
 from kvraft.observe.tree import Branch, Tree, joined
-from kvraft.raft.entry import SnapshotMeta
+from kvraft.raft.entry import MAX_ID, SnapshotMeta
 from kvraft.raft.limits import MAX_APPEND_BYTES
 from kvraft.raft.log import UNKNOWN_TERM
-from kvraft.raft.message import MESSAGE_KINDS, Append, Heartbeat, InstallSnapshot
+from kvraft.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.transport.codec import FrameEncoder, head_of
 
 if TYPE_CHECKING:
+    from kvraft.replica.outcomes import Unavailable
     from kvraft.replica.replica import Replica
 
 # All observers get the same bytes, as if from one leader to one member.
 _OBSERVER = 1
 _SOURCE = 2
-_NUMBERS = {kind: number for number, kind in enumerate(MESSAGE_KINDS)}
+_STALE_NS = SOURCE_SILENCE_S * 10**9
+_AHEAD_MARGIN_NS = AHEAD_MARGIN_S * 10**9
 
 
 class Position(NamedTuple):
@@ -51,11 +60,9 @@ class Link(Protocol):
 class Feed:
     """One observer, and how far it has been fed."""
 
-    __slots__ = ("branch", "due", "link", "paused", "position", "snapshot", "urls")
-
     link: Link
 
-    def __init__(self, position: Position, urls: Sequence[str] = ()) -> None:
+    def __init__(self, position: Position, urls: Sequence[str] = (), admitted_ns: int = 0) -> None:
         """`urls`: where it can be followed itself."""
         self.position = position
         self.urls = urls
@@ -63,6 +70,13 @@ class Feed:
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
         self.due = False  # the next piece of the snapshot is about to be sent
         self.branch = Branch()
+        self.admitted_ns = admitted_ns
+        self.unverified: int | None = None  # its log checksum, until that has been compared
+        self.clock_offset_ns: int | None = None  # from the source's clock; None: release 0.3.0
+
+    def is_open(self) -> bool:
+        """Whether entries and heartbeats may be sent now."""
+        return not self.paused and self.snapshot is None and self.unverified is None
 
 
 class Feeds:
@@ -77,23 +91,38 @@ class Feeds:
         self._max_feeds = max_feeds
         self._led_term = 0  # the latest one whose leader was known during a call
         self._soon = soon
-        self._encoder = FrameEncoder(_NUMBERS)
+        self._encoder = FrameEncoder(FRAME_NUMBERS)
+        self._now_ns = replica.clock.monotonic_ns
+        self._polling = False
         self._feeds: dict[Feed, None] = {}  # in the order in which they came
 
     def __len__(self) -> int:
         return len(self._feeds)
 
-    def admit(self, index: int, term: int, urls: Sequence[str]) -> Feed | list[str]:
-        """The feed for an observer with the log up to this entry, or the URLs of other sources."""
-        if len(self._feeds) < self._max_feeds:
-            return Feed(Position(index, term), urls)
-        return [url for feed in self._feeds for url in feed.urls]
+    def admit(
+        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
+    ) -> Feed | list[str]:
+        """The feed for an observer with the log up to this entry, or the URLs of other sources.
+
+        `verify`: its log checksum and its clock.
+        """
+        if len(self._feeds) >= self._max_feeds:
+            return [url for feed in self._feeds for url in feed.urls]
+        feed = Feed(Position(index, term), urls, self._now_ns())
+        if verify is not None:
+            checksum, clock_ns = verify
+            feed.unverified = checksum if index else None
+            feed.clock_offset_ns = clock_ns - feed.admitted_ns
+        return feed
 
     def begin(self, feed: Feed, link: Link) -> None:
         """Feed one more observer, over this link."""
         feed.link = link
         self._feeds[feed] = None
-        self.tick()
+        if feed.clock_offset_ns is None:
+            self.tick()
+        else:
+            link.write(self._notice(NoticeKind.CURRENT, 0))
         self.advance()
 
     def end(self, feed: Feed) -> None:
@@ -116,7 +145,9 @@ class Feeds:
 
     def hear(self, feed: Feed, data: bytes, now_s: float) -> None:
         """Take an observer's report; see `Branch.take`."""
-        feed.branch.take(data, self._replica.applied_index, now_s)
+        clock_ns = feed.branch.take(data, self._replica.applied_index, now_s)
+        if clock_ns is not None:
+            feed.clock_offset_ns = clock_ns - self._now_ns()
 
     def tree(self, now_s: float) -> Tree:
         """All observers that follow, directly or through others."""
@@ -128,25 +159,50 @@ class Feeds:
         for feed in list(self._feeds):
             feed.link.abort()
 
+    def poll(self) -> None:
+        """On a member, at each tick: compare the applied index with the leader's commit index."""
+        if self._feeds and not self._polling:
+            self._polling = True
+            self._replica.read_barrier(partial(self._polled, self._now_ns()))
+
+    def _polled(self, began_ns: int, problem: Unavailable | None) -> None:
+        self._polling = False
+        if problem is None:
+            self._replica.current_ns = began_ns
+            self._soon(self.tick)
+
     def tick(self) -> None:
-        """Tell all observers the time. A source that is cut off stays silent: they seek another."""
-        core = self._replica.core
-        if self._feeds and core.leader:
-            context = self._replica.log_time.known_ns()
-            beat = Heartbeat(_OBSERVER, _SOURCE, self._term(), 0, self.distance, context)
-            data = self._encoder.encode([beat])
-            for feed in self._feeds:
-                if feed.snapshot is None and not feed.paused:
-                    feed.link.write(data)
-                    if self._is_foreign(feed.position):
-                        self._begin_snapshot(feed)
+        """The source is confirmed as current: verify new observers, and send heartbeats."""
+        replica = self._replica
+        if not replica.core.leader or self._now_ns() - replica.current_ns > _STALE_NS:
+            return
+        # A source that was last current before an observer connected may have an obsolete history.
+        confirmed = [feed for feed in self._feeds if replica.current_ns >= feed.admitted_ns]
+        for feed in confirmed:
+            if feed.unverified is not None:
+                self._verify(feed)
+        self.advance()
+        context = replica.log_time.known_ns()
+        beat = Heartbeat(_OBSERVER, _SOURCE, self._term(), 0, self.distance, context)
+        data = self._encoder.encode([beat])
+        for feed in self._feeds:
+            if not feed.is_open():
+                continue
+            if feed.clock_offset_ns is None:
+                feed.link.write(data)
+                if self._is_foreign(feed.position):
+                    self._begin_snapshot(feed)
+            elif replica.current_ns >= feed.admitted_ns:
+                current_ns = min(max(0, replica.current_ns + feed.clock_offset_ns), MAX_ID)
+                feed.link.write(self._notice(NoticeKind.CURRENT, current_ns) + data)
 
     def advance(self) -> None:
         """Send what has been applied since; called after each step of the replica."""
+        self._disconnect_if_stale()
         applied = self._replica.applied_index
         encoded: dict[Position, tuple[Position, bytes]] = {}  # most share one
         for feed in self._feeds:
-            while feed.position.index < applied and not feed.paused and feed.snapshot is None:
+            while feed.position.index < applied and feed.is_open():
                 if feed.position not in encoded:
                     made = self._next(feed.position)
                     if made is None:
@@ -155,6 +211,36 @@ class Feeds:
                     encoded[feed.position] = made
                 feed.position, data = encoded[feed.position]
                 feed.link.write(data)
+
+    def _disconnect_if_stale(self) -> None:
+        """Make observers find another source, even if this one still has old entries to send."""
+        limit_ns = self._now_ns() - _STALE_NS
+        if self._replica.current_ns >= limit_ns:
+            return
+        for feed in list(self._feeds):
+            if feed.admitted_ns < limit_ns and feed.snapshot is None:
+                self.end(feed)
+                feed.link.abort()
+
+    def _verify(self, feed: Feed) -> None:
+        """Compare the observer's history with that of this source, which is current."""
+        replica = self._replica
+        index, term = feed.position
+        if index > replica.applied_index:
+            if replica.current_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
+                feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
+            return
+        checksums = {feed.unverified, log_checksum(replica, index)}
+        other_term = replica.core.log.term_at(index) not in (term, UNKNOWN_TERM)
+        if other_term or len(checksums - {UNKNOWN}) > 1:
+            feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
+            return
+        feed.unverified = None
+        if UNKNOWN in checksums:
+            self._begin_snapshot(feed)  # what cannot be verified is replaced as a whole
+
+    def _notice(self, kind: NoticeKind, value: int) -> bytes:
+        return self._encoder.encode([Notice(kind, value)])
 
     def _term(self) -> int:
         """The latest term that had a leader, as far as the source knows.
@@ -170,7 +256,7 @@ class Feeds:
     def _is_foreign(self, position: Position) -> bool:
         """Whether this cluster has never had that entry, as terms never fall along a log.
 
-        It was set back to an old copy of its data.
+        This is the only check for observers of release 0.3.0, which send no checksum.
         """
         replica = self._replica
         return position.index > replica.applied_index and position.term < replica.applied_term
@@ -193,6 +279,8 @@ class Feeds:
         replica, core = self._replica, self._replica.core
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
         feed.position = Position(meta.index, meta.term)
+        if feed.clock_offset_ns is not None:
+            feed.link.write(self._notice(NoticeKind.CHECKSUM, log_checksum(replica, meta.index)))
         feed.snapshot = self._pieces(InstallSnapshot(_OBSERVER, _SOURCE, self._term(), meta))
         feed.link.write(next(feed.snapshot))  # at once, so that the keys are frozen as they are
         self._send_piece_soon(feed)

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from kvraft.errors import StorageError
-from kvraft.observe.limits import KEPT_ENTRIES, MAX_DISTANCE
+from kvraft.observe.history import log_checksum
+from kvraft.observe.limits import KEPT_ENTRIES, MAX_DISTANCE, SOURCE_SILENCE_S
 from kvraft.raft.core import RaftCore
 from kvraft.raft.entry import HardState, SnapshotMeta
 from kvraft.raft.message import Append, Heartbeat, MalformedMessage
@@ -39,6 +40,14 @@ class ClusterReplaced(StorageError):
     It ends, and its service starts it anew. Programs that watch here then learn that they have to
     read everything again.
     """
+
+    @classmethod
+    def at(cls, cluster_index: int, own_index: int) -> ClusterReplaced:
+        return cls(
+            f"cannot follow the cluster: its history was replaced. Its log is at index "
+            f"{cluster_index}, and does not contain this observer's log up to index {own_index}; "
+            "restart the observer to load the new keys"
+        )
 
 
 class IgnoringMachine:
@@ -73,6 +82,32 @@ class ObservedState:
         self.replica = Replica(nameless, core, Store(), clock, 1, IgnoringMachine())
         self._waiting: dict[Callable[[], None], tuple[int, int]] = {}
         self.feeds: Feeds | None = None  # of observers that follow this one
+        self.confirmed = False  # it has been current at least once
+        self.serves_unconfirmed = True  # False if the staleness of reads is limited
+
+    def behind_s(self) -> float:
+        """The time since this copy last had all committed entries; until then, since the start."""
+        return (self.replica.clock.monotonic_ns() - self.replica.current_ns) / 1e9
+
+    def accepting(self) -> bool:
+        """Whether clients may read. If no source is current at the start, a stale copy will do."""
+        return self.replica.applied_index > 0 and (
+            self.confirmed or (self.serves_unconfirmed and self.behind_s() >= SOURCE_SILENCE_S)
+        )
+
+    def is_healthy(self) -> bool:
+        return self.accepting() and self.behind_s() < SOURCE_SILENCE_S
+
+    def confirm(self, current_ns: int) -> None:
+        """This copy has all that was committed at this time of its clock."""
+        if current_ns > self.replica.current_ns:
+            self.replica.current_ns = current_ns
+            self.confirmed = True
+
+    def verification(self) -> tuple[int, int]:
+        """The log checksum and the clock, for the request to a source."""
+        replica = self.replica
+        return log_checksum(replica, replica.applied_index), replica.clock.monotonic_ns()
 
     def receive(self, frame: Any) -> None:
         """Take a frame of a source. Raises UselessSource or MalformedMessage."""
@@ -100,8 +135,17 @@ class ObservedState:
             )
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
-        """Go on from a snapshot."""
-        self.replica.receive_snapshot(message, store)
+        """Go on from a snapshot. Raises ClusterReplaced."""
+        meta, replica = message.meta, self.replica
+        went_back = store.index < replica.store.index or meta.term < replica.applied_term
+        if meta.index >= replica.applied_index and went_back:
+            raise ClusterReplaced.at(meta.index, replica.applied_index)
+        if meta.index == replica.applied_index:
+            replica.reload(meta, store)
+            if self.feeds is not None:
+                self.feeds.close()  # they were verified against the previous state
+        else:
+            replica.receive_snapshot(message, store)
         self._work()
 
     def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:

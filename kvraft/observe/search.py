@@ -24,10 +24,13 @@ class SourceSearch:
         self._untried: deque[str] = deque()
         self._tried: set[str] = set()
         self._pause_s = RETRY_S
+        self._last_url = ""  # of the source that was followed last: it may be stale
+        self._same_cluster: dict[str, bool | None] = {}  # by member; None: no response this round
 
     def begin(self) -> None:
         self.followed = False
-        self._untried = deque(self._sources())
+        self._untried = deque(sorted(self._sources(), key=lambda url: url == self._last_url))
+        self._same_cluster = dict.fromkeys(self._untried)
         self._tried = set(self.own_urls)
 
     def next(self) -> str | None:
@@ -39,9 +42,23 @@ class SourceSearch:
                 return url
         return None
 
+    def identified(self, url: str, *, same_cluster: bool) -> None:
+        """This source has reported its cluster id."""
+        if url in self._same_cluster:
+            self._same_cluster[url] = same_cluster
+
+    def found_other_cluster(self) -> bool:
+        """Whether this round found another cluster, and too few of the own members for a quorum.
+
+        Members that are down, or left over from the old cluster, must not hide a replacement. A
+        single address that another cluster has reused is not a replacement.
+        """
+        found = list(self._same_cluster.values())
+        return False in found and 2 * found.count(True) <= len(found)
+
     def accepted(self, url: str) -> None:
         """This source feeds the observer."""
-        self.url = url
+        self.url = self._last_url = url
         self.followed = True
 
     def lost(self, named: Sequence[str] = ()) -> None:

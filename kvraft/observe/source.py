@@ -21,6 +21,7 @@ from kvraft.transport.codec import MalformedFrame
 from kvraft.transport.handshake import (
     OBSERVE_PATH,
     POSITION,
+    VERIFY,
     AnswerReader,
     HandshakeError,
     Hello,
@@ -41,10 +42,6 @@ _UNKNOWN = 404
 _log = logger("observer")
 
 
-class _OtherCluster(ValueError):
-    """A source does not belong to the cluster that was followed before."""
-
-
 class SourceFollower:
     """Keeps an observer up to date."""
 
@@ -63,18 +60,21 @@ class SourceFollower:
         self._context = context
         self._report = report
         self._now_s = asyncio.get_running_loop().time
-        self.heard_s = self._now_s()  # when a source last said something
 
     async def run(self) -> None:
         """Follow one source after another, for ever. Raises ClusterReplaced."""
         search = self.search
         while True:
             search.begin()
+            current_ns = self._state.replica.current_ns
             problems: dict[str, Exception] = {}
             while (url := search.next()) is not None:
                 if problem := await self._try(url):
                     problems[url] = problem
-            self._complain({} if search.followed else problems)
+            told = "; ".join(sorted(f"{url}: {_explained(why)}" for url, why in problems.items()))
+            if search.found_other_cluster() and self._state.replica.current_ns == current_ns:
+                raise ClusterReplaced(f"another cluster has taken the place of this one: {told}")
+            self._complain("" if search.followed else told)
             await asyncio.sleep(search.pause_s())
 
     async def _try(self, url: str) -> Exception | None:
@@ -93,44 +93,46 @@ class SourceFollower:
             self.search.lost(named)
         return problem
 
-    def _complain(self, problems: dict[str, Exception]) -> None:
-        """Say once why no source can be followed. Raises ClusterReplaced."""
-        told = "; ".join(sorted(f"{url}: {_explained(error)}" for url, error in problems.items()))
-        if told and all(isinstance(error, _OtherCluster) for error in problems.values()):
-            raise ClusterReplaced(f"another cluster has taken the place of this one: {told}")
+    def _complain(self, told: str) -> None:
+        """Log once why no source can be followed."""
         if told and told != self._complaint:
             _log.warning("nobody can be followed: %s", told)
         self._complaint = told
 
     def behind_s(self) -> float:
-        """For how long no source has said anything."""
-        return self._now_s() - self.heard_s
+        """See `ObservedState.behind_s`."""
+        return self._state.behind_s()
 
     async def _follow(self, url: str) -> None:
         """Follow one source as long as it is there. Raises one of the failures."""
         async with asyncio.timeout(DOCUMENT_TIMEOUT_S):
             about = await fetch(url, "/members", self._context, MAX_MEMBERS_BYTES)
         cluster_id = int(about.cluster_id or "0", 16)
-        if self.cluster_id not in (0, cluster_id):
-            raise _OtherCluster(f"it belongs to cluster {cluster_id:x}, not {self.cluster_id:x}")
+        replica = self._state.replica
+        same_cluster = self.cluster_id == cluster_id or not replica.applied_index
+        self.search.identified(url, same_cluster=same_cluster)
+        if not same_cluster:
+            raise ValueError(f"it belongs to cluster {cluster_id:x}, not {self.cluster_id:x}")
         address = server_address(url)
         context = context_for(url, self._context)
         reader, writer = await connect_streams(address, DOCUMENT_TIMEOUT_S, context)
         try:
-            replica = self._state.replica
             hello = Hello(cluster_id, replica.core.member_id, 0, self.search.own_urls)
             position = f"{POSITION}: {replica.applied_index}-{replica.applied_term}"
-            writer.write(request_head(OBSERVE_PATH, address.header, hello, position))
-            await self._listen(url, cluster_id, reader, Reporter(self._report, writer.write))
+            checksum, clock_ns = self._state.verification()
+            verify = f"{VERIFY}: {checksum}-{clock_ns}"
+            writer.write(request_head(OBSERVE_PATH, address.header, hello, position, verify))
+            await self._listen(url, cluster_id, reader, writer.write)
         finally:
             writer.close()
 
     async def _listen(
-        self, url: str, cluster_id: int, reader: asyncio.StreamReader, reporter: Reporter
+        self, url: str, cluster_id: int, reader: asyncio.StreamReader, send: Callable[[bytes], None]
     ) -> None:
         answer = AnswerReader()
         accepted = False
-        stream = SourceFrames(self._state)
+        stream = SourceFrames(self._state, send)
+        reporter = Reporter(self._report, send)
         while True:
             async with asyncio.timeout(SOURCE_SILENCE_S):
                 data = await reader.read(_READ_BYTES)
@@ -145,8 +147,7 @@ class SourceFollower:
                 self.search.accepted(url)
                 _log.info("following %s", url)
             if stream.feed(data):
-                self.heard_s = self._now_s()
-                reporter.tell(self.heard_s)
+                reporter.tell(self._now_s())
 
 
 def _named(error: Exception) -> list[str]:
@@ -159,4 +160,6 @@ def _named(error: Exception) -> list[str]:
 def _explained(error: Exception) -> str:
     if isinstance(error, HandshakeError) and error.status == _UNKNOWN:
         return "a member of an earlier version, which feeds no observers"
+    if isinstance(error, TimeoutError):
+        return "timed out: it is unreachable, or not current itself"
     return str(error) or type(error).__name__

@@ -23,6 +23,7 @@ from kvraft.observe.limits import (
     REPORT_BYTES,
     REPORT_S,
 )
+from kvraft.observe.notices import decode_clock
 from kvraft.transport.codec import Pieces, head_of
 
 _MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all readers of JSON take
@@ -115,11 +116,19 @@ class Branch:
         self._applied = self._applied_above = 0
         self._next_s = -math.inf  # when another report should have come
 
-    def take(self, data: bytes, applied: int, now_s: float) -> None:
-        """Read reports; `applied`: the last entry of the source. Raises as the module says."""
+    def take(self, data: bytes, applied: int, now_s: float) -> int | None:
+        """Read reports; `applied`: the last entry of the source. Raises as the module says.
+
+        Returns the last clock reading between the reports, if there is one.
+        """
+        clock_ns = None
         for body in self._pieces.feed(data):
+            if (reading_ns := decode_clock(body)) is not None:
+                clock_ns = reading_ns
+                continue
             self._applied, self._tree = _read(body)
             self._applied_above, self._next_s = applied, now_s + 2 * _pause_s(body)
+        return clock_ns
 
     def tree(self, applied: int, now_s: float) -> Tree:
         """The observer at level 1, and all below it."""

@@ -11,7 +11,7 @@ import random
 import secrets
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -55,6 +55,7 @@ from kvraft.urls import address
 
 if TYPE_CHECKING:
     from kvraft.program.daemon import Shutdown
+    from kvraft.replica.outcomes import MemberInfo
     from kvraft.start.settings import ServerSettings
 
 DRAIN_SECONDS: Final = 0.5
@@ -223,20 +224,25 @@ class ProxyServer(Server):
         """Refresh when it is due, which is looked at every second: requests change the due time."""
         while True:
             begun_s = time.monotonic()
+            known = self._known_members()
             await self._refresh(upstream)
             await checks.ask(self._director.available())
             first_look.set()
             while True:
                 left_s = begun_s + self._director.refresh_after_ms() / 1000 - time.monotonic()
-                if left_s <= 0:
+                if left_s <= 0 or self._known_members() not in (None, known):
                     break
                 await asyncio.sleep(min(left_s, _DUE_CHECK_S))
                 for url in self._director.released():
                     _log.info("marked endpoint %s available, to retest connectivity", url)
 
+    def _known_members(self) -> MemberUrls | None:
+        """The current members, if they are known without a request; a change causes a refresh."""
+        return None
+
     async def _refresh(self, upstream: Pool) -> None:
         """Renew the list of endpoints."""
-        found = await self._first_list(upstream)
+        found = self._known_members() or await self._first_list(upstream)
         if found is not None:
             self._complaint = ""
             await self._adopt(found)
@@ -341,10 +347,14 @@ def guards_of(settings: ServerSettings) -> Guards:
 
 def read_urls(member_list: bytes) -> MemberUrls:
     """The URLs in the document of a peer port. Raises ValueError."""
-    members = read_members(member_list)
-    peer_urls = {url for member in members for url in member.peer_urls}
-    if not peer_urls:
+    urls = urls_of(read_members(member_list))
+    if not urls.peer_urls:
         raise ValueError("no member has a peer URL")
+    return urls
+
+
+def urls_of(members: Collection[MemberInfo]) -> MemberUrls:
+    peer_urls = {url for member in members for url in member.peer_urls}
     client_urls = {url for member in members for url in member.client_urls}
     return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))
 

@@ -159,7 +159,7 @@ class Replica:
         self.wake: Callable[[], None] = _nothing  # called when a judge has made work
         self.skipped_command: tuple[int, str] | None = None
         """The index of the last MalformedCommand in the log, and what is wrong with it."""
-        self._clock = clock
+        self.clock = clock
         self.proposals = ProposalTable()
         self._reads = ReadQueue()
         self._outbox = ForwardOutbox(core.member_id, incarnation)
@@ -174,9 +174,14 @@ class Replica:
         self._outdated: list[tuple[int, Callable[[], None]]] = []
         self._send: list[Frame] = []
         self._incoming: dict[SnapshotMeta, Store] = {}
-        self._next_request_id = ids.first_request_id(core.member_id, incarnation)
+        # A wiped member can repeat its incarnation; observers identify a log by its request ids.
+        self._next_request_id = ids.first_request_id(core.member_id, incarnation + clock.wall_ns())
         self._retired = False
         self._started_ns = clock.monotonic_ns()
+        self.current_ns = self._started_ns
+        """The store contains all that was committed at this time; maintained for observers."""
+        self.snapshot_checksums: dict[int, int] = {}
+        """On an observer: the log checksum at its last snapshot, by index."""
         if self.is_removed(core.member_id):
             self.removals.own_removal_found(self._started_ns)
         self._recovered_commit = core.commit
@@ -203,7 +208,7 @@ class Replica:
         self.core.tick()
         self._refused_term = 0
         self._send += self._outbox.tick()
-        now_ns = self._clock.monotonic_ns()
+        now_ns = self.clock.monotonic_ns()
         limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
         for request_id, pending in self.proposals.overdue(limit_ns):
             definite = pending.term == 0
@@ -238,7 +243,7 @@ class Replica:
                 if frame.verdict != ForwardVerdict.ACCEPTED:
                     self._refused_term = frame.term
         elif isinstance(frame, ChangeRequest):
-            self._leader_changes.take(frame, self._clock.monotonic_ns())
+            self._leader_changes.take(frame, self.clock.monotonic_ns())
         elif isinstance(frame, ChangeReply):
             self._answer_change(frame)
         elif self.checks is not None:
@@ -286,7 +291,7 @@ class Replica:
             encode_request(request_id, request),
             request.ttl_seconds is not None,
             done,
-            self._clock.monotonic_ns(),
+            self.clock.monotonic_ns(),
             request.op in RECORD_OPS,
         )
         if judge is not None:
@@ -319,11 +324,11 @@ class Replica:
             done(Unavailable(DISK_FULL if self.disk_full else OVERLOADED, definite=True))
             return
         request = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
-        prepared = changes.prepare(change, request, self._clock.wall_ns() // 10**9)
+        prepared = changes.prepare(change, request, self.clock.wall_ns() // 10**9)
         if isinstance(prepared, MemberChangeError):
             done(prepared)
             return
-        waiting = changes.WaitingChange(request, prepared, done, self._clock.monotonic_ns())
+        waiting = changes.WaitingChange(request, prepared, done, self.clock.monotonic_ns())
         if judge is not None:
             waiting.judged(judge, self.applied_index)
         self._own_changes.add(waiting)
@@ -333,7 +338,7 @@ class Replica:
         if self._retired:
             done(Unavailable(STOPPED, definite=True))
             return
-        self._reads.add(self._clock.monotonic_ns(), done)
+        self._reads.add(self.clock.monotonic_ns(), done)
 
     def is_fresh(self) -> bool:
         """Whether the store shows all that is committed, as no other member could commit more."""
@@ -354,6 +359,13 @@ class Replica:
             if self.core.installing != message.meta:
                 self._incoming.pop(message.meta, None)  # of an old term, or not needed any more
 
+    def reload(self, meta: SnapshotMeta, store: Store) -> None:
+        """On an observer: replace the state by a snapshot at the applied index, which Raft would
+        ignore as redundant."""
+        self._incoming[meta] = store
+        self.core.log.reset(meta.index, meta.term)
+        self._install(meta)
+
     def propose_check(self, number: int) -> bool:
         """As the leader, have all members compare their data at one entry of the log."""
         if self.core.role is not Role.LEADER:
@@ -368,7 +380,7 @@ class Replica:
         """
         if self.core.role is not Role.LEADER:
             return False
-        return self._append([self._stamp(self._clock.monotonic_ns())], timed=False)
+        return self._append([self._stamp(self.clock.monotonic_ns())], timed=False)
 
     def hand_over(self) -> None:
         """As a leader, let another member lead, if there is one that can."""
@@ -441,7 +453,7 @@ class Replica:
         """Apply entries to the store, answer their writers, wake the watchers."""
         store_apply = self.store.apply
         answer = self.proposals.answer
-        self.proposals.begin_answering(self._clock.monotonic_ns())
+        self.proposals.begin_answering(self.clock.monotonic_ns())
         for entry in committed:
             assert entry.index == self.applied_index + 1, "hole in the applied entries"
             if entry.term != self.applied_term:
@@ -542,7 +554,7 @@ class Replica:
 
     def _has_waited(self) -> bool:
         """Whether a leader has had the time to turn up after a start."""
-        waited_ns = self._clock.monotonic_ns() - self._started_ns
+        waited_ns = self.clock.monotonic_ns() - self._started_ns
         return waited_ns >= 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
 
     def may_judge(self) -> bool:
@@ -582,14 +594,14 @@ class Replica:
 
     def told_of_removal(self, by: int) -> None:
         """Another member says that this one has been removed."""
-        self.removals.refused_by(by, self._clock.monotonic_ns())
+        self.removals.refused_by(by, self.clock.monotonic_ns())
         self._retire()
 
     def may_leave(self) -> bool:
         """Whether this member has been removed, and the others do without it."""
         own_id = self.core.member_id
         others = [voter for voter in self.core.membership.voters if voter != own_id]
-        return self.removals.may_leave(others, self._clock.monotonic_ns())
+        return self.removals.may_leave(others, self.clock.monotonic_ns())
 
     # --- proposing ------------------------------------------------------------------------
 
@@ -680,7 +692,7 @@ class Replica:
     def _append(self, payloads: list[bytes], timed: bool) -> bool:
         """Append to the leader's log; False if it cannot take them now."""
         if timed or self.store.has_ttls():
-            now_ns = self._clock.monotonic_ns()
+            now_ns = self.clock.monotonic_ns()
             if timed or now_ns - self._stamped_ns >= limits.STAMP_INTERVAL_MS * _NANOS_PER_MS:
                 payloads = [self._stamp(now_ns), *payloads]
         try:
@@ -722,7 +734,7 @@ class Replica:
 
     def _send_change(self, frame: ChangeRequest) -> None:
         if frame.to == self.core.member_id:
-            self._leader_changes.take(frame, self._clock.monotonic_ns())
+            self._leader_changes.take(frame, self.clock.monotonic_ns())
         else:
             self._send.append(frame)
 
@@ -794,7 +806,7 @@ class Replica:
         if outcome is None:
             outcome = self._change_members(change, context)
             if change.kind == ConfChangeKind.REMOVE and outcome is None:
-                now_ns = self._clock.monotonic_ns()
+                now_ns = self.clock.monotonic_ns()
                 self.removals.applied(change.member, entry.index, now_ns)
         self._own_changes.applied(context.request, change, outcome)
         if self.removals.own_ns is not None:
@@ -839,7 +851,7 @@ class Replica:
         self.snapshot_index = meta.index
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
-            self.removals.own_removal_found(self._clock.monotonic_ns())
+            self.removals.own_removal_found(self.clock.monotonic_ns())
         self.members = membership.members_from_records(self.store.records())
         self.core.snapshot_restored(meta)
         unknown = Unavailable(CONNECTION_LOST, definite=False)
@@ -861,7 +873,7 @@ class Replica:
         if core.leader != self._last_leader:
             self._last_leader = core.leader
             if core.leader:
-                self._leader_since_ns = self._clock.monotonic_ns()
+                self._leader_since_ns = self.clock.monotonic_ns()
         if core.leader and not self._published:
             self._publish()
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:

@@ -244,7 +244,7 @@ class Driver:
         self._warn_of_skipped_command()
         self._rounds.save_commit_index()
         if self.feeds is not None:
-            self.feeds.tick()
+            self.feeds.poll()
             self._metrics.observers = len(self.feeds)
         if self._replica.may_leave():
             self._on_removed()

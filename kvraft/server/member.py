@@ -498,14 +498,16 @@ class Member:
         if self._address_book.note(hello.sender, hello.peer_urls):
             self._driver.follow_membership()
 
-    def feed(self, index: int, term: int, urls: Sequence[str]) -> asyncio.Protocol | Sequence[str]:
+    def feed(
+        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
+    ) -> asyncio.Protocol | Sequence[str]:
         from kvraft.observe.connection import admit  # few members have observers
         from kvraft.observe.feeds import Feeds
 
         if self._driver.feeds is None:
             soon = asyncio.get_running_loop().call_soon
             self._driver.feeds = Feeds(self._replica, self.max_observers, soon)
-        return admit(self._driver.feeds, index, term, urls)
+        return admit(self._driver.feeds, index, term, urls, verify)
 
     def is_removed(self, member_id: int) -> bool:
         return self._replica.may_be_told_of_removal(member_id)

@@ -8,6 +8,7 @@ caller also tells its own peer URLs: the other side may not know them yet, and c
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import httptools
@@ -24,6 +25,9 @@ REMOVED: Final = 410
 _MAX_URLS: Final = 64
 POSITION: Final = "X-Raft-Position"
 """With `OBSERVE_PATH`: index and term of the last entry that the caller has, joined by a dash."""
+VERIFY: Final = "X-Raft-Verify"
+"""Likewise: the checksum of the caller's log, and its clock. Release 0.3.0 does not send it."""
+_PAIR: Final = re.compile(rb"(\d{1,20})-(\d{1,20})").fullmatch
 _WHOLE_FRAMES: Final = b"X-Raft-Frames"
 """In an acceptance: this member reads all fields. The first release does not send it."""
 
@@ -79,10 +83,10 @@ def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
     return Hello(numbers[0], numbers[1], numbers[2], tuple(url for url in urls if url))
 
 
-def position_from_headers(headers: dict[bytes, bytes]) -> tuple[int, int] | None:
-    """Index and term of an observer's last entry; None if missing or malformed."""
-    index, _, term = headers.get(POSITION.lower().encode(), b"").partition(b"-")
-    return (int(index), int(term)) if index.isdigit() and term.isdigit() else None
+def pair_from_headers(headers: dict[bytes, bytes], name: str) -> tuple[int, int] | None:
+    """The two numbers of `POSITION` or `VERIFY`; None if missing or malformed."""
+    pair = _PAIR(headers.get(name.lower().encode(), b""))
+    return None if pair is None else (int(pair[1]), int(pair[2]))
 
 
 ACCEPTANCE = (

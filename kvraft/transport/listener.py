@@ -23,11 +23,13 @@ from kvraft.transport.codec import FrameDecoder, MalformedFrame
 from kvraft.transport.handshake import (
     ACCEPTANCE,
     OBSERVE_PATH,
+    POSITION,
     SNAPSHOT_PATH,
     STREAM_PATH,
+    VERIFY,
     Hello,
     hello_from_headers,
-    position_from_headers,
+    pair_from_headers,
     refusal_of,
 )
 
@@ -87,9 +89,11 @@ class PeerPort(Protocol):
     def called_by(self, hello: Hello) -> None:
         """A member of the cluster has opened a stream."""
 
-    def feed(self, index: int, term: int, urls: Sequence[str]) -> asyncio.Protocol | Sequence[str]:
+    def feed(
+        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
+    ) -> asyncio.Protocol | Sequence[str]:
         """The feed for an observer that has the log up to this entry, and can be followed at these
-        URLs itself. If there is no room, the URLs of other sources."""
+        URLs itself. If there is no room, the URLs of other sources. `verify`: see `VERIFY`."""
 
     def is_removed(self, member_id: int) -> bool:
         """Whether this member was removed from the cluster for good, and may be told."""
@@ -249,11 +253,11 @@ class PeerConnection(asyncio.Protocol):
 
     def _observe(self, hello: Hello | None) -> None:
         """Let an observer follow. It is no member, and may follow any of them."""
-        position = position_from_headers(self._headers)
+        position = pair_from_headers(self._headers, POSITION)
         if hello is None or position is None or hello.cluster_id != self._port.cluster_id:
             self._refuse(412, "an observer of another cluster, or without a position")
             return
-        feed = self._port.feed(*position, hello.peer_urls)
+        feed = self._port.feed(*position, hello.peer_urls, pair_from_headers(self._headers, VERIFY))
         if not isinstance(feed, asyncio.Protocol):
             self._refuse(503, "\n".join(["it feeds no further observers", *feed]))
             return

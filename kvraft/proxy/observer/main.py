@@ -22,7 +22,7 @@ from kvraft.observe.source import SourceFollower
 from kvraft.observe.tree import own_entry, report_of
 from kvraft.program import logs
 from kvraft.proxy.limits import MAX_BODY_BYTES
-from kvraft.proxy.main import ProxyServer, guards_of
+from kvraft.proxy.main import MemberUrls, ProxyServer, guards_of, urls_of
 from kvraft.proxy.observer.peers import ObserverPeers
 from kvraft.proxy.observer.service import ObserverMetrics, ObserverService
 from kvraft.proxy.observer.upstream import ObserverUpstream
@@ -75,6 +75,7 @@ class ObserverServer(ProxyServer):
         replica_settings = bootstrap.replica_settings(self._settings)
         own_id = secrets.randbits(63) + 1
         self.state = state = ObservedState(replica_settings, own_id, random.Random(), SystemClock())
+        state.serves_unconfirmed = not self._settings.max_behind_s
         search = SourceSearch(self._sources)
         if self.listen_peer_urls:
             given = "initial-advertise-peer-urls" in self._settings.given
@@ -109,7 +110,18 @@ class ObserverServer(ProxyServer):
 
     def _sources(self) -> list[str]:
         """The peer ports of the members in any order, so that observers spread."""
-        return random.sample(self._peer_urls, len(self._peer_urls))
+        urls = list({*self._peer_urls, *self._members_in_log().peer_urls})
+        return random.sample(urls, len(urls))
+
+    def _members_in_log(self) -> MemberUrls:
+        """The members in the applied log; none before that log has been current."""
+        return urls_of(self.state.replica.members.values() if self.state.confirmed else ())
+
+    def _known_members(self) -> MemberUrls | None:
+        """See `ProxyServer._known_members`: those in the log, while it is current."""
+        if self._following_task is None or not self.state.is_healthy():
+            return None
+        return self._members_in_log()
 
     def _report(self, state: ObservedState) -> bytes:
         """The report of this observer to its source, about itself and those that follow it."""
@@ -126,7 +138,7 @@ class ObserverServer(ProxyServer):
 
     def ready(self) -> bool:
         """See `ProxyServer.ready`: once it has a copy, without which it answers no reads."""
-        return self.state.replica.applied_index > 0
+        return self.state.accepting()
 
     def status(self) -> str:
         source = self.following.search.url

@@ -35,10 +35,12 @@ class ObserverPeers:
     def cluster_id(self) -> int:
         return self._following.cluster_id
 
-    def feed(self, index: int, term: int, urls: Sequence[str]) -> asyncio.Protocol | Sequence[str]:
+    def feed(
+        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
+    ) -> asyncio.Protocol | Sequence[str]:
         if not self._following.search.url:
             return ()  # the caller would take old data for news
-        return admit(self.feeds, index, term, urls)
+        return admit(self.feeds, index, term, urls, verify)
 
     def document(self, path: str) -> Document | None:
         """See `PeerPort.document`: the members."""

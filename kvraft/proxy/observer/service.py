@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, NoReturn
 from prometheus_client.core import GaugeMetricFamily
 
 from kvraft.ids import format_id
-from kvraft.observe.limits import SOURCE_SILENCE_S
 from kvraft.proxy.metrics import ProxyMetrics
 from kvraft.replica import membership
 from kvraft.replica.outcomes import Unavailable
@@ -42,7 +41,7 @@ class ObserverMetrics(ProxyMetrics):
         yield from super().collect()
         yield GaugeMetricFamily(
             "kvraft_observer_behind_seconds",
-            "For how long no source has said anything; three heartbeats are usual.",
+            "Time since this observer last had all committed entries; usually below 1.",
             self._following.behind_s(),
         )
         yield GaugeMetricFamily(
@@ -104,12 +103,10 @@ class ObserverService:
         return list(self._state.replica.members.values())
 
     def accepting(self) -> bool:
-        """See `Service.accepting`: once it has got a first state."""
-        return self.applied_index > 0
+        return self._state.accepting()
 
     def health(self, done: Callable[[bool], None]) -> None:
-        """Whether it is up to date, as far as it knows."""
-        done(self.accepting() and self._following.behind_s() < SOURCE_SILENCE_S)
+        done(self._state.is_healthy())
 
     # --- what only members do ------------------------------------------------------------
 

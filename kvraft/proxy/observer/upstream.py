@@ -37,7 +37,7 @@ class ObserverUpstream:
     def __init__(
         self, state: ObservedState, following: SourceFollower, parts: ProxyParts, max_behind_s: int
     ) -> None:
-        """`max_behind_s`: reads are refused after so long without a word from the cluster."""
+        """`max_behind_s`: reads are rejected while the copy is staler than this."""
         self._following = following
         self._max_behind_s = max_behind_s or math.inf
         self._members = ReverseProxy(
