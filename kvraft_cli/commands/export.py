@@ -5,12 +5,12 @@ One linearizable read shows the keys at one index. The file is written atomicall
 
 from __future__ import annotations
 
-import importlib.metadata
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final
 
+from kvraft import __version__
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.outputfile import OutputError, OutputFile
@@ -106,7 +106,7 @@ async def _read(
             if late_s and record.ttl_s is not None:
                 record = record._replace(ttl_s=record.ttl_s + late_s)
             records.setdefault(record.key, record)
-    program = f"kvraftctl {importlib.metadata.version('kvraft')}"
+    program = f"kvraftctl {__version__}"
     head = ExportHead(settings.key, tuple(settings.hidden), index, taken_s, version, program)
     return head, in_order(records.values())
 
