@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from ssl import SSLContext
 from urllib.parse import unquote
 
 from kvraft.client.cleartext import as_safe_as
@@ -30,6 +31,8 @@ class StoreAccess:
     password: str = ""
     attempt_timeout_s: float | None = None
     """How long one endpoint has for an answer; None for the client's default."""
+    tls: SSLContext | None = None
+    """Instead of the files."""
 
     def client(self) -> Client:
         """A client that has connected to nothing yet. Raises BadAccess."""
@@ -54,7 +57,8 @@ class StoreAccess:
             return Client(
                 urls,
                 username=username or None,
-                password=password or None,
+                password=password or self.password or None,
+                tls=self.tls,
                 ca_file=self.ca_file or None,
                 cert_file=self.cert_file or None,
                 key_file=self.key_file or None,

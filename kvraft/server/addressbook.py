@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 class AddressBook:
     """The URLs of each member: its record in the log, then hints."""
 
-    def __init__(self) -> None:
+    def __init__(self, own_id: int = 0) -> None:
+        """The hint for `own_id` says where this process is, so no record in the log outdates it."""
+        self._own_id = own_id
         self._hints: dict[int, tuple[str, ...]] = {}
         self._records: dict[int, tuple[str, ...]] = {}
 
@@ -45,7 +47,7 @@ class AddressBook:
     ) -> dict[int, tuple[str, ...]]:
         """The URLs of each member, those in the log first. Forgets removed members."""
         records = {member.id: member.peer_urls for member in members.values()}
-        for member in list(self._hints):
+        for member in self._hints.keys() - {self._own_id}:
             before = self._records.get(member)
             changed = before is not None and before != records.get(member)
             if changed or is_removed(member) or records.get(member) == self._hints[member]:

@@ -91,6 +91,7 @@ class MemberServer(Server):
         self.certificates = certificates
         self._port = ClientPort(member, asyncio.get_running_loop(), guards)
         self._listeners: list[Listener] = []
+        self.follow_up: asyncio.Task[None] | None = None
         self._collector = Collector(member.metrics.gc_pauses) if alone else None
 
     async def start(self, settings: ServerSettings, peers: Bound, clients: Bound) -> None:
@@ -138,6 +139,9 @@ class MemberServer(Server):
 
     async def stop(self) -> None:
         """Let clients finish, then stop the member."""
+        if self.follow_up is not None:
+            self.follow_up.cancel()
+            await asyncio.wait((self.follow_up,))
         for listener in self._listeners:
             listener.close()
         await self._port.drain(DRAIN_SECONDS)
@@ -180,15 +184,20 @@ async def start_member(
         addresses.close(*bound)
         raise
     member.campaign_early(opened.founders)
+    if opened.follow_up is not None:
+        server.follow_up = asyncio.create_task(opened.follow_up(member))
     return server
 
 
 async def _take_addresses(settings: ServerSettings) -> Sequence[Bound]:
     """Listen at the peer port and the client port. Clients that connect from now on are served when
     the member is ready. Peers are refused until then, so that they need not wait in vain."""
+    # A load balancer may send the requests of a joining member to that member itself.
+    joining = settings.join and not PosixFiles().is_dir(f"{settings.data_dir}/member")
+    backlog = 0 if joining else usual_backlog()
     try:
         bound = await addresses.take(
-            Group(settings.listen_peer_urls), Group(settings.listen_client_urls, usual_backlog())
+            Group(settings.listen_peer_urls), Group(settings.listen_client_urls, backlog)
         )
     except OSError as error:
         raise refused(str(error.strerror or error)) from error

@@ -111,7 +111,7 @@ class Member:
         self._replica = replica
         self._on_fatal = on_fatal
         self._announcer = Announcer(replica, identity.cluster_id)
-        self._address_book = AddressBook()
+        self._address_book = AddressBook(identity.member_id)
         self._callers: set[int] = set()
         for info in known_members:
             self._address_book.note(info.id, info.peer_urls)

@@ -20,6 +20,7 @@ from kvraft.program import logs
 from kvraft.program.refusal import StartRefused, refused
 from kvraft.raft.entry import NO_STATE
 from kvraft.replica import membership
+from kvraft.replica.outcomes import MemberInfo
 from kvraft.start import bootstrap, datadirkind, limits
 from kvraft.start import settings as server_settings
 from kvraft.start.firstmembers import with_first_members
@@ -29,11 +30,15 @@ from kvraft.store.errors import CorruptSnapshot
 from kvraft.store.store import Store
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from kvraft.api.service import Service
     from kvraft.raft.entry import Entry, HardState
-    from kvraft.replica.outcomes import MemberInfo
     from kvraft.start.settings import ServerSettings
     from kvraft.storage import Files, Identity
     from kvraft.transport.tls import ContextSource
+
+    FollowUp = Callable[[Service], Coroutine[None, None, None]]
 
 _NOTHING_TO_FORCE = (
     "--force-new-cluster needs the data of a member, and %s holds none; give the --data-dir of the"
@@ -47,6 +52,7 @@ class OpenedMember(NamedTuple):
     """The state that a member begins with.
 
     `founders` are named if this start creates the cluster, `known_members` if it joins one.
+    `follow_up` is the part of the start that has to wait until the member runs.
     """
 
     storage: Storage
@@ -55,6 +61,7 @@ class OpenedMember(NamedTuple):
     start: int
     founders: tuple[int, ...]
     known_members: tuple[MemberInfo, ...]
+    follow_up: FollowUp | None = None
 
 
 class _Ready(NamedTuple):
@@ -64,6 +71,7 @@ class _Ready(NamedTuple):
     recovered: Recovered
     founders: tuple[int, ...] = ()
     known_members: tuple[MemberInfo, ...] = ()
+    follow_up: FollowUp | None = None
 
 
 async def open_member(
@@ -97,7 +105,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
         found = await _create_cluster(files, settings, context)
     else:
         found = await _join(files, settings, context)
-    storage, recovered, founders, known_members = found
+    storage, recovered, founders, known_members, follow_up = found
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
@@ -108,18 +116,28 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
             from kvraft.start import admission, runningcluster
 
             cluster = (
-                await admission.peer_urls(settings) if settings.join else settings.initial_cluster
+                await admission.peer_urls(settings, context)
+                if settings.join
+                else settings.initial_cluster
             )
             known_members = await runningcluster.members_to_dial(
                 cluster, settings.name, recovered.identity.cluster_id, context
             )
+        if exists and await _has_moved(settings, recovered, store, known_members, context):
+            from kvraft.start.relocation import update_record
+
+            urls = settings.initial_advertise_peer_urls
+            # The member announces the URLs that it knows for itself to all that it connects to.
+            known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
+            if settings.join:
+                follow_up = partial(update_record, recovered.identity, urls, context)
         if exists and (ignored := other_cluster(settings, recovered, store)):
             _log.warning("%s; these flags are ignored, as the cluster has been founded", ignored)
         start = next_start(files, settings.data_dir, int(time.time()))
     except BaseException:
         storage.close()
         raise
-    return OpenedMember(storage, recovered, store, start, founders, known_members)
+    return OpenedMember(storage, recovered, store, start, founders, known_members, follow_up)
 
 
 # --- a member that has been here before -----------------------------------------------------
@@ -158,6 +176,27 @@ async def _open_when_there_is_space(
                 _log.error("%s; the member goes on starting once there is space", error)
             waiting = True
         await asyncio.sleep(limits.START_RETRY_S)
+
+
+async def _has_moved(
+    settings: ServerSettings,
+    recovered: Recovered,
+    store: Store,
+    known_members: tuple[MemberInfo, ...],
+    context: ContextSource,
+) -> bool:
+    """See `relocation.has_moved`. The default of the flag says nothing about the address."""
+    if not settings.given & {"initial-advertise-peer-urls", "peer-addr"}:
+        return False
+    listed = {member.id: member.peer_urls for member in known_members}
+    recorded = listed.get(recovered.identity.member_id) or bootstrap.stored_peer_urls(
+        recovered, store
+    )
+    if not recorded or recorded == settings.initial_advertise_peer_urls:
+        return False
+    from kvraft.start import relocation  # rarely needed
+
+    return await relocation.has_moved(settings, recovered.identity, recorded, context)
 
 
 def restore(storage: Storage, recovered: Recovered) -> Store:
@@ -233,8 +272,8 @@ async def _create_cluster(files: Files, settings: ServerSettings, context: Conte
     if others:
         from kvraft.start import runningcluster  # not needed by a lone member
 
-        if await runningcluster.already_bootstrapped(own_id, others, probe_s, context):
-            raise refused(f"member {format_id(own_id)} has already been bootstrapped")
+        if seen := await runningcluster.already_bootstrapped(own_id, others, probe_s, context):
+            raise refused(str(seen.data_lost(own_id)))
     entries, hard_state = bootstrap.initial_entries(founding.members)
     storage = _create(files, settings, founding.identity, entries, hard_state)
     recovered = Recovered(founding.identity, hard_state, None, entries, [])
@@ -245,11 +284,13 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
     """A member of a running cluster: its log is empty, the leader fills it."""
     from kvraft.start import runningcluster
 
+    follow_up = None
     try:
         if settings.join:
-            from kvraft.start.admission import admit  # loads a client
+            from kvraft.start.admission import admit, release_name  # loads a client
 
             joined = await admit(settings, context)
+            follow_up = partial(release_name, settings, joined.identity.member_id)
         else:
             settings = await _with_members(settings)
             joined = await runningcluster.join(settings.initial_cluster, settings.name, context)
@@ -260,7 +301,7 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
         raise refused(str(error)) from error
     storage = _create(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])
-    return _Ready(storage, recovered, known_members=joined.members)
+    return _Ready(storage, recovered, known_members=joined.members, follow_up=follow_up)
 
 
 async def _with_members(settings: ServerSettings) -> ServerSettings:

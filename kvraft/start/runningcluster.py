@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.dialling.addresses import server_address
@@ -67,6 +68,19 @@ class RemoteCluster(NamedTuple):
         own = next((one for one in self.members if one.id == member_id), None)
         return own is not None and (bool(own.client_urls) or member_id in (self.callers or ()))
 
+    def client_urls(self, without: int = 0) -> list[str]:
+        """The client URLs of all members, except the one with this id."""
+        return [url for one in self.members if one.id != without for url in one.client_urls]
+
+    def data_lost(self, member_id: int) -> JoinError:
+        """The error of a member that has taken part before, but has no data."""
+        own, urls = format_id(member_id), ",".join(self.client_urls(member_id)) or "CLIENT-URL"
+        return JoinError(
+            f"member {own} has already been bootstrapped, but its data directory is empty; correct"
+            f" --data-dir or, if the data is lost, replace the member: start it with"
+            f" `--join {urls}` instead of --initial-cluster or --discovery-srv"
+        )
+
 
 async def fetch_members(
     urls: Iterable[str], timeout_s: float, context: ContextSource | None
@@ -76,7 +90,7 @@ async def fetch_members(
     `timeout_s` is for each of them, to be reached. Raises JoinError if none has answered.
     """
     for url in sorted(urls):
-        found = await _ask(url, timeout_s, context)
+        found = await describe(url, timeout_s, context)
         if found is not None:
             return found
     raise JoinError("could not retrieve cluster information from the given urls")
@@ -84,14 +98,16 @@ async def fetch_members(
 
 async def already_bootstrapped(
     own_id: int, urls: Iterable[str], timeout_s: float, context: ContextSource | None
-) -> bool:
-    """Whether any peer has seen a member of this id take part before.
+) -> RemoteCluster | None:
+    """The response of a peer that has seen a member of this id take part, if there is one.
 
     Each of them may lag behind, so what one of them knows counts. All are asked
     at once: a peer that is down refuses at once, and only silence takes its time.
     """
-    answers = await asyncio.gather(*(_ask(url, timeout_s, context) for url in sorted(set(urls))))
-    return any(found is not None and found.has_seen(own_id) for found in answers)
+    answers = await asyncio.gather(
+        *(describe(url, timeout_s, context) for url in sorted(set(urls)))
+    )
+    return next((found for found in answers if found and found.has_seen(own_id)), None)
 
 
 class JoinedCluster(NamedTuple):
@@ -109,7 +125,7 @@ async def join(
     remote, own = await _find_own(initial_cluster, own_name, others, context)
     if own.client_urls:
         # It has taken part before: votes and entries that others count on went with its disk.
-        raise JoinError(f"member {format_id(own.id)} has already been bootstrapped")
+        raise remote.data_lost(own.id)
     require_compatible(remote)
     await _require_not_removed(remote, own.id, context)
     return JoinedCluster(Identity(own.id, remote.cluster_id), remote.members)
@@ -141,7 +157,7 @@ async def _find_own(
     """
     refusal: JoinError | None = None
     for url in sorted(others):
-        remote = await _ask(url, limits.JOIN_TIMEOUT_S, context)
+        remote = await describe(url, limits.JOIN_TIMEOUT_S, context)
         if remote is None:
             continue
         try:
@@ -185,7 +201,7 @@ def _match(
     """The own place among the members; each of them must have the URLs that the flags name."""
 
     def refusal(why: str) -> JoinError:
-        return JoinError(f"error validating peerURLs {_describe(remote)}: {why}")
+        return JoinError(f"error validating peerURLs {_in_go_syntax(remote)}: {why}")
 
     if len(initial_cluster) != len(remote.members):
         raise refusal("member count is unequal")
@@ -202,7 +218,7 @@ def _match(
     return own
 
 
-def _describe(remote: RemoteCluster) -> str:
+def _in_go_syntax(remote: RemoteCluster) -> str:
     members = " ".join(
         f"&{{ID:{format_id(one.id)} RaftAttributes:{{PeerURLs:[{' '.join(one.peer_urls)}]}} "
         f"Attributes:{{Name:{one.name} ClientURLs:[{' '.join(one.client_urls)}]}}}}"
@@ -214,7 +230,9 @@ def _describe(remote: RemoteCluster) -> str:
 # --- asking one peer ---------------------------------------------------------------------
 
 
-async def _ask(url: str, timeout_s: float, context: ContextSource | None) -> RemoteCluster | None:
+async def describe(
+    url: str, timeout_s: float, context: ContextSource | None
+) -> RemoteCluster | None:
     """The answer of this peer; None if it cannot be reached or makes no sense."""
     try:
         if not await _listens(url, timeout_s):
@@ -288,6 +306,17 @@ async def _require_not_removed(
                 continue
             else:
                 return
+
+
+async def serves_at(identity: Identity, urls: Iterable[str], context: ContextSource) -> bool:
+    """Whether a member with exactly this identity accepts connections at one of the peer URLs."""
+    hello = Hello(identity.cluster_id, identity.member_id, identity.member_id)
+    for url in urls:
+        with suppress(OSError, HandshakeError):
+            if await _listens(url, limits.BOOTSTRAP_PROBE_S):
+                await _try_stream(url, hello, context)
+                return True
+    return False
 
 
 async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> None:

@@ -170,8 +170,9 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "join",
                 (),
                 "Client URLs of a running cluster that is to add this member, or to replace it "
-                "after its disk was lost. No effect once there are data.",
+                "after its disk was lost. A member with data only updates its peer URLs.",
             ),
+            _text("join-password-file", "File with the password of root, for --join with auth."),
             _text("discovery", "URL under which the first members find each other."),
             _choice(
                 "discovery-fallback",

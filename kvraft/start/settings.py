@@ -72,6 +72,7 @@ class ServerSettings(NamedTuple):
     host_whitelist: tuple[str, ...]
     strict_reconfig_check: bool
     join: tuple[str, ...]
+    join_password_file: str
     client_tls: TlsFiles
     peer_tls: TlsFiles
     discovery: str

@@ -22,7 +22,7 @@ from kvraft.ids import format_id
 from kvraft.program import descriptors
 from kvraft.program.logs import NOTICE
 from kvraft.program.refusal import StartRefused
-from kvraft.start import addresses, bootstrap, datadirkind, firstmembers, runningcluster
+from kvraft.start import addresses, admission, bootstrap, datadirkind, firstmembers, runningcluster
 from kvraft.start import limits as start_limits
 from kvraft.start import settings as server_settings
 from kvraft.start.addresses import Group
@@ -39,7 +39,6 @@ from kvraft.urls import address, resolve_host
 
 if TYPE_CHECKING:
     from kvraft.start.settings import ServerSettings
-    from kvraft.transport.tls import ContextSource
 
 _DAY_S: Final = 86_400
 _MIN_CLOCK_S: Final = 1_735_689_600  # 2025-01-01: a clock before that was never set
@@ -246,7 +245,8 @@ def _check_tls(
 
 def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
     if settings.join:
-        yield ok(f"A start has the cluster at {' '.join(settings.join)} add this member.")
+        if peer_tls is not None:  # otherwise the error has been reported
+            yield _admission(settings, peer_tls)
         return
     if settings.initial_cluster_state == "existing":
         yield from _joining(settings, peer_tls)
@@ -279,18 +279,23 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
     context = None if peer_tls is None else peer_tls.client_context
     if not others:
         return
-    if asyncio.run(_is_known(own_id, others, context)):
-        yield error(
-            f"The cluster runs and knows member {own}: its data must have been here. Restore "
-            "them, or remove the member, add it again and start with "
-            "--initial-cluster-state existing."
-        )
-
-
-async def _is_known(own_id: int, urls: Sequence[str], context: ContextSource | None) -> bool:
-    """Whether a running cluster has seen this member before."""
     probe_s = start_limits.BOOTSTRAP_PROBE_S
-    return bool(await runningcluster.already_bootstrapped(own_id, urls, probe_s, context))
+    if seen := asyncio.run(runningcluster.already_bootstrapped(own_id, others, probe_s, context)):
+        yield error(f"The cluster runs, and {seen.data_lost(own_id)}.")
+
+
+def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
+    try:
+        obstacle = asyncio.run(admission.obstacle(settings, peer_tls.client_context))
+    except JoinError as problem:
+        return error(f"{problem}.")
+    urls = " ".join(settings.join)
+    if obstacle:
+        return warning(
+            f"The cluster at {urls} cannot add this member now ({obstacle}); a start retries for "
+            f"{start_limits.ADMISSION_S} s."
+        )
+    return ok(f"A start has the cluster at {urls} add this member.")
 
 
 def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:

@@ -57,3 +57,10 @@ def test_there_is_a_bound() -> None:
         assert book.note(member, A)
     assert not book.note(limits.MAX_ADDRESS_HINTS, A)
     assert book.note(0, B), "a known one may move"
+
+
+def test_the_own_urls_outlast_the_replay_of_earlier_moves() -> None:
+    book = AddressBook(own_id=1)
+    book.note(1, A)
+    assert book.addresses({1: info(1, A)}, nobody) == {1: A}
+    assert book.addresses({1: info(1, B)}, nobody) == {1: B + A}

@@ -1,6 +1,9 @@
 """kvraft/start/admission.py: what a cluster is asked for by a member that joins by itself."""
 
+import asyncio
+import itertools
 import json
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -10,10 +13,11 @@ from kvraft.start.initialstate import open_member
 from kvraft.start.peerdocument import CALLERS_PATH
 from kvraft.start.runningcluster import JoinError
 from kvraft.start.settings import ServerSettings
+from tests.cli.conftest import closed_url
 from tests.scripted import Scripted, answer, sends
 
 CLUSTER = 0xC1
-OWN_URL = "http://127.0.0.1:1"
+OWN_URL = closed_url()
 LOST = {"id": 7, "name": "own", "peerURLs": [OWN_URL], "clientURLs": ["http://own:2"]}
 """What this member was before it lost its disk."""
 ADDED_ONLY = {"id": 7, "peerURLs": [OWN_URL]}
@@ -31,6 +35,7 @@ class FakeCluster(Scripted):
         self.members = []
         self.trouble = lambda method: None
         self.has_leader = True
+        self.reserved_by = None  # the value of the key that reserves the name
         self.cut_off = 0  # so many changes are made without an answer
         self.documents = {
             "/version": {"etcdcluster": "2.3.0"},
@@ -57,6 +62,8 @@ class FakeCluster(Scripted):
             )
         if seen.method == "GET":
             return answer(404)
+        if seen.target.startswith("/v2/keys/"):
+            return self.reserve(seen)
         if (refusal := self.trouble(seen.method)) is not None:
             return refusal
         said = self.change(seen)
@@ -64,6 +71,14 @@ class FakeCluster(Scripted):
             self.cut_off -= 1
             return None
         return said
+
+    def reserve(self, seen):
+        given = parse_qs(f"{seen.target.partition('?')[2]}&{seen.body.decode()}")
+        if given.get("prevValue", [None]) != [self.reserved_by]:
+            code = 101 if "prevValue" in given else 105
+            return answer(412, {"errorCode": code, "message": "no"})
+        (self.reserved_by,) = given["value"]
+        return answer(200, {"action": "set", "node": {"key": "/k", "value": self.reserved_by}})
 
     def change(self, seen):
         if seen.method == "DELETE":
@@ -78,12 +93,12 @@ class FakeCluster(Scripted):
         return answer(201, {"id": f"{new:x}", "peerURLs": urls})
 
     def changes(self):
-        return [seen.method for seen in self.seen if seen.method != "GET"]
+        return [seen.method for seen in self.seen if seen.method in ("POST", "DELETE")]
 
 
-def _settings(*join):
+def _settings(*join, flags=()):
     words = ["--name=own", f"--initial-advertise-peer-urls={OWN_URL}", f"--join={','.join(join)}"]
-    found = settings.parse(words, {})
+    found = settings.parse([*words, *flags], {})
     assert isinstance(found, ServerSettings), found
     return found
 
@@ -92,8 +107,8 @@ def _no_context():
     raise AssertionError("nothing is encrypted here")
 
 
-async def _admit(*join):
-    return await admission.admit(_settings(*join), _no_context)
+async def _admit(*join, flags=()):
+    return await admission.admit(_settings(*join, flags=flags), _no_context)
 
 
 @pytest.fixture(autouse=True)
@@ -123,24 +138,40 @@ async def test_without_an_answer_there_is_still_one_entry_for_one_member(lost):
 async def test_it_waits_while_others_join(caplog):
     caplog.set_level("INFO")
     async with FakeCluster() as cluster:
-        refusals = [answer(500, {"message": "Internal Server Error"})] * 3
+        count = 2 * limits.ADMISSION_ATTEMPTS
+        refusals = [answer(500, {"message": "Internal Server Error"})] * count
         cluster.trouble = lambda _: refusals.pop() if refusals else None
         await _admit(cluster.url)
-        assert cluster.changes() == ["POST"] * 4
+        assert cluster.changes() == ["POST"] * (count + 1)
     (said,) = [text for text in caplog.messages if "waiting to be added" in text]
     assert "Internal Server Error" in said
 
 
-async def test_joining_a_cluster_that_adds_no_member_fails(monkeypatch):
-    monkeypatch.setattr(limits, "ADMISSION_S", 0.2)
+@pytest.fixture
+def _one_round(monkeypatch):
+    """The time is up as soon as the first failure has been logged."""
+    timeout, timers = asyncio.timeout, []
+
+    def noted(limit_s):
+        timer = timeout(limit_s)
+        if limit_s == limits.ADMISSION_S:
+            timers.append(timer)
+        return timer
+
+    monkeypatch.setattr(asyncio, "timeout", noted)
+    monkeypatch.setattr(admission._log, "info", lambda *_: timers[0].reschedule(0))
+
+
+@pytest.mark.usefixtures("_one_round")
+async def test_joining_a_cluster_that_adds_no_member_fails():
     async with FakeCluster() as cluster:
         cluster.trouble = lambda _: answer(500, {"message": "Internal Server Error"})
-        with pytest.raises(JoinError, match=r"not added within 0\.2 s: .*Internal Server Error"):
+        with pytest.raises(JoinError, match=r"not added within 60 s: .*Internal Server Error"):
             await _admit(cluster.url)
 
 
-async def test_a_cluster_without_a_leader_is_not_changed(monkeypatch):
-    monkeypatch.setattr(limits, "ADMISSION_S", 0.2)
+@pytest.mark.usefixtures("_one_round")
+async def test_a_cluster_without_a_leader_is_not_changed():
     async with FakeCluster(LOST) as cluster:
         cluster.has_leader = False
         with pytest.raises(JoinError, match="it has no leader"):
@@ -164,7 +195,7 @@ async def test_a_cluster_of_etcd_is_left_alone():
         assert not cluster.changes()
 
 
-async def test_users_as_in_other_urls():
+async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
     async with FakeCluster() as cluster:
         root = basic("root", "secret")
 
@@ -173,9 +204,17 @@ async def test_users_as_in_other_urls():
             return None if given == root else answer(401, {"message": "Insufficient credentials"})
 
         cluster.trouble = judge
-        with pytest.raises(JoinError, match="Insufficient credentials: give the user root"):
+        with pytest.raises(
+            JoinError, match="Insufficient credentials: .* --join-password-file FILE"
+        ):
             await _admit(cluster.url)
         assert (await _admit(f"http://root:secret@{cluster.host}")).identity.cluster_id == CLUSTER
+        flags = [f"--join-password-file={tmp_path}/password"]
+        with pytest.raises(JoinError, match="password: No such file"):
+            await _admit(cluster.url, flags=flags)
+        (tmp_path / "password").write_text("secret\n")
+        for url in (cluster.url, f"http://root@{cluster.host}"):
+            assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
 
 
 async def test_the_own_port_is_not_asked():
@@ -200,6 +239,42 @@ async def test_a_member_without_a_log_finds_the_others_again(tmp_path):
         assert cluster.changes() == ["POST"]
 
 
-async def test_nobody_answers():
-    with pytest.raises(JoinError, match=r"--join http://127\.0\.0\.1:1: .*connection refused"):
-        await _admit("http://127.0.0.1:1")
+async def test_it_waits_for_the_first_member(monkeypatch):
+    async with FakeCluster() as cluster:
+        cluster.act = sends(None)
+        # The member comes up once the failure has been logged.
+        up = sends(cluster.answer)
+        monkeypatch.setattr(admission._log, "info", lambda *_: setattr(cluster, "act", up))
+        assert (await _admit(cluster.url)).identity.cluster_id == CLUSTER
+
+
+async def test_an_unreachable_cluster_is_no_reason_to_give_up():
+    assert "connection refused" in await admission.obstacle(_settings(closed_url()), _no_context)
+
+
+async def test_a_balancer_may_send_every_other_request_to_the_joining_member():
+    async with FakeCluster(LOST) as cluster:
+        turns = itertools.cycle((False, True))
+
+        def balanced(seen):
+            dead = seen.target.startswith("/v2/") and next(turns)
+            return answer(502) if dead else cluster.answer(seen)
+
+        cluster.act = sends(balanced)
+        joined = await _admit(cluster.url)
+        assert [one["id"] for one in cluster.members] == [5, joined.identity.member_id]
+
+
+async def test_a_name_that_another_process_has_reserved_is_not_added():
+    async with FakeCluster() as cluster:
+
+        def other_starts(seen):
+            said = cluster.answer(seen)
+            if "prevValue" in f"{seen.target}{seen.body}":
+                cluster.members[0]["name"], cluster.reserved_by = "own", None
+            return said
+
+        cluster.reserved_by, cluster.act = "http://elsewhere:2380", sends(other_starts)
+        with pytest.raises(JoinError, match="give this one another --name"):
+            await _admit(cluster.url)
+        assert not cluster.changes()

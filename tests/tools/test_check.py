@@ -23,6 +23,7 @@ from kvraft.start.settings import ServerSettings
 from kvraft.storage import PosixFiles, Storage
 from kvraft.tools import check, checkdisk, findings
 from kvraft.tools.findings import Severity
+from tests.cli.conftest import closed_url
 from tests.transport.authority import EXPIRED, LONG_AGO, Authority
 
 
@@ -297,10 +298,9 @@ def test_a_cluster_to_join_that_does_not_answer(place):
 
 
 def test_a_member_that_is_to_join_by_itself(place):
-    found = _examine(place, "--join", "http://127.0.0.1:1")
-    assert "has the cluster at http://127.0.0.1:1 add this member" in _the(
-        Severity.OK, found, "add"
-    )
+    found = _examine(place, "--join", closed_url())
+    assert "connection refused" in _the(Severity.WARNING, found, "cannot add this member now")
+    assert _of(Severity.ERROR, found) == []
 
 
 def test_a_proxy(place):
