@@ -11,5 +11,5 @@ NOTIFY_RETRY_S: Final = 0.05  # until a busy systemd has read earlier messages
 GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL for a supervised command, as `docker stop`
 LEFTOVER_S: Final = 2.0  # for processes that outlive a command: a `tee` still writes its last lines
 DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps
-GROUP_SIGNAL_S: Final = 2.0  # two processes note one signal within this time, even under load
+GROUP_SIGNAL_S: Final = 5.0  # two processes note one signal within this time, even under load
 MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096  # a message is a word and a few numbers

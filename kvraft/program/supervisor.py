@@ -27,7 +27,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
 from kvraft.program import processtree
@@ -42,9 +42,9 @@ _FAULTS: Final = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
 _IGNORED_BY_PYTHON: Final = {signal.SIGPIPE, signal.SIGXFSZ}
 _CATCHABLE: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
 _SUSPENDING: Final = {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
-FORWARDED: Final = _CATCHABLE - _FAULTS - _IGNORED_BY_PYTHON - {signal.SIGCHLD}
+FORWARDED: Final[Collection[int]] = _CATCHABLE - _FAULTS - _IGNORED_BY_PYTHON - {signal.SIGCHLD}
 """All signals but those that the kernel sends about the owner's own actions."""
-FATAL: Final = FORWARDED - _SUSPENDING - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
+FATAL: Final = {*FORWARDED} - _SUSPENDING - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
 _SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
@@ -278,7 +278,7 @@ class _Tree:
                 self._suspended_by = os.WSTOPSIG(status) if os.WIFSTOPPED(status) else 0
                 if os.WIFEXITED(status) or os.WIFSIGNALED(status):
                     self._status = os.waitstatus_to_exitcode(status)
-                    self._leftover_term_s = _now() + (LEFTOVER_S if self._status >= 0 else 0)
+                    self._leftover_term_s = _now() + LEFTOVER_S
                 elif os.WIFCONTINUED(status):
                     self._resume_owner()
         except ChildProcessError:
@@ -358,7 +358,10 @@ def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
         signal.signal(number, lambda number, _: received_s.update({number: _now()}))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
     while message := _receive(owner):
-        _send(supervisor, "forward", message[0], received_s.pop(message[0], -math.inf))
+        number = message[0]
+        if number in _SUSPENDING and signal.SIGCONT in received_s:  # which discards a pending one
+            received_s[number] = received_s[signal.SIGCONT]
+        _send(supervisor, "forward", number, received_s.pop(number, -math.inf))
 
 
 def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> int:

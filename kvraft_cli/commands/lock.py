@@ -120,6 +120,7 @@ class _Job:
     async def run(self) -> int:
         """Returns an exit code, or a negated signal."""
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task is not None
         # uvloop does not accept a handler for this signal.
         signal.signal(signal.SIGCHLD, lambda *_: loop.call_soon_threadsafe(self._reap))
         for number in FATAL:

@@ -1,9 +1,13 @@
 """`lock`: the machine that runs the command, its variables, and its end. Real processes."""
 
 import asyncio
+import os
+import re
 import signal
+import socket
 import subprocess
 import time
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +18,7 @@ from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
 from tests.cli.conftest import closed_url, kvraftctl
 from tests.cli.test_main import finished, start
+from tests.scripted import Stub, answer
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 PLACES = "/_locks/x"
@@ -38,13 +43,11 @@ class Machines:
             process.communicate()
         self.client.close()
 
-    def lock(self, *words):
+    def lock(self, *words, **options):
         """Start `kvraftctl lock`."""
         process = start(
             *("--endpoints", self.url, "lock", *words),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
+            **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, **options},
         )
         self.started.append(process)
         return process
@@ -166,7 +169,50 @@ def test_one_that_waits_leaves_no_place(machines):
     machines.wait_places(2)
     waiting.terminate()
     assert waiting.communicate() == ("", "kvraftctl lock: interrupted\n")
+    assert waiting.returncode == -signal.SIGTERM  # systemd counts 130 or 143 as a failure
     assert len(machines.places()) == 1
+
+
+def test_the_same_claim_twice_runs_once(machines):
+    machines.lasting("--claim", "host-1")
+    second = machines.lock("--try", "--claim", "host-1", "x", "--", "echo", "no")
+    assert (second.communicate(), second.returncode) == (("", ""), lock.HELD)
+    assert machines.client.get("/x").value == "host-1"
+
+
+def test_the_interval_is_checked_once_the_lock_is_held(machines, kvraft_server):
+    first = machines.lasting("--ttl", "1d")
+    for count in (1, 2):
+        machines.lock("--ttl", "1d", "--once-per", "1h", "x", "--", "echo", "report")
+        machines.wait_places(count + 2)  # with the holder and the mark of --once-per
+        kvraft_server.advance(3601)
+        machines.wait_places(count + 1)
+    first.terminate()
+    assert sorted(process.communicate()[0] for process in machines.started[1:]) == ["", "report\n"]
+
+
+def test_a_terminal_shows_the_holder_and_the_wait_has_a_limit(machines):
+    first = machines.lasting()
+    screen, terminal = os.openpty()
+    with open(screen, encoding="utf-8") as shown, open(terminal, "wb") as stderr:
+        second = machines.lock("--wait", "50ms", "x", "--", "echo", "no", stderr=stderr)
+        assert second.wait() == lock.HELD
+        holder = rf"host={re.escape(socket.gethostname())} pid={first.pid} started=\S+Z id=\w+"
+        assert re.fullmatch(rf".*: {PLACES} is held by {holder}; waiting\n", shown.readline())
+        assert shown.readline() == f"kvraftctl lock: timed out after 0.05s waiting for {PLACES}\n"
+
+
+def test_input_after_the_password_is_for_the_command(machines):
+    words = ("--endpoints", machines.url, "--username", "me", "lock", "x", "--", "cat")
+    assert finished(*words, stdin=b"secret\ndata")[:2] == (0, b"data")
+
+
+def test_a_role_without_the_locks_is_told_what_to_grant():
+    denied = '{"errorCode":110,"message":"The request requires user authentication","index":0}'
+    with Stub(lambda _: answer(401, denied)) as stub:
+        code, _, error = finished("--no-sync", "--endpoints", stub.url, "lock", "x", "--", "true")
+    assert code == 2
+    assert b"`kvraftctl role grant ROLE --path '/_locks/*' --readwrite`" in error
 
 
 def test_the_signal_that_ends_a_command(machines):
@@ -185,8 +231,10 @@ def test_the_signal_that_ends_a_command(machines):
         ("x -- /etc", "'/etc' is a directory: give the path of a program"),
         (
             "--once-per soon x -- true",
-            "argument --once-per: invalid value 'soon': "
-            "expected a duration such as 500ms, 30s, 1h30m or 1d",
+            (
+                "argument --once-per: invalid value 'soon': "
+                "expected a duration such as 500ms, 30s, 1h30m or 1d"
+            ),
         ),
         ("--ttl 0 x -- true", "argument --ttl: invalid value '0': expected at least 1s"),
     ],
@@ -211,3 +259,11 @@ async def test_one_machine_begins_with_any_outcome_of_its_request(fault):
     await keys.settle()
     await asyncio.sleep(3605)
     assert await lock.begins(keys, "/once", "other", 3600)
+
+
+@pytest.mark.parametrize(("held_s", "deadline"), [(30, (25, 29)), (4, (-1, 3)), (0, (-5, 2))])
+def test_the_command_ends_before_others_have_the_lock(held_s, deadline):
+    client, supervisor = Mock(), Mock()
+    client.lock().remaining_s.return_value = held_s
+    lock._Job(Mock(), Mock(ttl=30, claim=None), client, supervisor)._update_deadline()
+    supervisor.set_deadline.assert_called_once_with(*deadline)

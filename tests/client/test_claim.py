@@ -37,6 +37,22 @@ async def test_a_process_that_was_killed_goes_on_with_its_key() -> None:
     assert keys.keys() == [KEY]
 
 
+async def test_claims_that_do_not_resume_exclude_each_other_despite_one_value() -> None:
+    keys = FakeKeys()
+    first, second = (Claim(keys, KEY, "me", ttl=TTL, clock=now, resume=False) for _ in range(2))
+    await first.acquire()
+    assert not await second.try_acquire()
+    waiting = asyncio.create_task(second.acquire())
+    await asyncio.sleep(2 * TTL)
+    assert first.held
+    assert not waiting.done()
+    await first.release()
+    await waiting
+    await first.release()  # must not delete the key of the next holder
+    await asyncio.sleep(2 * TTL)
+    assert second.held
+
+
 async def test_a_holder_of_lower_rank_yields_and_has_its_time() -> None:
     """It renews its key by its index, as it should, and may work until its TTL would have ended."""
     keys = FakeKeys()

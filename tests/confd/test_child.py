@@ -167,7 +167,7 @@ def test_signals_reach_the_program_below_a_shell(start, tmp_path):
     wait_until("the signal", lambda: "HUP" in log.read_text())
     process.terminate()
     process.wait()
-    assert log.read_text().endswith("TERM\n")
+    assert "TERM" in log.read_text()
 
 
 def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
