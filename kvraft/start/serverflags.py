@@ -216,8 +216,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "max-behind",
                 0,
                 "s",
-                "Seconds without a word from the cluster after which an observer refuses reads; "
-                "0: never.",
+                "Staleness in seconds beyond which an observer rejects reads; 0: never.",
             ),
             _time(
                 "proxy-read-timeout", 0, "ms", "Milliseconds to wait for an answer; 0: for ever."
