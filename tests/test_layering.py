@@ -129,10 +129,13 @@ MAY_IMPORT: Final[dict[str, tuple[str, ...]]] = {
     ),
     "kvraft.start.admission": (
         *GROUND,
+        "kvraft.api.service",
         "kvraft.client",
         "kvraft.program",
+        "kvraft.replica.outcomes",
         "kvraft.start",
         "kvraft.storage",
+        "kvraft.store.request",
         "kvraft.transport",
     ),
     "kvraft.tools": (

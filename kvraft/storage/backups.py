@@ -152,7 +152,7 @@ def open_state(files: FileReader, path: str) -> SavedState:
         finally:
             files.close(handle)
     except OSError as error:
-        raise unreadable(path, error, "give the path of a backup") from error
+        raise unreadable(path, error, "give the path of a backup file (not a pipe)") from error
     if len(tag) == _TAG_BYTES and tag.startswith(MAGIC):
         if tag[-1] == snapshots.SnapshotFrameKind.HEADER:
             return _SnapshotState(files, path)

@@ -422,6 +422,8 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
 
 def _guarded(run: Callable[[], int]) -> int:
     """Run a command; an error of files or network becomes one line and exit code 1."""
+    if not sys.stdout:
+        return _failed("standard output is closed; redirect it to /dev/null instead")
     try:
         code = run()
         sys.stdout.flush()
