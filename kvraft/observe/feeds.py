@@ -111,7 +111,8 @@ class Feeds:
         feed = Feed(Position(index, term), urls, self._now_ns())
         if verify is not None:
             checksum, clock_ns = verify
-            feed.unverified = checksum if index else None
+            # An empty observer waits for a current source, too, unless it sends no checksum.
+            feed.unverified = checksum if index or checksum != UNKNOWN else None
             feed.clock_offset_ns = clock_ns - feed.admitted_ns
         return feed
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from kvraft.errors import StorageError
-from kvraft.observe.history import log_checksum
+from kvraft.observe.history import UNKNOWN, log_checksum
 from kvraft.observe.limits import KEPT_ENTRIES, MAX_DISTANCE, SOURCE_SILENCE_S
 from kvraft.raft.core import RaftCore
 from kvraft.raft.entry import HardState, SnapshotMeta
@@ -104,10 +104,17 @@ class ObservedState:
             self.replica.current_ns = current_ns
             self.confirmed = True
 
-    def verification(self) -> tuple[int, int]:
-        """The log checksum and the clock, for the request to a source."""
+    def verification(self, *, last_resort: bool = False) -> tuple[int, int]:
+        """The log checksum and the clock, for the request to a source.
+
+        `last_resort`: no source was current so far, so an empty observer accepts a stale copy. It
+        must not do so earlier, since that copy may be left over from a replaced history.
+        """
         replica = self.replica
-        return log_checksum(replica, replica.applied_index), replica.clock.monotonic_ns()
+        checksum = log_checksum(replica, replica.applied_index)
+        if last_resort and not replica.applied_index:
+            checksum = UNKNOWN
+        return checksum, replica.clock.monotonic_ns()
 
     def receive(self, frame: Any) -> None:
         """Take a frame of a source. Raises UselessSource or MalformedMessage."""

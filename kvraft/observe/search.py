@@ -20,6 +20,7 @@ class SourceSearch:
         self.url = ""  # of the source that is followed
         self.own_urls: tuple[str, ...] = ()  # where this observer can be followed
         self.followed = False  # some source, in this round
+        self.rounds = 0  # that have begun
         self._sources = sources
         self._untried: deque[str] = deque()
         self._tried: set[str] = set()
@@ -28,6 +29,7 @@ class SourceSearch:
         self._same_cluster: dict[str, bool | None] = {}  # by member; None: no response this round
 
     def begin(self) -> None:
+        self.rounds += 1
         self.followed = False
         self._untried = deque(sorted(self._sources(), key=lambda url: url == self._last_url))
         self._same_cluster = dict.fromkeys(self._untried)

@@ -119,7 +119,7 @@ class SourceFollower:
         try:
             hello = Hello(cluster_id, replica.core.member_id, 0, self.search.own_urls)
             position = f"{POSITION}: {replica.applied_index}-{replica.applied_term}"
-            checksum, clock_ns = self._state.verification()
+            checksum, clock_ns = self._state.verification(last_resort=self.search.rounds > 1)
             verify = f"{VERIFY}: {checksum}-{clock_ns}"
             writer.write(request_head(OBSERVE_PATH, address.header, hello, position, verify))
             await self._listen(url, cluster_id, reader, writer.write)

@@ -71,7 +71,10 @@ class SlowWire(Wire):
 class Member:
     """A lone member whose disk takes everything at once."""
 
-    def __init__(self, turns: Turns, room: int = 8, term: int = 1, leads: bool = True) -> None:
+    def __init__(
+        self, turns: Turns, room: int = 8, term: int = 1, leads: bool = True, later_ns: int = 0
+    ) -> None:
+        self.applies = True  # False: like a member that cannot write committed entries
         settings = parse([], {})
         assert isinstance(settings, ServerSettings)
         founding = bootstrap.new_cluster({"a": ("http://a:1",)}, "token", "a")
@@ -81,7 +84,7 @@ class Member:
             bootstrap.replica_settings(settings),
             bootstrap.raft_settings(founding.identity.member_id, 10),
             random.Random(1),
-            ManualClock(),
+            ManualClock(ManualClock().wall_ns() + later_ns),
             1,
             Recovered(founding.identity, hard_state, None, entries, []),
             Store(),
@@ -97,7 +100,7 @@ class Member:
         while (work := self.replica.take_work()) is not None:
             if work.persist is not None:
                 self.replica.persisted(work.persist)
-            if work.committed:
+            if work.committed and self.applies:
                 self.replica.apply(work.committed)
         self.feeds.advance()
 
