@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.shape import OBSERVER_FAULTS
-from kvraft.observe.feeds import Feeds, Position
+from kvraft.observe import feeds as feeding
+from kvraft.observe import replica as observing
+from kvraft.observe.feeds import Feed, Feeds, Position
 from kvraft.observe.limits import MAX_DISTANCE
 from kvraft.observe.replica import ObservedState
 from kvraft.raft.message import Heartbeat
@@ -21,6 +23,10 @@ OBSERVED: Final = ROUGH._replace(
     observers=4, feeds_of_member=1, snapshot_keep_entries=1,
     faults=("pause", "kill leader", "partition", "kill", *OBSERVER_FAULTS),
 )  # fmt: skip
+REPLACED: Final = OBSERVED._replace(
+    faults=(), safety_ms=2_000, snapshot_keep_entries=50, replacements=3
+)
+STALE_SOURCES: Final = OBSERVED._replace(faults=("stale source",), fault_every_ms=1500)
 
 
 class _Ahead:
@@ -52,15 +58,15 @@ def _sends_what_is_not_applied() -> list[Patch]:
 
 
 def _goes_on_too_late() -> list[Patch]:
-    original = Feeds.admit
+    original = Feeds._verify
 
-    def admit(feeds: Feeds, index: int, term: int, urls: Any) -> Any:
-        log = feeds._replica.core.log
-        if 0 < index < feeds._replica.applied_index and log.term_at(index + 1) == term:
-            index += 1
-        return original(feeds, index, term, urls)
+    def verify(feeds: Feeds, feed: Feed) -> None:
+        original(feeds, feed)
+        log, (index, term) = feeds._replica.core.log, feed.position
+        if index < feeds._replica.applied_index and log.term_at(index + 1) == term:
+            feed.position = Position(index + 1, term)
 
-    return [(Feeds, "admit", admit)]
+    return [(Feeds, "_verify", verify)]
 
 
 def _answers_too_early() -> list[Patch]:
@@ -109,6 +115,18 @@ def _sends_the_term_of_a_candidate() -> list[Patch]:
     return [(Feeds, "_term", lambda feeds: feeds._replica.core.term)]
 
 
+def _trusts_index_and_term() -> list[Patch]:
+    return [(module, "log_checksum", lambda replica, index: 1) for module in (feeding, observing)]
+
+
+def _trusts_heartbeats() -> list[Patch]:
+    def poll(feeds: Feeds) -> None:
+        if feeds._replica.core.leader:
+            feeds._polled(feeds._now_ns(), None)
+
+    return [(Feeds, "poll", poll)]
+
+
 MUTANTS: Final = (
     Mutant(
         "feed what is not applied", "A source sends entries that may still be taken back.", "",
@@ -149,6 +167,16 @@ MUTANTS: Final = (
                 "core.term < leader",
             ),
         ),
+    ),
+    Mutant(
+        "history by index and term",
+        "A source takes an observer with a matching index and term for one of its own history.", "",
+        _trusts_index_and_term, (Simulated(REPLACED, "is no prefix of the cluster's"),),
+    ),
+    Mutant(
+        "current by heartbeat",
+        "A member that knows a leader tells its observers that they are current.", "",
+        _trusts_heartbeats, (Simulated(STALE_SOURCES, "was committed before"),),
     ),
     Mutant(
         "observer expires keys", "An observer lets keys expire by a clock of its own.", "",

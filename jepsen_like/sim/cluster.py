@@ -23,6 +23,7 @@ from kvraft.replica.outcomes import MemberInfo
 
 if TYPE_CHECKING:
     from jepsen_like.sim.clientwatches import WatchOwner
+    from jepsen_like.sim.histories import LogHistory
     from jepsen_like.sim.shape import Shape
 
 Source = Member | Observer
@@ -54,6 +55,7 @@ class Cluster:
             for number in range(FIRST_NUMBER, FIRST_NUMBER + shape.observers)
         }
         self.healed: list[Member] = []
+        self.histories: list[LogHistory] = []  # from the phase of replacements on
 
     def start(self) -> None:
         """Start all members, not quite at once, and those who observe them."""

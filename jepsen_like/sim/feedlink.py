@@ -61,6 +61,14 @@ class FeedLink:
 
     # --- the observer's end ---------------------------------------------------------------
 
+    def send(self, data: bytes) -> None:
+        """The observer writes to its source; a clock reading may be lost, or overtaken."""
+        source = self.source
+        if self._observer.reaches(source.number):
+            hear = partial(source.feeds.hear, self._feed, data, 0)
+            delay_ns = self._observer.delay_ns(source.number)
+            self._world.after(delay_ns, partial(source.soon, self._lives[0], hear))
+
     def close(self) -> None:
         """The observer leaves its source."""
         self._ended = True

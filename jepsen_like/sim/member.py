@@ -57,6 +57,7 @@ class Member:
         self.storage: Storage
         self.tally: Tally
         self.recovered_commit = 0
+        self.cluster_id = 0  # in its data directory
         self.joins = False  # added to a running cluster: begins with an empty log
         self.known: set[int] = set()  # the members that it was told of when it joined
         self.gone = False  # its process has ended for good

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Final
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.feedlink import FeedLink
+from jepsen_like.sim.histories import check_claim
 from jepsen_like.sim.statecomparison import StateComparison
 from kvraft.observe.feeds import Feed, Feeds
 from kvraft.observe.frames import SourceFrames
 from kvraft.observe.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
-from kvraft.observe.replica import ObservedState, UselessSource
+from kvraft.observe.replica import ClusterReplaced, ObservedState, UselessSource
 from kvraft.observe.search import SourceSearch
 from kvraft.raft.message import MalformedMessage
 
@@ -45,6 +46,7 @@ class Observer:
         self.life = 0  # how often its process has been started
         self.up = False
         self.paused = False
+        self.cluster_id = 0  # of its last source
         self.fed_frames = self.fed_bytes = 0  # of other observers
         self.state: ComparedState
         self.feeds: Feeds
@@ -52,6 +54,7 @@ class Observer:
         self._frames: SourceFrames
         self._link: FeedLink | None = None  # to the source that is followed
         self._heard_ns = 0
+        self._round_current_ns = 0  # how current it was when this round of the search began
         self._attempt = 0  # to find a source, all of them counted
         self._waiting: list[Callable[[], None]] = []
 
@@ -80,6 +83,17 @@ class Observer:
         if not self.up:
             return
         self.world.fault("observer killed", self.name)
+        self._end()
+
+    def _exit(self, reason: str) -> None:
+        """It has found that the history was replaced; its supervisor starts it again."""
+        if len(self.cluster.histories) < 2:
+            raise Violation(f"observer {self.name} exits, though nothing was replaced: {reason}")
+        self.world.fault("observer exited after a replacement", self.name, reason)
+        self._end()
+        self.world.after(100 * MILLISECOND_NS, self.start)
+
+    def _end(self) -> None:
         self.up = self.paused = False
         self._waiting.clear()
         self.feeds.close()
@@ -115,8 +129,7 @@ class Observer:
     # --- clients ------------------------------------------------------------------------
 
     def accepting(self) -> bool:
-        """As `ObserverService.accepting`."""
-        return self.replica.applied_index > 0
+        return self.state.accepting()
 
     def serve(self) -> None:
         """A client is about to read: what it may be shown is checked when it is applied."""
@@ -129,12 +142,17 @@ class Observer:
 
     def _look_around(self) -> None:
         self._search.begin()
+        self._round_current_ns = self.replica.current_ns
         self._try_next()
 
     def _try_next(self) -> None:
         self._attempt += 1
         url = self._search.next()
         if url is None:
+            stale = self.replica.current_ns == self._round_current_ns
+            if stale and self._search.found_other_cluster():
+                self._exit("another cluster")
+                return
             self._later(int(self._search.pause_s() * SECOND_NS), self._look_around)
             return
         source, attempt = self.cluster.source(int(url)), self._attempt
@@ -144,26 +162,31 @@ class Observer:
             return
         self._later(DOCUMENT_TIMEOUT_S * SECOND_NS, refused)  # unless it has answered by then
         if self.reaches(source.number):
-            ask = partial(self._ask, source, attempt)
+            verify = self.state.verification(last_resort=self._search.rounds > 1)
+            ask = partial(self._ask, source, attempt, verify)
             delay_ns = 3 * self.delay_ns(source.number)  # a document and another connection
             self.world.after(delay_ns, partial(source.soon, source.life, ask))
 
-    def _ask(self, source: Source, attempt: int) -> None:
+    def _ask(self, source: Source, attempt: int, verify: tuple[int, int]) -> None:
         """The source decides whether it feeds this observer."""
         if attempt != self._attempt or not self.up:
             return
         replica = self.replica
-        feed = source.feeds.admit(
-            replica.applied_index, replica.applied_term, self._search.own_urls
-        )
+        same_cluster = self.cluster_id == source.cluster_id or not replica.applied_index
+        self._search.identified(str(source.number), same_cluster=same_cluster)
+        feed: Feed | Sequence[str] = ()
+        if same_cluster and not (isinstance(source, Observer) and not source.follows()):
+            position = replica.applied_index, replica.applied_term
+            feed = source.feeds.admit(*position, self._search.own_urls, verify)
         if not isinstance(feed, Feed):
             self.world.faults["observer sent elsewhere"] += 1
             self._later(self.delay_ns(source.number), partial(self._refused, attempt, feed))
             return
         self._attempt += 1
         self._heard_ns = self.world.now_ns
-        self._frames = SourceFrames(self.state)
+        self.cluster_id = source.cluster_id
         self._link = FeedLink(source, self, feed)
+        self._frames = SourceFrames(self.state, self._link.send)
         self._search.accepted(str(source.number))
         self._check_silence(self._link)
         source.feeds.begin(feed, self._link)
@@ -186,6 +209,9 @@ class Observer:
         self._heard_ns = self.world.now_ns
         try:
             self._frames.feed(data)
+            check_claim(self)
+        except ClusterReplaced as error:
+            self._exit(str(error))
         except UselessSource:
             self.world.faults["useless source given up"] += 1
             self._give_up(link)
@@ -237,18 +263,32 @@ class ComparedState(ObservedState):
             observer.number, observer.cluster.known, observer.cluster.agreed
         )
         self._every = shape.digest_every
+        self._histories = observer.cluster.histories
+        self._digest: bytes | None = None
+
+    def digest(self) -> bytes:
+        """Of the store; kept until it changes."""
+        if self._digest is None:
+            self._digest = self.replica.store.digest()
+        return self._digest
 
     def apply(self, committed: list[Entry]) -> None:
-        self._comparing.apply(self.replica, committed, self._every)
+        self._digest = None
+        if self._histories:
+            super().apply(committed)
+        else:
+            self._comparing.apply(self.replica, committed, self._every)
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
         before = self.replica.applied_index
+        self._digest = None
         super().install(message, store)
         if self.replica.applied_index < before:
             raise Violation(
                 f"an observer went back from log index {before} to {message.meta.index}"
             )
-        self.check_digest()
+        if not self._histories:
+            self.check_digest()
 
     def check_digest(self) -> None:
         self._comparing.compare_digest(self.replica.applied_index, self.replica.store)

@@ -68,6 +68,7 @@ def recover(member: Member) -> None:
     if recovered.snapshot is not None:
         store = restore_store(member.storage.read_snapshot(recovered.snapshot))
     cluster.ledger.recovered(member, recovered)
+    member.cluster_id = recovered.identity.cluster_id
     member.recovered_commit = recovered.hard_state.commit
     pre_vote, check_quorum = shape.settings_of(member.ordinal)
     config = RaftSettings(

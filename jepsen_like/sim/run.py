@@ -3,7 +3,8 @@
 Phase 1: anything may fail; invariants are checked at every step. Phase 2: a random majority is
 healed, the others are stopped for good. Within a budget of election timeouts the healed must agree,
 accept writes and let keys expire, each of them must serve, and each must have a vote. Then the
-whole history is checked. A run in which too little succeeded is a failure, too.
+whole history is checked. A run in which too little succeeded is a failure, too. Last,
+the history is replaced below the observers, if there are any (`replacement.py`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.actor import Actor, Nemesis
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.operator import Operator
+from jepsen_like.sim.replacement import Replacements
 from jepsen_like.sim.shape import Shape, draw_shape
 from jepsen_like.sim.workload import ObserverClient, Workload
 from jepsen_like.sim.world import World
@@ -87,6 +89,7 @@ class Run:
             self.safety()
             self.liveness()
             self.verify()
+            self.replace_histories()
         except (Violation, InvariantViolation) as error:
             failure = f"{type(error).__name__}: {error}"
         except Exception:  # production code failed in a way that breaks no promise
@@ -252,6 +255,11 @@ class Run:
             check_expired(cluster.agreed, list(model.nodes))
         self.operator.check()
         cluster.authority.check()
+
+    def replace_histories(self) -> None:
+        if self.shape.replacements and self.operator.anybody_left():
+            self.world.inspect = None  # each wait of this phase has its own limit
+            Replacements(self.cluster).run()
 
 
 def run_seed(seed: int, shape: Shape | None = None) -> RunVerdict:

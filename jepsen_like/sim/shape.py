@@ -47,6 +47,7 @@ class Shape(NamedTuple):
     observers: int = 0
     feeds_of_member: int = 2  # so many observers may follow one member, or
     feeds_of_observer: int = 2  # one observer; others are sent on
+    replacements: int = 0  # of the cluster's history below its observers, at the end of the run
     encoded: bool = True  # off: frames are not turned into bytes, for a sixth of the time
 
     @property
@@ -89,7 +90,9 @@ FAULTS = (
 
 
 OBSERVER_SHARE = 0.2  # of the runs: observers follow the members, and each other
-OBSERVER_FAULTS = ("kill observer", "pause observer", "cut off observer", "slow observer")
+OBSERVER_FAULTS = (
+    "kill observer", "pause observer", "cut off observer", "slow observer", "stale source",
+)  # fmt: skip
 
 
 QUARREL_SHARE = 0.1  # of the runs: hardly any leader lasts, and unsynced data is lost often
@@ -218,4 +221,5 @@ def _observed(rng: random.Random, shape: Shape) -> Shape:
         feeds_of_observer=rng.choice((1, 2)),
         faults=shape.faults + OBSERVER_FAULTS,
         rates=rates + (rng.choice((1, 2)),) * len(OBSERVER_FAULTS),
+        replacements=rng.choice((1, 2, 3)),
     )

@@ -42,6 +42,14 @@ def test_a_seed_passes_with_every_fault_at_once() -> None:
     assert len(verdict.faults) > 15
 
 
+def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
+    shape = Shape(observers=4, feeds_of_member=1, safety_ms=1000, replacements=4)
+    verdict = Run(1, shape).execute()
+    assert not verdict.failure, verdict.failure
+    assert verdict.faults["observer exited after a replacement"] > 0
+    assert verdict.faults["disk of a source full until it is left"] > 0
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
     run = Run(seed, OBSERVED)

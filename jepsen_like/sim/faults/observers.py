@@ -1,4 +1,4 @@
-"""Observers are killed, paused, slow, or cut off from their sources."""
+"""Observers are killed, paused, slow, cut off from their sources, or follow a stale one."""
 
 from __future__ import annotations
 
@@ -85,9 +85,27 @@ def _draw_slow(dice: Dice) -> None:
         dice.later(dice.rng.choice((1000, 3000)), "heal slow observer", members=[observer])
 
 
+def _draw_stale_source(dice: Dice) -> None:
+    """A member that feeds observers has a full disk, or is cut off from the other members."""
+    followed = {observer.follows() for observer in dice.cluster.observers.values()}
+    sources = [number for number in dice.numbers() if number in followed]
+    if not sources:
+        return
+    source, ms = dice.rng.choice(sources), dice.rng.choice((1500, 5000))
+    if dice.rng.random() < 0.5:
+        dice.act("full disk", member=source, full=True)
+        dice.later(ms, "heal full disk", member=source)
+    else:
+        others = [number for number in dice.numbers() if number != source]
+        details = {"side": [source], "others": others, "into": True, "out": True}
+        dice.act("partition", **details)
+        dice.later(ms, "heal partition", **details)
+
+
 DRAWS: dict[str, Callable[[Dice], None]] = {
     "kill observer": _draw_kill,
     "pause observer": _draw_pause,
     "cut off observer": _draw_cut,
     "slow observer": _draw_slow,
+    "stale source": _draw_stale_source,
 }

@@ -1,0 +1,259 @@
+"""The last phase of a run with observers: the history is replaced while they keep running.
+
+The checkers of the other phases assume one log, so this phase follows their verdict. It has its own
+random stream and its own checker (`histories.py`). After each fault, all observers must become
+healthy with the present history.
+
+A replacement is a new bootstrap with the same flags, `--force-new-cluster` on an old state of a
+member, or the restore of a backup. The new log is shorter than the old one, as long, or longer,
+and may be compacted. A member of the old history may stay up, without a quorum.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from jepsen_like.base import SECOND_NS, Violation
+from jepsen_like.sim.disk import Disk, DiskFiles
+from jepsen_like.sim.histories import LogHistory, claimed_ns
+from jepsen_like.sim.ledger import Ledger
+from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
+from kvraft.raft.core import Role
+from kvraft.raft.entry import HardState, Membership, SnapshotMeta
+from kvraft.replica import membership
+from kvraft.start.bootstrap import initial_entries
+from kvraft.start.forcenewcluster import forced_log
+from kvraft.start.initialstate import restore
+from kvraft.storage import Identity, Storage
+from kvraft.store.codec import with_records
+from kvraft.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.store.request import Op, Request
+
+if TYPE_CHECKING:
+    from jepsen_like.sim.cluster import Cluster
+    from jepsen_like.sim.member import Member
+    from kvraft.replica.replica import Frame
+    from kvraft.storage import Recovered
+
+BUDGET_NS: Final = 120 * SECOND_NS  # observers try one source after the other, with pauses
+MAX_WRITES: Final = 25  # in a row: the store's digest is taken after each
+LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)  # of the new log from the old one
+
+Replace = Callable[[list["Member"]], list["Member"]]
+"""Given the founders that are down, writes the new data directories; returns whom to start."""
+
+
+class _UncheckedLedger(Ledger):
+    """A replacement breaks the promises of the old history on purpose."""
+
+    def recovered(self, member: Member, recovered: Recovered) -> None:
+        """Nothing is checked."""
+
+    def sending(self, member: Member, frame: Frame) -> None:
+        """Nothing is checked."""
+
+    def step(self, member: Member) -> None:
+        """Nothing is checked."""
+
+
+class Replacements:
+    """Runs the phase on a cluster whose members and observers have converged."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._rng = cluster.world.rng("replacements")
+        self._members = cluster.running()  # of the present history
+        self._cluster_id = CLUSTER_ID
+        self._writes = 0
+
+    def run(self) -> None:
+        cluster = self._cluster
+        cluster.ledger = _UncheckedLedger()
+        cluster.shape = cluster.shape._replace(check_core=False)
+        cluster.healed = []
+        leader = self._leader()
+        self._begin_history().compare_digest(leader.replica.applied_index, leader.replica.store)
+        kinds = {"bootstrap": self._bootstrap, "force": self._force, "restore": self._restore}
+        for _ in range(cluster.shape.replacements):
+            kind = self._rng.choice(list(kinds))
+            self._replace(kind, kinds[kind]())
+            self._fill_disk_of_source()
+
+    def _begin_history(self) -> LogHistory:
+        history = LogHistory(self._world)
+        for earlier in self._cluster.histories[-1:]:
+            earlier.ended_ns = self._world.now_ns
+        self._cluster.histories.append(history)
+        for member in self._members:
+            member.comparing = history
+        return history
+
+    # --- faults -------------------------------------------------------------------------
+
+    def _replace(self, kind: str, replace: Replace) -> None:
+        cluster, rng = self._cluster, self._rng
+        self._write(rng.randint(6, 12))
+        self._wait_for_observers("before a replacement")
+        old_index = self._leader().replica.applied_index
+        self._world.fault(f"history replaced: {kind}")
+        members = set(cluster.members)
+        away = {number for number in cluster.observers if rng.random() < 0.7}
+        cluster.network.partition(away, members, into=True, out=True)
+        leftover = self._stop_members()
+        founders = [cluster.members[info.id] for info in cluster.founders]
+        self._members = replace([member for member in founders if member is not leftover])
+        self._begin_history()
+        for member in self._members:
+            member.start()
+        missing = old_index + rng.choice(LENGTH_DIFFERENCES) - self._leader().replica.applied_index
+        self._write(min(missing, MAX_WRITES))
+        if rng.random() < 0.3:
+            self._compact()
+        cluster.network.mend(away, members, into=True, out=True)
+        self._wait_for_observers(f"after a replacement ({kind})")
+        if leftover is not None:
+            leftover.kill()
+        cluster.network.heal()
+
+    def _stop_members(self) -> Member | None:
+        """Kill the members. Returns the one that is only cut off from the others, if any."""
+        cluster = self._cluster
+        leftover = None
+        if len(self._members) >= 3 and len(cluster.founders) >= 3 and self._rng.random() < 0.4:
+            leftover = self._members[-1]
+            self._world.fault("member left over from a replaced history", leftover.number)
+            others = set(cluster.members) - {leftover.number}
+            cluster.network.partition({leftover.number}, others, into=True, out=True)
+        for member in cluster.running():
+            if member is not leftover:
+                member.kill()
+        return leftover
+
+    def _compact(self) -> None:
+        """After a snapshot and a restart, no member has the entries that observers end with."""
+        for member in self._members:
+            member.soon(member.life, member.take_snapshot_now)
+        self._world.run_until(self._world.now_ns + SECOND_NS)
+        for member in self._members:
+            member.kill()
+            member.start()
+
+    def _fill_disk_of_source(self) -> None:
+        """Observers must leave a source that cannot apply entries, though it is alive."""
+        followed = {observer.follows() for observer in self._cluster.observers.values()}
+        sources = [member for member in self._members if member.number in followed]
+        if len(self._members) < 3 or not sources:
+            return
+        source = self._rng.choice(sources)
+        self._world.fault("disk of a source full until it is left", source.number)
+        source.disk.full = True
+        self._write(3)
+        self._wait_for_observers("beside a member with a full disk")
+        source.disk.full = False
+
+    # --- ways to replace the history: each prepares, and returns the rest -------------------
+
+    def _bootstrap(self) -> Replace:
+        entries, state = initial_entries(self._cluster.founders)
+
+        def replace(founders: list[Member]) -> list[Member]:
+            for member in founders:
+                identity = Identity(member.number, self._cluster_id)
+                Storage.create(self._wipe(member), DATA_DIR, identity, entries, state).close()
+            return founders
+
+        return replace
+
+    def _force(self) -> Replace:
+        member = self._members[0]
+        member.kill()
+        old_disk = member.disk.copied()
+        member.start()
+
+        def replace(_: list[Member]) -> list[Member]:
+            member.disk = old_disk
+            storage, recovered = Storage.open(DiskFiles(old_disk), DATA_DIR)
+            with closing(storage):
+                forced = forced_log(
+                    recovered, restore(storage, recovered), (f"http://{member.name}:2380",)
+                )
+                storage.save(forced.hard_state, forced.entries[len(recovered.entries) :], True)
+            return [member]
+
+        return replace
+
+    def _restore(self) -> Replace:
+        replica, infos = self._leader().replica, self._cluster.founders
+        voters = Membership(tuple(info.id for info in infos), ())
+        meta = SnapshotMeta(replica.applied_index, replica.applied_term, voters)
+
+        def edit(records: dict[bytes, bytes]) -> dict[bytes, bytes]:
+            kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
+            for info in infos:
+                document = json.dumps({"peerURLs": info.peer_urls})
+                kept[membership.base_record(info.id)] = document.encode()
+            return kept
+
+        chunks = list(with_records(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES), edit))
+
+        def replace(founders: list[Member]) -> list[Member]:
+            self._cluster_id += 1
+            for member in founders:
+                Storage.create(
+                    self._wipe(member), DATA_DIR, Identity(member.number, self._cluster_id), [],
+                    HardState(meta.term, 0, meta.index), snapshot=meta, chunks=chunks,
+                ).close()  # fmt: skip
+            return founders
+
+        return replace
+
+    def _wipe(self, member: Member) -> DiskFiles:
+        member.gone = member.lost = False
+        member.disk = Disk(self._rng)
+        member.disk.make_data_dir(DATA_DIR)
+        return DiskFiles(member.disk)
+
+    # --- waiting ------------------------------------------------------------------------
+
+    def _leader(self) -> Member:
+        """Wait for a leader that has applied its whole log."""
+
+        def leaders() -> list[Member]:
+            return [
+                member
+                for member in self._members
+                if member.replica.core.role is Role.LEADER
+                and member.replica.applied_index == member.replica.core.log.last
+            ]
+
+        self._wait(lambda: bool(leaders()), "no leader was elected")
+        return max(leaders(), key=lambda member: member.replica.core.term)
+
+    def _write(self, count: int) -> None:
+        for _ in range(count):
+            self._writes += 1
+            request = Request(Op.SET, b"/history/%d" % (self._writes % 8), b"%d" % self._writes)
+            leader = self._leader()
+            outcomes: list[object] = []
+            leader.soon(leader.life, partial(leader.replica.propose, request, outcomes.append))
+            self._wait(partial(bool, outcomes), "a write got no outcome")
+
+    def _wait_for_observers(self, when: str) -> None:
+        since_ns, observers = self._world.now_ns, self._cluster.observers.values()
+
+        def current() -> bool:
+            return all(
+                one.up and one.state.is_healthy() and claimed_ns(one) >= since_ns
+                for one in observers
+            )
+
+        self._wait(current, f"not all observers became healthy {when}")
+
+    def _wait(self, condition: Callable[[], bool], failure: str) -> None:
+        if not (condition() or self._world.run_until(self._world.now_ns + BUDGET_NS, condition)):
+            raise Violation(failure)
