@@ -36,7 +36,7 @@ def end_with_this_process() -> None:
         file_actions=[
             (os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)
         ],
-        setsid=True,  # Ctrl-C is for the run
+        setpgroup=0,  # Ctrl-C is for the run; conda's Python has no setsid here
     )
 
 
