@@ -5,9 +5,7 @@
 
 x-member: &member
   image: kvraft
-  build:
-    context: ../..
-    dockerfile: packaging/docker/Dockerfile
+  pull_policy: never # infra0 builds it; the name on Docker Hub is not ours
   restart: on-failure
   stop_grace_period: 20s
   read_only: true
@@ -25,6 +23,10 @@ x-cluster: &cluster
 services:
   infra0:
     <<: *member
+    # Here only: several services that build one tag at the same time conflict.
+    build:
+      context: ../..
+      dockerfile: packaging/docker/Dockerfile
     environment:
       <<: *cluster
       ETCD_NAME: infra0

@@ -44,8 +44,12 @@ def is_healthy(environ: Mapping[str, str]) -> bool:
     """Ask. Raises OSError or ValueError if there is no sensible answer."""
     url = url_of(environ)
     context = context_of(environ) if url.startswith("https:") else None
-    with urllib.request.urlopen(url, timeout=TIMEOUT_S, context=context) as answer:
-        return str(json.load(answer)["health"]).lower() == "true"
+    # Docker passes http_proxy to containers, and a proxy cannot reach this container's loopback.
+    opener = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+    )
+    with opener.open(url, timeout=TIMEOUT_S) as response:
+        return str(json.load(response)["health"]).lower() == "true"
 
 
 def main() -> int:

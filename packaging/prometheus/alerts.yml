@@ -4,6 +4,7 @@
 #   rule_files: [alerts.yml]
 #
 # "page": data or service are at stake now. "ticket": look at it during working hours.
+# The rules work with a scrape interval of up to 1m, the default of Prometheus.
 
 groups:
   - name: kvraft
@@ -60,8 +61,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is {{ $value | humanize }} entries behind with applying"
 
+      # The offset: members are scraped up to a minute apart, and the log grows meanwhile.
       - alert: KvraftMemberFallsBehind
-        expr: max by (job) (kvraft_commit_index) - on (job) group_right kvraft_applied_index > 10000
+        expr: max by (job) (kvraft_commit_index offset 1m) - on (job) group_right kvraft_applied_index > 10000
         for: 2m
         labels: {severity: ticket}
         annotations:
@@ -109,7 +111,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
 
       - alert: KvraftProxyWithoutMembers
-        expr: increase(etcd_proxy_dropped_total{proxying_error="zero_endpoints"}[1m]) > 0
+        expr: increase(etcd_proxy_dropped_total{proxying_error="zero_endpoints"}[5m]) > 0
         for: 1m
         labels: {severity: page}
         annotations:

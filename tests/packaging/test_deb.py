@@ -36,6 +36,13 @@ coreos:
     - {name: etcd2.service, command: start}
     - {name: fleet.service, command: start}
 """
+DOCKER: Final = """\
+[Unit]
+Requires=kvraft-flanneld.service
+After=kvraft-flanneld.service
+[Service]
+ExecStart=/bin/sleep inf
+"""
 SERVICES: Final = ("kvraft", "kvraft-confd", "kvraft-discovery", "kvraft-flanneld", "kvraft-fleetd")
 
 
@@ -158,7 +165,11 @@ def test_all_services(debian: Debian) -> None:
     sleeper = debian.systemctl("show", "--property=MainPID", "sleeper")
 
     debian.do("systemctl stop kvraft-discovery")
+    (debian.root / "etc/systemd/system/docker.service").write_text(DOCKER)
+    started(debian, "docker")
     debian.do(newer(debian))
+    wait_until("systemd is idle", lambda: not debian.systemctl("list-jobs", "--no-legend"))
+    assert state(debian, "docker") == "active"
     states = {unit: state(debian, unit) for unit in SERVICES}
     assert states == dict.fromkeys(SERVICES, "active") | {"kvraft-discovery": "inactive"}
     assert debian.systemctl("show", "--property=MainPID", "sleeper") == sleeper
@@ -215,7 +226,14 @@ def test_beside_debians_etcd_and_with_its_names(debian: Debian) -> None:
     debian.do("test -e /run/flannel/subnet.env")
     assert "etcdctl version 2.3.8" in debian.do("etcdctl --version")
 
-    debian.do(apt("remove kvraft-coreos-names"))
+    before = debian.systemctl("show", "--property=MainPID", "etcd2")
+    debian.do(newer(debian))
+    assert debian.systemctl("show", "--property=MainPID", "etcd2") != before
+    assert state(debian, "etcd2") == "active"
+
+    debian.do("systemctl enable etcd2 fleet")
+    debian.do(apt("purge kvraft-coreos-names"))
+    assert debian.do("find /etc/systemd/system -xtype l") == ""
     assert "3.4" in debian.do("etcdctl version")
     assert debian.run("ls /usr/bin/fleetctl /usr/bin/*.distrib")[0] != 0
     assert debian.do("systemctl is-active etcd2 fleet || true").split() == ["inactive"] * 2

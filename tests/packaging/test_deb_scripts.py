@@ -132,9 +132,12 @@ def test_a_purge_removes_the_links_of_the_package_and_no_others(host: Host) -> N
 
 
 @pytest.mark.released
-@pytest.mark.parametrize("source", ["systemd", "journal"])
+@pytest.mark.parametrize("source", ["systemd", pytest.param("journal", marks=pytest.mark.slow)])
 def test_an_upgrade_starts_what_the_prerm_of_0_3_stopped(host: Host, source: str) -> None:
-    """systemd remembers when an enabled unit stopped; for other units only the journal does."""
+    """systemd remembers when an enabled unit stopped; for other units only the journal does.
+
+    That case is marked slow because systemd drops messages while journald gets no CPU.
+    """
     if source == "systemd":
         host.systemctl("enable", "app", "idle", "unrelated")
     else:

@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any, Final
 
 import pytest
+import yaml
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
 from kvraft.discovery import settings as discovery_settings
@@ -78,6 +79,11 @@ def test_the_member_reports_to_systemd() -> None:
     assert int(settings["WatchdogSec"]) > 0
     assert "AF_UNIX" in settings["RestrictAddressFamilies"].split()
     assert settings["Environment"] == f"ETCD_DATA_DIR=/var/lib/{settings['StateDirectory']}"
+
+
+def test_flanneld_may_open_the_tun_device() -> None:
+    settings = directives(PACKAGING / "systemd" / "kvraft-flanneld.service")
+    assert ("DeviceAllow", "/dev/net/tun rw") in settings
 
 
 def test_the_programs_of_the_units_exist() -> None:
@@ -204,6 +210,18 @@ def test_compose_names_settings_that_exist() -> None:
         assert f"ETCD_INITIAL_ADVERTISE_PEER_URLS: {url}\n" in text
 
 
+def test_compose_builds_the_image_once_and_never_pulls_it() -> None:
+    services = yaml.safe_load((PACKAGING / "docker" / "compose.yml").read_text())["services"]
+    assert [name for name, service in services.items() if "build" in service] == ["infra0"]
+    assert {service["pull_policy"] for service in services.values()} == {"never"}
+
+
+@pytest.mark.parametrize("file", [ROOT / "Makefile", DOCKERFILE, PACKAGING / "release.sh"])
+def test_build_tools_are_pinned_for_old_and_new_pip(file: Path) -> None:
+    """From pip 26.2 on, PIP_CONSTRAINT does not apply to the build environment."""
+    assert re.search(r"PIP_CONSTRAINT=(\S+) PIP_BUILD_CONSTRAINT=\1\s", file.read_text())
+
+
 def variables() -> set[str]:
     return {name.upper().replace("-", "_") for name in serverflags.new_flag_set()._flags}
 
@@ -261,6 +279,18 @@ def test_what_the_health_check_says(
     with Stub(lambda _: said) as server:
         monkeypatch.setenv("HEALTHCHECK_URL", server.url)
         assert healthcheck.main() == status
+
+
+def test_the_health_check_ignores_proxies(
+    healthcheck: ModuleType, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    healthy = answer(200, '{"health": "true"}')
+    with Stub(lambda _: healthy) as server, Stub(lambda _: answer(502, "")) as proxy:
+        monkeypatch.setattr("urllib.request._opener", None)  # it caches the proxies
+        monkeypatch.setenv("http_proxy", proxy.url)
+        monkeypatch.setenv("no_proxy", "")
+        monkeypatch.setenv("HEALTHCHECK_URL", server.url)
+        assert healthcheck.main() == 0
 
 
 def test_nobody_answers_the_health_check(
@@ -347,6 +377,14 @@ def test_the_dashboard_is_laid_out_without_overlaps() -> None:
         }
         assert not cells & taken, panel["title"]
         taken |= cells
+
+
+def test_the_dashboard_shows_only_jobs_of_kvraft() -> None:
+    for name, expression in expressions():
+        if name == "job":  # every exporter has the process_ metrics
+            assert expression == "label_values(kvraft_info, job)"
+        elif name not in alerts():
+            assert expression.count('{job=~"$job"') == len(METRIC.findall(expression)), name
 
 
 def test_alerts_say_how_urgent_they_are() -> None:
