@@ -24,14 +24,20 @@ from __future__ import annotations
 import contextlib
 import importlib
 import itertools
+import os
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from threading import Thread
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
 if TYPE_CHECKING:
     from kvraft.testing.cluster import Cluster, Server
+
+_CHANNEL: Final = "kvraft_once"  # in the workerinput of a remote worker
+_PID: Final = os.getpid()
 
 
 @pytest.fixture
@@ -91,33 +97,81 @@ def kvraft_once(
 ) -> Callable[[str, Callable[[], Any]], Any]:
     """Runs a function once for all workers of xdist: `kvraft_once("database", migrate)`.
 
-    The others wait for it. All get what it returned, which has to be JSON. If it raises, or its
-    worker dies, the next one tries.
+    Other workers and threads wait for it. All get what it returned, which must be JSON. If it
+    raises, or its worker dies, the next one tries.
     """
-    import fcntl
     import json
-    from urllib.parse import quote
 
+    worker = getattr(pytestconfig, "workerinput", {})
     directory = tmp_path_factory.getbasetemp()
-    if hasattr(pytestconfig, "workerinput"):  # the directory of a worker is in that of the run
+    if worker:  # the directory of a local worker is in that of the run
         directory = directory.parent
 
     def once(name: str, function: Callable[[], Any]) -> Any:
-        made = directory / f"kvraft-once-{quote(name, safe='')}"
-        with made.with_name(f"{made.name}.lock").open("w") as lock:
-            fcntl.lockf(lock, fcntl.LOCK_EX)
-            if not made.exists():
-                result = function()
-                try:
-                    text = json.dumps(result)
-                except TypeError as error:
-                    raise TypeError(f"the result of {name!r} has to be JSON: {error}") from None
-                new = made.with_name(f"{made.name}.new")
-                new.write_text(text)
-                new.replace(made)  # whole, or not at all if this worker dies
-            return json.loads(made.read_text())
+        def compute() -> str:
+            result = function()
+            try:
+                return json.dumps(result)
+            except TypeError as error:
+                raise TypeError(f"the result of {name!r} has to be JSON: {error}") from None
+
+        unique = f"{worker.get('testrunuid', '')}/{name}"
+        if _CHANNEL in worker:
+            return json.loads(_once_at_controller(worker[_CHANNEL], unique, compute))
+        return json.loads(_once_in(directory, unique, compute))
 
     return once
+
+
+def _once_in(directory: Path, name: str, compute: Callable[[], str]) -> str:
+    """The text that is stored under this name; `compute` makes it if there is none yet."""
+    import fcntl
+    import hashlib
+
+    result = directory / f"kvraft-once-{hashlib.sha256(ascii(name).encode()).hexdigest()}"
+    with result.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # unlike lockf, it also excludes threads
+        try:
+            if not result.exists():
+                new = result.with_suffix(".new")
+                new.write_text(compute())
+                new.replace(result)  # whole, or not at all if this worker dies
+            return result.read_text()
+        finally:
+            fcntl.flock(lock, fcntl.LOCK_UN)  # a child that `compute` forked shares the lock
+
+
+def _once_at_controller(requests: Any, name: str, compute: Callable[[], str]) -> str:
+    """The same on a remote worker. The controller sends the text, or None to have it computed."""
+    if os.getpid() != _PID:
+        raise RuntimeError("cannot use kvraft_once in a fork of a remote worker: call it before")
+    channel = requests.gateway.newchannel()
+    with contextlib.closing(channel):
+        requests.send((name, channel))
+        while (text := channel.receive()) is None:
+            channel.send(compute())
+        return str(text)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    """Serve `kvraft_once` to a remote worker of xdist, which shares no directory with the run."""
+    if node.gateway.spec.popen and not node.gateway.spec.via:
+        return
+
+    def serve(name: str, channel: Any) -> None:
+        def compute() -> str:
+            channel.send(None)
+            return str(channel.receive())
+
+        # The worker closes the channel if the function raises, and so does its death.
+        with contextlib.closing(channel), contextlib.suppress(EOFError, OSError):
+            channel.send(_once_in(directory, name, compute))
+
+    if hasattr(node.config, "_tmp_path_factory"):  # not with `-p no:tmpdir`
+        directory = node.config._tmp_path_factory.getbasetemp()
+        requests = node.workerinput[_CHANNEL] = node.gateway.newchannel()
+        requests.setcallback(lambda args: Thread(target=serve, args=args, daemon=True).start())
 
 
 def _imported(config: pytest.Config) -> Any:

@@ -183,6 +183,58 @@ def test_once_for_all_workers(pytester: pytest.Pytester, options: tuple[str, ...
         log.unlink()
 
 
+def test_once_for_remote_and_local_workers(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A worker behind a socket gets no directory from the controller, as on another machine."""
+    pytester.makepyfile(
+        f"""{ONCE}
+
+def test_failure(kvraft_once, worker_id):
+    with pytest.raises(ZeroDivisionError):
+        kvraft_once(worker_id, lambda: 1 / 0)
+    assert kvraft_once(worker_id, lambda: 1) == 1
+"""
+    )
+    # pytester's own runner passes --basetemp, which would hide the directories of earlier runs.
+    monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", str(pytester.mkdir("temporary")))
+    workers = ("--tx=popen", "--px=popen//id=host", "--tx=socket//installvia=host//chdir=.")
+    log = pytester.path / "migrations"
+    for run in range(2):
+        done = pytester.run(sys.executable, "-m", "pytest", "--dist=each", *workers)
+        done.assert_outcomes(passed=18)
+        assert log.read_text() == "migrated\n", run
+        log.unlink()
+
+
+def test_once_for_threads_and_any_names(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(
+        """
+        import threading
+        from concurrent.futures import ThreadPoolExecutor
+
+        def test_threads(kvraft_once):
+            calls, second_call = [], threading.Event()
+
+            def function():
+                calls.append(1)
+                if len(calls) > 1:
+                    second_call.set()
+                return second_call.wait(0.2)
+
+            with ThreadPoolExecutor(3) as pool:
+                assert list(pool.map(kvraft_once, "aaa", [function] * 3)) == [False] * 3
+            assert calls == [1]
+
+        def test_names(kvraft_once):
+            names = ["db.lock", "db.new", "db", "DB", "", "x" * 300]
+            assert [kvraft_once(name, lambda: name) for name in names] == names
+            assert [kvraft_once(name, lambda: None) for name in names] == names
+        """
+    )
+    pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=2)
+
+
 def test_once_more_if_it_fails(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
