@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from kvraft.testing import Cluster
-from tests.page.conftest import ROOT, log_in, open_key, protect, row, three_members, visit
+from tests.page.conftest import ROOT, click, log_in, open_key, protect, row, three_members, visit
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
@@ -338,6 +338,47 @@ def test_only_the_leader_knows_when_it_was_elected(page, cluster):
     visit(page, cluster.urls[1])
     expect(page.locator("#cluster")).to_contain_text("m2 follows, asked here")
     expect(page.locator("#cluster")).not_to_contain_text("elected")
+
+
+@three_members
+def test_a_follower_shows_the_state_of_the_other_follower(page, cluster):
+    visit(page, cluster.urls[1])
+    other = page.locator("#cluster li").last
+    expect(other).to_have_text("m3 follows")
+    cluster.kill("m3")
+    expect(other).to_have_text("m3 does not answer")
+
+
+def test_a_link_shows_earlier_values_that_arrive_after_the_key(context, page, cluster):
+    for value in ("one", "two", "three"):
+        cluster.client().set("/a", value)
+    tab = context.new_page()
+    tab.add_init_script("delete window.SharedWorker")  # its requests cannot be intercepted
+    tab.route(re.compile("wait=true"), lambda _: None)
+    with tab.expect_request(re.compile("wait=true")):
+        visit(tab, f"{cluster.urls[0]}/ui/#/a")
+    expect(tab.locator("#value")).to_have_text("three")
+    tab.unroute_all()  # which lets the held request continue
+    expect(tab.locator("summary")).to_have_text("Earlier values (2)")
+
+
+def test_invalid_json_replaces_valid_json_only_after_a_warning(page, cluster):
+    client = cluster.client()
+    client.set("/a", "plain")
+    client.set("/a", '{"a": 1}')
+    open_key(page, "a")
+    page.get_by_text("Earlier values").click()
+    click(page, "Put back")
+    dialog = page.get_by_role("dialog", name="Save invalid JSON?")
+    dialog.get_by_role("button", name="Cancel").click()
+    click(page, "Edit")
+    page.get_by_label("Value of /a").fill('{"a": 2,}')
+    click(page, "Save")
+    dialog.get_by_role("button", name="Cancel").click()
+    assert client.get("/a").value == '{"a": 1}'
+    click(page, "Save")
+    click(page, "Save anyway")
+    expect(page.locator("#value")).to_have_text('{"a": 2,}')
 
 
 def test_nothing_that_was_read_stays_in_the_browser(page, cluster):

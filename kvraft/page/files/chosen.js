@@ -5,7 +5,7 @@ import { exportKey, importFile, renameKey } from "./carrying.js";
 import { copyButtons } from "./copying.js";
 import { ask, askFile, permitted } from "./dialog.js";
 import { atMostEvery, brief, bytes, count, h, mayEdit } from "./dom.js";
-import { Editor } from "./editor.js";
+import { Editor, mayReplace } from "./editor.js";
 import { laidOut } from "./layout.js";
 import { clean, isBelow, isGone, join, parentOf } from "./tree.js";
 
@@ -85,8 +85,9 @@ export class Chosen {
       return;
     }
     const last = events.findLast(({ node }) => node.key === key || isBelow(key, node.key));
-    if (!last || last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) return;
-    if (last.isCut || this.#reads) this.#readSoon(); // what is being read may be older
+    if (!last) return;
+    if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) this.#drawEarlier(); // after a link, history comes late
+    else if (last.isCut || this.#reads) this.#readSoon(); // what is being read may be older
     else if (isGone(last)) this.#take(null);
     else if (last.node.key === key) this.#take({ ...last.node, read: Date.now() });
   }
@@ -101,16 +102,20 @@ export class Chosen {
 
   #draw() {
     if (this.#editor || this.#node === undefined) return;
-    const isOpen = this.box.querySelector("details")?.open;
     const focused = this.box.contains(document.activeElement) && document.activeElement.textContent;
     const parts = [this.#way()];
     if (this.#node === null) parts.push(h("p", { class: "gone" }, "This key does not exist."));
     else parts.push(this.#facts(), this.#isFolder ? null : this.#value());
     parts.push(this.#buttons(), this.#isFolder ? null : this.#earlier());
     this.box.replaceChildren(...parts.filter(Boolean));
-    const details = this.box.querySelector("details");
-    if (details) details.open = isOpen;
     if (focused) [...this.box.querySelectorAll("button")].find((one) => one.textContent === focused)?.focus();
+  }
+
+  #drawEarlier() {
+    const [shown, earlier] = [this.box.querySelector("details"), this.#earlier()];
+    if (this.#editor || !earlier || earlier.textContent === shown?.textContent) return;
+    shown?.remove();
+    this.box.append(earlier);
   }
 
   /** The path, each folder of which can be chosen. */
@@ -202,14 +207,21 @@ export class Chosen {
         h("span", { class: "index" }, `${event.node.modifiedIndex}`),
         brief(isGone(event) ? "gone" : event.node.value),
         mayEdit && !isGone(event) && !event.isCut && isText(event.node.value)
-          ? h("button", { onclick: () => this.#try(() => replace(this.#key, this.#node, { value: event.node.value })) }, "Put back")
+          ? h("button", { onclick: () => this.#restore(event.node.value) }, "Put back")
           : null,
       ),
     );
-    return h("details", null, h("summary", null, `Earlier values (${events.length})`), h("ol", { class: "earlier" }, rows));
+    const details = h("details", null, h("summary", null, `Earlier values (${events.length})`), h("ol", { class: "earlier" }, rows));
+    details.open = this.box.querySelector("details")?.open;
+    return details;
   }
 
   // --- changes ---------------------------------------------------------------------------
+
+  async #restore(value) {
+    const [key, node] = [this.#key, this.#node];
+    if (await mayReplace(node, value)) await this.#try(() => replace(key, node, { value }));
+  }
 
   async #create() {
     const folder = this.#key;

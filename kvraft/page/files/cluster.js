@@ -1,12 +1,13 @@
 // The strip at the top: who leads, how the others fare, whether there is a majority.
 
-import { Refused, json } from "./api.js";
+import { Refused, json, request } from "./api.js";
 import { count, h, mayEdit } from "./dom.js";
 
 const LOOK_MS = 2000;
 const PATIENCE_MS = 8000; // longer than a member takes to find out that there is no majority
 
 const DEAD = ["bad", "does not answer"];
+const PEER_CONNECTED = /^kvraft_peer_connected\{remoteID="(\w+)"\} (\d)/gm;
 const NO_MAJORITY = "No majority: nothing can be written, and what you read may be old.";
 const READS_ONLY = "read only: --ui=edit lets this page change keys";
 
@@ -30,7 +31,7 @@ export async function watchCluster(box, reachable) {
 
 /** What is left of what a member told that does not answer any more. */
 function unanswered({ members, raft, version }) {
-  return { members, raft: { id: raft.id, progress: {} }, version, trouble: "", isAnswered: false };
+  return { members, raft: { id: raft.id, progress: {} }, version, peers: {}, trouble: "", isAnswered: false };
 }
 
 async function look() {
@@ -49,16 +50,24 @@ async function look() {
   const raft = variables["raft.status"];
   // Others know only since when they follow.
   const elected = raft.lead === raft.id ? new Date(own.leaderInfo.startTime) : null;
-  return { members, raft, version: version.etcdserver, elected, trouble, isAnswered: true };
+  const peers = raft.lead === raft.id ? {} : await connections();
+  return { members, raft, version: version.etcdserver, elected, peers, trouble, isAnswered: true };
 }
 
-function shown({ members, raft, version, elected, trouble, isAnswered }) {
+/** By member id: whether this member is connected to it. */
+async function connections() {
+  const response = await request("GET", "/metrics", { signal: AbortSignal.timeout(PATIENCE_MS) });
+  const found = (await response.text()).matchAll(PEER_CONNECTED);
+  return Object.fromEntries([...found].map(([, id, value]) => [id, value === "1"]));
+}
+
+function shown({ members, raft, version, elected, peers, trouble, isAnswered }) {
   const leader = members.find((member) => member.id === raft.lead);
   const summary = [count(members.length, "member")];
   if (isAnswered) summary.push(leader ? `${leader.name || leader.id} leads` : "nobody leads", `term ${raft.term}`);
   const all = members.map((member) => {
     const isHere = member.id === raft.id;
-    const [state, words] = isHere && !isAnswered ? DEAD : stateOf(member, raft, trouble);
+    const [state, words] = isHere && !isAnswered ? DEAD : stateOf(member, raft, peers, trouble);
     const url = member.clientURLs[0];
     const name = member.name || member.id;
     return h(
@@ -78,13 +87,15 @@ function shown({ members, raft, version, elected, trouble, isAnswered }) {
   ].filter(Boolean);
 }
 
-/** Only the leader knows how the others fare. */
-function stateOf(member, raft, trouble) {
+/** Only the leader has the progress of the other members; a follower has its connections to them. */
+function stateOf(member, raft, peers, trouble) {
   if (member.id === raft.lead) return ["good", "leads"];
   const progress = raft.progress[member.id];
   if (progress === undefined) {
     if (member.id === raft.id) return trouble === NO_MAJORITY ? ["bad", "has no leader"] : ["good", "follows"];
-    return ["unknown", "is not known here"];
+    if (!(member.id in peers)) return ["unknown", "(state unknown)"]; // as through a proxy
+    if (!peers[member.id]) return DEAD;
+    return trouble === NO_MAJORITY ? ["unknown", "is connected"] : ["good", "follows"];
   }
   const behind = raft.commit - progress.match;
   if (progress.state !== "ProgressStateReplicate") return DEAD;

@@ -1,8 +1,21 @@
 // Editing a value, without overwriting what somebody else writes meanwhile.
 
 import { isText, replace } from "./api.js";
-import { permitted } from "./dialog.js";
+import { ask, permitted } from "./dialog.js";
 import { h } from "./dom.js";
+import { laidOut } from "./layout.js";
+
+/** Whether to write `text`: the user must confirm invalid JSON over a JSON object or list. */
+export async function mayReplace(node, text) {
+  if (laidOut(node?.value ?? "") === null) return true;
+  try {
+    JSON.parse(text);
+    return true;
+  } catch (error) {
+    const warning = h("p", null, `The current value is valid JSON, but the new value is not: ${error.message}`);
+    return (await ask("Save invalid JSON?", warning, "Save anyway", { danger: true })) !== null;
+  }
+}
 
 export class Editor {
   #key;
@@ -71,6 +84,7 @@ export class Editor {
   }
 
   async #save() {
+    if (!(await mayReplace(this.#base, this.#text))) return;
     try {
       await permitted(() => replace(this.#key, this.#base, { value: this.#text }));
       this.ended(true);
