@@ -48,7 +48,8 @@ class BackgroundLoop:
         try:
             _wait(future, partial(self.submit, function, future))
         except BaseException:
-            self._post(future.cancel)
+            if future in self._pending:
+                self._post(future.cancel)
             raise
         try:
             return future.result()
@@ -161,15 +162,20 @@ class BackgroundLoop:
     async def _execute(self, function: Callable[[], object], future: Future[Any]) -> None:
         task = asyncio.current_task()
         assert task is not None
-        future.add_done_callback(lambda _: future.cancelled() and self._post(task.cancel))
+        running = True
+        # Not `future.cancelled()`: it takes the future's lock, which the woken caller may hold.
+        future.add_done_callback(lambda _: self._post(task.cancel) if running else None)
+        deliver: Callable[[], object]
+        try:
+            outcome = function()
+            deliver = partial(future.set_result, await outcome if isawaitable(outcome) else outcome)
+        except asyncio.CancelledError:
+            deliver = future.cancel
+        except BaseException as error:
+            deliver = partial(future.set_exception, error)
+        running = False
         with suppress(InvalidStateError):  # the caller has cancelled the future
-            try:
-                outcome = function()
-                future.set_result(await outcome if isawaitable(outcome) else outcome)
-            except asyncio.CancelledError:
-                future.cancel()
-            except BaseException as error:
-                future.set_exception(error)
+            deliver()
 
 
 class _Loop(asyncio.SelectorEventLoop):

@@ -122,13 +122,17 @@ def test_an_interrupted_acquire_holds_nothing(url: str, root: str) -> None:
     """The lock is acquired while the signal handler runs, and then the handler raises."""
     with SyncClient(url) as client, ThreadPoolExecutor(1) as pool:
         other, lock = client.lock(root).acquire(), client.lock(root)
-        index = client.get("/").etcd_index
+        index, handled = client.get("/").etcd_index, threading.Event()
 
         def interrupt_once_queued() -> None:
             client.wait(lock._original.directory, recursive=True, after_index=index)
-            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+            # Python misses a signal that arrives just before a thread blocks.
+            while not handled.wait(0.01):
+                signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
 
         def handler(*_frame: object) -> None:
+            signal.signal(signal.SIGUSR1, lambda *_: None)
+            handled.set()
             other.release()
             while not lock.held:
                 client.get("/")
@@ -136,9 +140,10 @@ def test_an_interrupted_acquire_holds_nothing(url: str, root: str) -> None:
 
         previous = signal.signal(signal.SIGUSR1, handler)
         try:
-            pool.submit(interrupt_once_queued)
+            interrupting = pool.submit(interrupt_once_queued)
             with pytest.raises(KeyboardInterrupt):
                 lock.acquire()
+            interrupting.result()
         finally:
             signal.signal(signal.SIGUSR1, previous)
         other.acquire(timeout_s=20)
