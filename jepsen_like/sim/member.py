@@ -25,8 +25,8 @@ from kvraft.observe.feeds import Feeds
 from kvraft.raft import invariants
 from kvraft.raft.message import InstallSnapshot
 from kvraft.replica.rounds import Rounds
-from kvraft.server import limits
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.store.limits import RECLAIM_SLICE_NODES
 from kvraft.transport.codec import FrameDecoder, FrameEncoder
 
 if TYPE_CHECKING:
@@ -286,7 +286,7 @@ class Member:
         self._schedule_tick()
         self.replica.tick()
         self.rounds.save_commit_index()
-        self.replica.store.reclaim(limits.RECLAIM_SLICE_NODES)
+        self.replica.store.reclaim(RECLAIM_SLICE_NODES)
         self.feeds.poll()
         self._dial()
         if self.replica.may_leave():

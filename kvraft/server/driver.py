@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 from kvraft.durations import go_duration
 from kvraft.errors import DataLost, StorageError
+from kvraft.observe.housekeeping import reclaim_regularly
 from kvraft.program.logs import logger
 from kvraft.raft.core import Role
 from kvraft.raft.message import InstallSnapshot
 from kvraft.replica import limits as replica_limits
 from kvraft.replica.rounds import Rounds
 from kvraft.server import limits
-from kvraft.server.collector import reclaim_regularly
 from kvraft.server.diskqueue import DiskThread, MakeQueue
 from kvraft.transport.handshake import HandshakeError
 from kvraft.transport.snapshot import read_by

@@ -74,7 +74,10 @@ async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
     # A member need not load the HTTP client and server of a proxy.
     from kvraft.proxy.main import start_proxy
 
-    return await start_proxy(settings, shutdown)
+    server = await start_proxy(settings, shutdown)
+    if settings.proxy == "observe":
+        Collector().start()  # until the process exits: it holds as many objects as a member
+    return server
 
 
 # --- a member -------------------------------------------------------------------------------

@@ -11,7 +11,6 @@ PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the wri
 
 # --- key space: slices of long work ------------------------------------------------------
 HEALTH_TIMEOUT_MS: Final = 1000  # /health: a quorum read that takes longer is no health
-RECLAIM_SLICE_NODES: Final = 2000  # removed nodes freed in one turn of the loop: about 1 ms
 
 # --- observability -----------------------------------------------------------------------
 DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk

@@ -106,8 +106,6 @@ class Observer:
 class _Server(ObserverServer):
     """One life of an observer."""
 
-    _owns_process = False
-
     def __init__(
         self, settings: ServerSettings, on_fatal: Callable[[BaseException], None], reached: Reached
     ) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from kvraft.api.listener import listen
 from kvraft.api.port import ClientPort
 from kvraft.clock import SystemClock
+from kvraft.observe.housekeeping import reclaim_regularly
 from kvraft.observe.replica import ObservedState
 from kvraft.observe.search import SourceSearch
 from kvraft.observe.source import SourceFollower
@@ -27,7 +28,6 @@ from kvraft.proxy.observer.peers import ObserverPeers
 from kvraft.proxy.observer.service import ObserverMetrics, ObserverService
 from kvraft.proxy.observer.upstream import ObserverUpstream
 from kvraft.raft.message import from_wire
-from kvraft.server.collector import Collector, reclaim_regularly
 from kvraft.start import addresses, bootstrap
 from kvraft.transport.listener import PeerConnection, peer_protocol_factory
 
@@ -48,8 +48,6 @@ class ObserverServer(ProxyServer):
     _following_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
     _reclaiming: asyncio.Task[None] | None = None
-    _collector: Collector | None = None
-    _owns_process = True  # so it may replace the automatic garbage collection
 
     async def _serve(self, upstream: Pool, checks: Checks) -> None:
         """Serve clients, and observers at the peer port if there is one."""
@@ -57,9 +55,6 @@ class ObserverServer(ProxyServer):
         self._reclaiming = asyncio.create_task(
             reclaim_regularly(self.state.replica, self._on_fatal)
         )
-        if self._owns_process:
-            self._collector = Collector()
-            self._collector.start()
         if not self.listen_peer_urls:
             return
         self._connections: set[PeerConnection] = set()
@@ -152,6 +147,4 @@ class ObserverServer(ProxyServer):
             self._peers.feeds.close()
         if self._reclaiming is not None:
             self._reclaiming.cancel()
-        if self._collector is not None:
-            self._collector.stop()
         await super().stop()
