@@ -48,9 +48,11 @@ from kvraft.tools.limits import BACKUP_READ_TIMEOUT_S
 _MIB: Final = 1 << 20
 # kvraftctl's flags, with the other names under which this command accepts them.
 _CONNECTION_FLAGS: Final = (
-    ("--endpoints", "URLS", f"client URLs (default: {options.DEFAULT_ENDPOINTS})"),
-    ("--endpoint", "URLS", "another name of --endpoints"),
-    ("--peers -C", "URLS", "another name of --endpoints"),
+    (
+        "--endpoints --endpoint --peers -C",
+        "URLS",
+        f"client URLs (default: {options.DEFAULT_ENDPOINTS})",
+    ),
     ("--discovery-srv -D", "DOMAIN", "domain whose SRV records name the endpoints"),
     ("--username --user -u", "NAME[:PASSWORD]", "user; prompts for a password that is left out"),
     ("--ca-file --cacert", "FILE", "CA bundle for verifying the members' certificates"),
@@ -124,7 +126,7 @@ def backup(argv: list[str]) -> int:
     parser.add_argument("--backup-dir", help="data directory to write")
     parser.add_argument("--backup-wal-dir", help="its log, if that is to be elsewhere")
     flags = parser.parse_args(argv)
-    if flags.data_dir and (flags.endpoints or flags.endpoint or flags.peers or flags.discovery_srv):
+    if flags.data_dir and (flags.endpoints or flags.discovery_srv):
         parser.error("give either --endpoint or --data-dir")
     if bool(flags.out) == bool(flags.backup_dir):
         parser.error("give either --out FILE or --backup-dir DIR")
@@ -197,7 +199,8 @@ def _duration(text: str) -> float:
 def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list[str]:
     """The validated URLs of the members. Raises DownloadFailed if DNS discovery fails."""
     try:
-        origin, given = options.endpoints(flag, os.environ)
+        # Unlike in etcdctl, no variable overrides the flag: that would save the wrong cluster.
+        origin, given = options.endpoints(flag, {} if flag("endpoints") else os.environ)
     except LookupError as error:
         raise DownloadFailed(error.args[0]) from None
     urls = url_list(given)
@@ -234,7 +237,7 @@ def _backup_online(
     parser: argparse.ArgumentParser, flags: argparse.Namespace, argv: Sequence[str]
 ) -> int:
     def flag(name: str) -> str:
-        return str(getattr(flags, name.replace("-", "_")))
+        return str(getattr(flags, name.replace("-", "_"), ""))
 
     endpoints = _endpoints(parser, flag)
     tls_files = options.tls_files(flag, os.environ)

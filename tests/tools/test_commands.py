@@ -572,6 +572,13 @@ def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, mo
         assert run("backup", "--no-sync", "--timeout", "1m", "--out", "y").code == 0
 
 
+@pytest.mark.parametrize("flag", ["--endpoints", "--endpoint", "--peers"])
+def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatch, flag):
+    server.act = sends(sent(saved.read_bytes()))
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", closed_url())
+    assert run("backup", flag, server.url, "--out", tmp_path / "y").code == 0
+
+
 def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
     server.act = sends(sent(saved.read_bytes()))
     url = f"http://root:p%40ss@{server.host}/behind/proxy/"
