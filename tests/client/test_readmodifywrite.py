@@ -10,6 +10,7 @@ from kvraft.client.errors import ClientError, CompareFailed, OutcomeUnknown
 from kvraft.client.limits import REWRITE_TRIES
 from kvraft.client.readmodifywrite import rewrite
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
+from kvraft.testing.virtual import now
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
@@ -25,15 +26,17 @@ async def test_no_change_of_many_writers_is_lost() -> None:
     assert keys.nodes["/n"].value == "8"
 
 
-async def test_busy_writers_back_off_until_all_succeed() -> None:
+async def test_backoff_outlasts_a_burst_of_other_writes() -> None:
     keys = FakeKeys()
+    burst_end_s = now() + 5
 
-    async def count() -> None:
-        for _ in range(40):
-            await rewrite(keys, "/n", one_more)
+    def overtaken_during_the_burst(_old: str | None) -> str:
+        if now() < burst_end_s:
+            keys.put("set", "/n", "theirs", None)
+        return "mine"
 
-    await asyncio.gather(*(count() for _ in range(8)))
-    assert keys.nodes["/n"].value == "320"
+    await rewrite(keys, "/n", overtaken_during_the_burst)
+    assert keys.nodes["/n"].value == "mine"
 
 
 async def test_none_leaves_the_key_as_it_is() -> None:
