@@ -78,8 +78,8 @@ def test_settings_that_fleet_ignores_are_ignored_and_logged():
     assert notes(found) == [
         f"{DEFAULT_FILE}:1: bogus_option is no setting and is ignored",
         (
-            f'{interval}: invalid value "abc": expected a duration such as 500ms, 30s, 1h30m or 1d; '
-            "it is ignored"
+            f'{interval}: invalid value "abc": expected a duration such as 500ms, 30s, 1h30m or '
+            "1d; it is ignored"
         ),
         'flag "-enable-grpc" is no longer supported - ignoring.',
         "metadata is ignored: it stands in the section [more]",
