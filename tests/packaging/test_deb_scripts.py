@@ -24,7 +24,7 @@ RELEASE_0_3: Final = "59d648a2"
 SLEEPS: Final = """\
 [Service]
 Type=exec
-ExecStart=/bin/bash -c 'exec -a /usr/lib/kvraft/bin/python3 sleep inf'
+ExecStart=@/bin/sleep /usr/lib/kvraft/bin/python3 inf
 [Install]
 WantedBy=default.target
 """
