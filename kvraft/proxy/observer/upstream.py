@@ -66,7 +66,7 @@ class ObserverUpstream:
         if self.is_current() or not _is_read(exchange):
             return False
         behind_s = self._following.behind_s()
-        text = f"this observer has not heard from the cluster for {behind_s:.0f} s"
+        text = f"this observer is {behind_s:.0f} s behind the cluster, beyond --max-behind"
         exchange.respond_message(503, text)
         return True
 
