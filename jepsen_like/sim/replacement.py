@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from kvraft.storage import Recovered
 
 BUDGET_NS: Final = 120 * SECOND_NS  # observers try one source after the other, with pauses
-MAX_WRITES: Final = 25  # in a row: the store's digest is taken after each
+MAX_WRITES: Final = 50  # in a row: the store's digest is taken after each
 LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)  # of the new log from the old one
 
 Replace = Callable[[list["Member"]], list["Member"]]
@@ -111,7 +111,7 @@ class Replacements:
         for member in self._members:
             member.start()
         missing = old_index + rng.choice(LENGTH_DIFFERENCES) - self._leader().replica.applied_index
-        self._write(min(missing, MAX_WRITES))
+        self._write(missing if missing <= MAX_WRITES else 0)  # the next log can be as long
         if rng.random() < 0.3:
             self._compact()
         cluster.network.mend(away, members, into=True, out=True)
@@ -139,9 +139,13 @@ class Replacements:
         for member in self._members:
             member.soon(member.life, member.take_snapshot_now)
         self._world.run_until(self._world.now_ns + SECOND_NS)
+        self._restart_members()
+
+    def _restart_members(self) -> None:
         for member in self._members:
             member.kill()
             member.start()
+        self._leader()
 
     def _fill_disk_of_source(self) -> None:
         """Observers must leave a source that cannot apply entries, though it is alive."""
@@ -174,6 +178,8 @@ class Replacements:
         member.kill()
         old_disk = member.disk.copied()
         member.start()
+        for _ in range(self._rng.choice((0, 2))):  # the forced member leads two terms later, too
+            self._restart_members()
 
         def replace(_: list[Member]) -> list[Member]:
             member.disk = old_disk
