@@ -110,8 +110,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
 
+      # A proxy retries its endpoints after 5 s, so infrequent requests fail with another error.
       - alert: KvraftProxyWithoutMembers
-        expr: increase(etcd_proxy_dropped_total{proxying_error="zero_endpoints"}[5m]) > 0
+        expr: increase(etcd_proxy_dropped_total{proxying_error="zero_endpoints"}[5m]) > 0 or (increase(etcd_proxy_dropped_total{proxying_error="failed_getting_response"}[5m]) > 0 unless on (job, instance) increase(etcd_proxy_handled_total[5m]) > 0)
         for: 1m
         labels: {severity: page}
         annotations:

@@ -54,11 +54,16 @@ CASES: Final = {
         'etcd_proxy_dropped_total{proxying_error="zero_endpoints"}': (GROWING, ONE)
     },
 }
+# A proxy retries its endpoints after 5 s, so infrequent requests never find zero endpoints.
+QUIET_PROXY: Final = {
+    'etcd_proxy_dropped_total{proxying_error="failed_getting_response"}': (GROWING, GROWING),
+    'etcd_proxy_handled_total{code="200"}': (ONE, GROWING),
+}
 
 
-def rule_test(alert: str) -> dict[str, object]:
+def rule_test(alert: str, case: dict[str, tuple[str, str]]) -> dict[str, object]:
     inputs = []
-    for series, both in CASES[alert].items():
+    for series, both in case.items():
         name, _, labels = series.removesuffix("}").partition("{")
         for instance, values in zip(("bad", "good"), both, strict=True):
             selector = f'{name}{{job="kvraft",instance="{instance}",{labels}}}'
@@ -77,11 +82,12 @@ def test_each_alert_has_a_case() -> None:
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool here (Debian: prometheus)")
 def test_each_alert_fires_for_the_bad_instance_only(tmp_path: Path) -> None:
+    cases = [*CASES.items(), ("KvraftProxyWithoutMembers", QUIET_PROXY)]
     suite = {
         "rule_files": [str(PACKAGING / "prometheus" / "alerts.yml")],
         # Evaluations do not coincide with scrapes; if they did, a range of 1m would hold 2 samples.
         "evaluation_interval": "61s",
-        "tests": [rule_test(alert) for alert in CASES],
+        "tests": [rule_test(alert, case) for alert, case in cases],
     }
     file = tmp_path / "tests.yml"
     file.write_text(json.dumps(suite))
