@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from kvraft.client.errors import KeyNotFound
+from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
 from tests.cli.conftest import Ran, kvraftctl
 from tests.page.conftest import click, open_key, row
 
@@ -87,6 +89,38 @@ def test_an_exported_folder_is_read_by_the_command_line(page, cluster, tmp_path)
     assert (ran.code, ran.err) == (0, "imported: 6 keys written\n")
     assert all_of(client, "/copy") == all_of(client, "/app")
     assert 0 < client.get("/copy/size").node.ttl <= 5000
+    for text in reformatted(path.read_text()):
+        path.write_text(text)
+        assert ctl(cluster, "import-json", "--dry-run", str(path)).code == 0
+
+
+def reformatted(text):
+    """An export as `jq .`, `jq -Sa .`, `jq -s .`, `jq -sc .` and `jq -cj .` print it."""
+    documents = [json.loads(line) for line in text.split("\n") if line]
+    return [
+        "\n".join(json.dumps(each, indent=2, ensure_ascii=False) for each in documents),
+        "\n".join(json.dumps(each, indent=2, sort_keys=True) for each in documents),
+        json.dumps(documents, indent=2),
+        json.dumps(documents),
+        "".join(map(json.dumps, documents)),
+    ]
+
+
+@pytest.mark.parametrize("time_s", [1795289388.0, 1795289388.125])
+def test_a_reformatted_export_is_read_as_unchanged(page, time_s):
+    values = ['}{ "] \\', "ü😀\x7f\x85\u2028\0\n"]
+    records = [KeyRecord(f"/{place}", value) for place, value in enumerate(values)]
+    records += [KeyRecord("/_d", None, 5, "2026-11-21T20:29:46Z", 3, 2)]
+    head = ExportHead("/", ("/_d",), 3, time_s, "2.3.8", "kvraftctl")
+    text = b"".join(encode(head, records)).decode()
+    script = """async (text) => {
+        const { decode } = await import("/ui/exported.js");
+        const { nodes, isChanged } = decode(new TextEncoder().encode(text));
+        return [nodes.map((node) => node.value ?? null), isChanged];
+    }"""
+    for each in reformatted(text):
+        assert page.evaluate(script, each) == [[*values, None], False]
+        assert page.evaluate(script, each.replace('"/1"', '"/2"'))[1]
 
 
 @pytest.mark.parametrize(

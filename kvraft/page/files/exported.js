@@ -7,11 +7,22 @@ const FORMAT = 1;
 const KEY = /^(\/(?!\.{1,2}(\/|$))[^/]+)+$/;
 const isKey = (key) => typeof key === "string" && KEY.test(key);
 
-const lines = (documents) => documents.map((document) => `${JSON.stringify(document)}\n`).join("");
+// In the order in which `kvraftctl export` writes them.
+const HEAD_FIELDS = ["kvraft_export", "key", "hidden", "etcd_index", "time", "server", "program"];
+const FIELDS = [...HEAD_FIELDS, "dir", "value", "ttl", "expiration", "modified_index", "created_index", "end", "count", "sha256"];
+
+/** The same bytes as `kvraftctl export` writes, so that the digest survives reformatting. */
+function lines(documents) {
+  return documents
+    .map((document) => `${JSON.stringify(document, FIELDS)}\n`)
+    .join("")
+    .replace(/("time":\d+),/, "$1.0,")
+    .replace(/[\x85\u2028\u2029]/g, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
+}
 
 /** What the API told of keys, a folder before its content, as the text of a file. */
 export function encode(key, { nodes, index, read }) {
-  const head = { kvraft_export: FORMAT, key, hidden: [], etcd_index: index, time: read / 1000, program: "web page" };
+  const head = { kvraft_export: FORMAT, key, hidden: [], etcd_index: index, time: read / 1000, server: "", program: "web page" };
   const text = lines([head, ...nodes.map(record)]);
   return text + lines([{ end: true, count: nodes.length, sha256: sha256(text) }]);
 }
@@ -24,11 +35,7 @@ function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex 
 
 /** `{key, nodes, isChanged}` of a file; an error names the line. */
 export function decode(bytes) {
-  const found = textOf(bytes)
-    .split(/\r\n|\r|\n/)
-    .map((line, place) => ({ number: place + 1, line: line.trim() }))
-    .filter(({ line }) => line)
-    .map(({ number, line }) => ({ number, line, document: parsed(line, number) }));
+  const found = [...documentsOf(textOf(bytes))];
   const head = found.shift();
   if (head?.document.kvraft_export !== FORMAT) throw new Error("This is no file of `kvraftctl export`, or a later format.");
   const end = found.pop()?.document;
@@ -41,8 +48,36 @@ export function decode(bytes) {
     if (one.key !== key && !isBelow(one.key, key)) throw new Error(`Line ${number} of the file is not in ${key}: ${one.key}`);
     return { ...one, read: time * 1000 };
   });
-  const text = [head, ...found].map(({ line }) => `${line}\n`).join("");
-  return { key, nodes, isChanged: end.sha256 !== sha256(text) };
+  const asRead = [head, ...found].map(({ source }) => `${source}\n`).join("");
+  const asWritten = lines([head, ...found].map(({ document }) => document));
+  return { key, nodes, isChanged: [asWritten, asRead].every((text) => end.sha256 !== sha256(text)) };
+}
+
+/** Each JSON object, with its text and the number of its first line. They may span lines, or be the items of an array. */
+function* documentsOf(text) {
+  const between = /^\s*\[/.test(text) ? /[\s,[\]]/ : /\s/;
+  let number = 1;
+  for (let start = 0; start < text.length; ) {
+    const isBetween = between.test(text[start]);
+    const source = text.slice(start, isBetween ? start + 1 : objectEnd(text, start));
+    if (!isBetween) yield { number, source, document: parsed(source, number) };
+    number += source.split("\n").length - 1;
+    start += source.length;
+  }
+}
+
+/** The position after the object that begins at `start`; the end of the text if it is not closed. */
+function objectEnd(text, start) {
+  let depth = 0;
+  let isQuoted = false;
+  for (let place = start; place < text.length; place++) {
+    const character = text[place];
+    if (character === '"') isQuoted = !isQuoted;
+    else if (character === "\\") place++;
+    else if (character === "{" && !isQuoted) depth++;
+    else if (character === "}" && !isQuoted && --depth === 0) return place + 1;
+  }
+  return text.length;
 }
 
 /** Text as editors save it. */
@@ -52,9 +87,9 @@ function textOf(bytes) {
   return new TextDecoder(encoding).decode(bytes);
 }
 
-function parsed(line, number) {
+function parsed(source, number) {
   try {
-    return Object(JSON.parse(line));
+    return Object(JSON.parse(source));
   } catch {
     throw new Error(`Line ${number} of the file is no JSON. Export or copy it again.`);
   }
