@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Final
 
@@ -45,7 +45,14 @@ _V3_FLAGS: Final = {
     "--key": "--key-file",
     "--user": "--username",
     "--prefix": "--recursive",
+    "--dial-timeout": "--timeout",
+    "--command-timeout": "--total-timeout",
 }
+_V3_FORMAT: Final = "(-w|--write-out)=(table|simple|fields|json)"
+# Never treated as typos: `member promote` resembles `member remove`.
+_V3_ONLY: Final = frozenset(
+    ("alarm", "compaction", "defrag", "elect", "lease", "move-leader", "promote", "txn")
+)
 _ALSO_CALLED_IN_GROUPS: Final = {
     **dict.fromkeys(("rm", "del", "delete"), "remove"),
     **dict.fromkeys(("create", "new"), "add"),
@@ -101,19 +108,18 @@ def for_usage(usage: Usage, words: Sequence[str]) -> str:
 
 def _from_v3(words: Sequence[str]) -> str:
     """The equivalent of a command line of etcdctl 3; empty if the line is not one."""
-    parts = (word.partition("=") for word in words)
-    ours = [_V3_FLAGS.get(name, name) + equals + value for name, equals, value in parts]
+    ours = list(_with_our_flags(words))
     ordered = _globals_first(ours)
     front = parse(GLOBAL_FLAGS, ordered)
     if front.error:
         return ""
     options = ordered[: len(ordered) - len(front.arguments)]
     match front.arguments:
-        case ["snapshot", "restore", file, *rest]:
+        case ["snapshot", "restore", *rest]:
             directory = [] if any("--data-dir" in word for word in rest) else ["--data-dir", "DIR"]
-            return _did_you_mean(["restore", file, *rest, *directory], "kvraft")
-        case ["snapshot", "status", file, *_]:
-            return _did_you_mean(["verify", file], "kvraft")
+            return _did_you_mean(["restore", *(rest or ["FILE"]), *directory], "kvraft")
+        case ["snapshot", "status", *rest]:
+            return _did_you_mean(["verify", *(rest or ["FILE"])], "kvraft")
         case ["snapshot", *rest]:
             file = rest[1] if rest[1:] else "FILE"
             return _did_you_mean(["backup", *options, "--out", file], "kvraft")
@@ -121,6 +127,9 @@ def _from_v3(words: Sequence[str]) -> str:
             return _did_you_mean([*options, "top", "--once"])
         case ["endpoint", *_]:
             return _did_you_mean([*options, "cluster-health"])
+        case ["user", "grant-role" | "revoke-role" as name, user, role]:
+            verb = name.removesuffix("-role")
+            return _did_you_mean([*options, "user", verb, user, "--roles", role])
         case [name, *rest] if ours != list(words):
             name = "ls" if name == "get" and "--recursive" in rest else _ALSO_CALLED.get(name, name)
             command = _find(name)
@@ -128,6 +137,18 @@ def _from_v3(words: Sequence[str]) -> str:
             if command is not None and not is_invalid:
                 return _did_you_mean([*options, name, *rest])
     return ""
+
+
+def _with_our_flags(words: Sequence[str]) -> Iterator[str]:
+    """The words with the flags of etcdctl 3 renamed, or dropped if we do not need them."""
+    following = list(words)
+    while following:
+        word = following.pop(0)
+        name, equals, value = word.partition("=")
+        if following and re.fullmatch(_V3_FORMAT, f"{word}={following[0]}"):
+            following.pop(0)
+        elif not re.fullmatch(f"{_V3_FORMAT}|--keys-only|--skip-hash-check", word):
+            yield _V3_FLAGS.get(name, name) + equals + value
 
 
 def _extra_commands() -> str:
@@ -141,6 +162,8 @@ def _extra_commands() -> str:
 
 def _meant(unknown: str, words: Sequence[str]) -> str:
     """The line with a command that exists; empty if nothing resembles the typed one."""
+    if unknown in _V3_ONLY:
+        return f"hint: {unknown} exists only in etcdctl 3\n"
     arguments = parse(GLOBAL_FLAGS, words).arguments
     group = _find(arguments[0])
     if isinstance(group, Group):
@@ -149,10 +172,10 @@ def _meant(unknown: str, words: Sequence[str]) -> str:
         names, other_names = [each.name for each in (*COMMANDS, *EXTRA)], _ALSO_CALLED
     close = get_close_matches(unknown, names, n=1)
     meant = other_names.get(unknown) or (close[0] if close else "")
-    if not meant:
-        return ""
     if is_flag(meant):
         return _did_you_mean([meant])
+    if meant not in names:
+        return ""
     place = words.index(unknown, len(words) - len(arguments))
     return _did_you_mean([*words[:place], meant, *words[place + 1 :]])
 

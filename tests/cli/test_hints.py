@@ -48,6 +48,9 @@ def told(*words):
         ("user delete al", "user remove al"),
         ("version", "--version"),
         ("--cacert ca put /a 2 --user=al:pw", "--ca-file ca --username=al set /a 2"),
+        ("-w table member list", "member list"),
+        ("user grant-role al web", "user grant al --roles web"),
+        ("user revoke-role al web", "user revoke al --roles web"),
         ("put u a:b", "set u a:b"),
         ("put /k username=al:b", "set /k username=al:b"),
         ("-u al:secret --endpoints http://al:pw@h put", "-u al --endpoints http://***@h set"),
@@ -73,8 +76,20 @@ def test_global_options_behind_the_command(typed, meant):
     assert told(*typed.split()) == hint
 
 
+@pytest.mark.parametrize("typed", ["member show", "auth ls", "auth rm"])
+def test_a_command_of_another_group_is_not_suggested(typed):
+    assert told(*typed.split()) == ""
+
+
+@pytest.mark.parametrize("typed", ["member promote 1", "compaction 3", "lease grant 5"])
+def test_a_command_of_etcdctl_3_is_not_taken_for_a_typo(typed):
+    """`promote` resembles `remove`."""
+    assert told(*typed.split()).endswith(" exists only in etcdctl 3\n")
+
+
 def test_other_flags_are_named():
     assert told("ls", "--bogus") == "hint: flag provided but not defined: -bogus\n"
+    assert told("watch", "-w", "/a") == "hint: flag provided but not defined: -w\n"
     assert told("--bogus") == "hint: flag provided but not defined: -bogus\n"
     assert told(*"--bogus ls --debug".split()) == "hint: flag provided but not defined: -bogus\n"
 
@@ -206,6 +221,8 @@ def hinted_words(*typed):
         ("endpoint health", "cluster is healthy"),
         ("endpoint status --cluster", "leader"),
         ("get /d --prefix", "/d/a"),
+        ("get /d --prefix --keys-only", "/d/a"),
+        ("--command-timeout 9s --dial-timeout=9s get /d/a", "1"),
         ("del --prefix /d", ""),
     ],
 )
@@ -224,12 +241,16 @@ def test_hints_for_snapshots_work(start_member, tmp_path):
     for typed in (
         ("snapshot", "save", "file.db", access),
         (access, "snapshot", "status", "file.db"),
+        ("snapshot", "status", "-w", "table", "file.db"),
         ("snapshot", "restore", "file.db"),
+        ("snapshot", "restore", "--data-dir", "named", "file.db", "--skip-hash-check"),
     ):
         words = [sys.executable, "-m", *hinted_words(*typed)]
         ran = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False)
         assert ran.returncode == 0, ran.stderr
     assert (tmp_path / "DIR/member/snap").is_dir()
+    assert (tmp_path / "named/member/snap").is_dir()
+    assert hinted_words("snapshot", "restore")[:3] == ["kvraft", "restore", "FILE"]
 
 
 @pytest.mark.parametrize("command", ["ls", "member list", "cluster-health", "top --once"])
