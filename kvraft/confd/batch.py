@@ -33,6 +33,8 @@ class Change(NamedTuple):
     dest: str
     differences: list[str]
     stage: Stage | None = None
+    name: str = ""
+    """With `each`: the name of its key."""
 
     def replace(self) -> None:
         """Raises FileError."""
@@ -106,8 +108,9 @@ class Batch(ExitStack):
             log.warning("%s: no key matches %s", resource.file, resource.each)
         for key in matches:
             with self._noting_errors(resource):
-                dest = self._claim(key, resource, made)
-                self._stage(resource, dest, render(resource.src, keys, variables_of(key)), guard)
+                dest, variables = self._claim(key, resource, made), variables_of(key)
+                data = render(resource.src, keys, variables)
+                self._stage(resource, dest, data, guard, variables["name"])
         if resource.prune:
             made.gone = made.old - self._owners.keys()
             for dest in sorted(made.gone):
@@ -128,7 +131,12 @@ class Batch(ExitStack):
         return dest
 
     def _stage(
-        self, resource: Resource, dest: str, data: bytes, guard: AtomicFile | None = None
+        self,
+        resource: Resource,
+        dest: str,
+        data: bytes,
+        guard: AtomicFile | None = None,
+        name: str = "",
     ) -> None:
         with ExitStack() as own:
             stage = own.enter_context(Stage(dest, self._keep, guard))
@@ -136,7 +144,7 @@ class Batch(ExitStack):
             if differences := stage.differences():
                 if guard:
                     stage.close()
-                self.changes.append(Change(resource, dest, differences, stage))
+                self.changes.append(Change(resource, dest, differences, stage, name))
                 self.push(own.pop_all())
             else:
                 log.debug("Target config %s in sync", dest)

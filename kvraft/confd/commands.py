@@ -47,10 +47,15 @@ class Commands:
         self._is_init = False
         self._ended = False
 
-    def check(self, text: str, src: str, dest: str, timeout_s: float | None) -> None:
-        """Run a command that changes nothing. Raises CommandError, TemplateError."""
-        command = Template.parse("checkcmd", text, {}).render({"src": src, "dest": dest})
-        self._run(command, timeout_s, is_check=True)
+    def check(
+        self, text: str, src: str, dest: str, timeout_s: float | None, name: str = ""
+    ) -> None:
+        """Run a command that changes nothing. Raises CommandError, TemplateError.
+
+        `name` is that of a key of `each`. The whole key is not offered, as it is not shell-safe.
+        """
+        fields = {"src": src, "dest": dest} | ({"name": name} if name else {})
+        self._run(Template.parse("checkcmd", text, {}).render(fields), timeout_s, is_check=True)
 
     def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
         """Run a command that changes something; the end of the program leaves it alone."""

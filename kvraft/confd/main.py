@@ -189,14 +189,17 @@ def _groups(given: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
     if not paths:
         log.warning("Found no templates")
     found: list[Resource] = []
+    patterns: dict[str, str] = {}
     last = None
     for path in paths:
         log.debug("Loading template resource from %s", path)
         try:
             resource = load(path, given.confdir, given.prefix)
-            for other in found:
-                if resource.each and resource.dest == other.dest:  # they would remove each other's
-                    raise ResourceError(f"{path} and {other.file} have the same dest: change one")
+            # Two resources with one pattern would remove each other's files.
+            if resource.each:
+                other = patterns.setdefault(os.path.realpath(resource.dest), path)
+                if other != path:
+                    raise ResourceError(f"{path} and {other} have the same dest: change one")
             found.append(resource)
         except ResourceError as error:
             log.error("%s", error)

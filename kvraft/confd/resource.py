@@ -226,7 +226,7 @@ def _owner_id(table: Table, name: str) -> int | None:
 
 
 def _duration_s(table: Table, name: str) -> float | None:
-    text = table.string(name)
+    text = table.duration(name)
     if not text:
         return None
     try:

@@ -165,7 +165,7 @@ class Updater:
             path = os.path.abspath(change.stage.path)
             try:
                 self._commands.check(
-                    resource.check_cmd, path, change.dest, resource.check_timeout_s
+                    resource.check_cmd, path, change.dest, resource.check_timeout_s, change.name
                 )
             except (CommandError, TemplateError) as error:
                 which = f"{change.dest}: " if resource.each or resource.reload_group else ""

@@ -227,6 +227,11 @@ def test_spaces_in_the_placeholder_do_not_reach_the_check(tmp_path):
     assert files(tmp_path) == {"a.conf": "a 1"}
 
 
+def test_the_check_knows_the_name(tmp_path):
+    make(sites(tmp_path, check_cmd="test {{ .name }} = a"), {"/sites/a/port": "1"})
+    assert files(tmp_path) == {"a.conf": "a 1"}
+
+
 def test_files_need_no_descriptor_each(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda _: None)  # a busy disk would take seconds
     limits = rlimits.getrlimit(rlimits.RLIMIT_NOFILE)

@@ -63,11 +63,12 @@ def test_without_a_signal_it_ends_in_time(pause):
     pause(0.001)
 
 
-def test_two_resources_do_not_share_the_files_of_keys(tmp_path, caplog):
+@pytest.mark.parametrize("same", ["{{.name}}", "./{{.name}}", "../out//{{.name}}"])
+def test_two_resources_do_not_share_the_files_of_keys(tmp_path, same):
     """Each would remove the files of the other, for ever."""
     folder = tmp_path / "conf.d"
     folder.mkdir()
-    for name, dest in (("a", "{{.name}}"), ("b", "{{.name}}"), ("c", "c-{{.name}}")):
+    for name, dest in (("a", "{{.name}}"), ("b", same), ("c", "c-{{.name}}")):
         text = f'[template]\nsrc = "a"\neach = "/{name}/*"\ndest = "/out/{dest}"'
         (folder / f"{name}.toml").write_text(text)
     groups, error = main._groups(parse("-confdir", str(tmp_path)))

@@ -72,9 +72,11 @@ def test_one_file_for_each_key():
         assert (found.each, found.store_keys, found.prune) == ("/sites/*", keys, False)
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("500ms", 0.5), ("1d", 86400), ("3", 3)])
+@pytest.mark.parametrize(
+    ("text", "seconds"), [('"500ms"', 0.5), ('"1d"', 86400), ('"3"', 3), ("3", 3)]
+)
 def test_durations_have_the_syntax_of_all_programs(text, seconds):
-    assert read(f'debounce = "{text}"').debounce_s == seconds
+    assert read(f"debounce = {text}").debounce_s == seconds
 
 
 @pytest.mark.parametrize(
