@@ -109,12 +109,16 @@ def _complaints(file: UnitFile) -> Iterator[tuple[str, str]]:
     for section in dict.fromkeys(option.section for option in file.options):
         if section != SECTION and section.lower() == SECTION.lower():
             yield f"[{section}]", f"[{section}] has to be written [{SECTION}]"
-    for section, option, value in file.options:
-        if section == SECTION and _TRAILING_COMMENT.search(value):
-            advice = "the comment is read as part of the value; put it on a line of its own"
-            yield option, f"{option}={value}: {advice}"
-        elif (section, option) == (SECTION, "Global") and not _is_boolean(value):
-            yield option, f"Global={value}: this counts as false; write true or false"
+    fleet = [option for option in file.options if option.section == SECTION]
+    commented = [option for option in fleet if _TRAILING_COMMENT.search(option.value)]
+    for _, option, value in commented:
+        advice = "the comment is read as part of the value; put it on a line of its own"
+        yield option, f"{option}={value}: {advice}"
+    # Other advice about those lines would be about the words of the comment.
+    file = UnitFile(tuple(option for option in fleet if option not in commented))
+    for value in file.values(SECTION, "Global"):
+        if not _is_boolean(value):
+            yield "Global", f"Global={value}: this counts as false; write true or false"
     needs = requirements.read(file)
     for pair in file.values(SECTION, "MachineMetadata"):
         if not pair.startswith('"') and (pair.count("=") != 1 or not all(pair.split("="))):

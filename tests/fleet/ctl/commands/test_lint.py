@@ -35,6 +35,7 @@ def nothing(_name):
         ),
         ("a.service", FLEET + "Global=true  # all\n", [(4, f"Global=true  # all: {COMMENT}")]),
         ("a.service", FLEET + "MachineID=ab12 ; db\n", [(4, f"MachineID=ab12 ; db: {COMMENT}")]),
+        ("a.service", FLEET + "Conflicts=b* # c\n", [(4, f"Conflicts=b* # c: {COMMENT}")]),
         ("a.service", FLEET + "MachineMetadata=rack=a#1\nGlobal=No\n", []),
         (
             "a.service",
