@@ -6,6 +6,7 @@ applications are requested by name; everything else that a copy omits is reporte
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -31,10 +32,11 @@ async def find_hidden(client: Client, roots: Sequence[str]) -> list[str]:
         above = [root for root in roots if is_within(key, root)]
         return bool(above) and all(is_hidden(key, root) for root in above)
 
-    candidates = list(WELL_KNOWN)
+    tokens = [root for root in roots if posixpath.dirname(root) == _DISCOVERY]
     if any(is_within(_DISCOVERY, root) for root in roots):
         registry = await _lookup(client, _DISCOVERY)
-        candidates += [f"{token.key}/_config" for token in registry.nodes] if registry else []
+        tokens = [token.key for token in registry.nodes] if registry else []
+    candidates = [*WELL_KNOWN, *(f"{token}/_config" for token in tokens)]
     return [key for key in candidates if is_omitted(key) and await _lookup(client, key)]
 
 

@@ -77,6 +77,13 @@ def test_well_known_hidden_keys_are_compared_and_copied(source, target):
     assert kvraftctl("diff", *urls).code == 0
 
 
+def test_the_size_of_a_single_discovery_token_is_copied(source, target):
+    set_known(source)
+    ran = kvraftctl("sync", "--once", "--prefix", "/_etcd/registry/token", source.url, target.url)
+    assert ran.code == 0, ran
+    assert target.client.get("/_etcd/registry/token/_config/size").value == "x"
+
+
 def test_well_known_hidden_keys_are_exported(source, target):
     set_known(source)
     source.client.auth.add_user("alice", "secret")
