@@ -194,7 +194,8 @@ def test_changes_are_followed_until_the_source_is_idle(source, target):
 
 
 @pytest.mark.parametrize("terminal", [False, True])
-def test_an_interrupt_ends_with_the_verdict(source, target, terminal):
+def test_an_interrupt_ends_with_the_verdict(source, target, terminal, monkeypatch):
+    monkeypatch.setenv("TERM", "xterm")  # a dumb terminal gets no table
     target.at_next_write(interrupt)
     ran = kvraftctl("sync", source.url, target.url, terminal=terminal)
     assert ran.code == 0, ran
