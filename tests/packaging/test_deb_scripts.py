@@ -36,7 +36,8 @@ def dependent(dependency: str) -> str:
 
 
 UNITS: Final = {
-    **dict.fromkeys(("kvraft", "kvraft-confd", "kvraft-backup", "cron", "etcd2"), SLEEPS),
+    **dict.fromkeys(("kvraft", "kvraft-confd", "kvraft-backup", "etcd2"), SLEEPS),
+    "cron": "[Unit]\nAfter=kvraft.service\n" + SLEEPS,
     "etcd": SLEEPS + "Alias=fleet.service\n",
     "docker": dependent("Requires=kvraft.service"),
     "app": dependent("BindsTo=docker.service"),
@@ -120,6 +121,18 @@ def test_only_the_units_of_the_package_are_touched_and_only_if_policy_allows(hos
     assert host.running().keys() == {"cron", "kvraft-backup", "etcd", "unrelated"}
 
 
+def test_an_upgrade_kills_fleetd_without_a_failure(host: Host) -> None:
+    """On SIGTERM it would give up its units; a failure would start the units in OnFailure=."""
+    unit = (DEB.parent / "systemd" / "kvraft-fleetd.service").read_text()
+    record = "ExecStopPost=sh -c 'echo $EXIT_STATUS $SERVICE_RESULT >/run/end'"
+    unit += f"[Service]\nExecStart=\n{record}\n"
+    (host.folder / "lib" / "kvraft-fleetd.service").write_text(unit + SLEEPS)
+    host.systemctl("daemon-reload")
+    host.systemctl("start", "kvraft-fleetd")
+    host.upgrade()
+    assert (host.root / "run" / "end").read_text() == "KILL success\n"
+
+
 def test_a_purge_removes_the_links_of_the_package_and_no_others(host: Host) -> None:
     host.systemctl("enable", "kvraft", "kvraft-backup", "etcd2", "etcd")
     host.systemctl("add-wants", "multi-user.target", "kvraft-confd", "kvraft-backup")
@@ -153,3 +166,5 @@ def test_an_upgrade_starts_what_the_prerm_of_0_3_stopped(host: Host, source: str
     host.script("kvraft/postinst", "configure", "0.3.0")
     assert host.running().keys() == expected
     assert not (host.root / "run" / "kvraft-upgrade").exists()
+    started = "show", "--value", "--property=ExecMainStartTimestampMonotonic"
+    assert int(host.systemctl(*started, "kvraft")) < int(host.systemctl(*started, "cron"))
