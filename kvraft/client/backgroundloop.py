@@ -24,7 +24,7 @@ from importlib import import_module
 from inspect import isawaitable
 from typing import Any, Final
 
-from kvraft.client.errors import fork_problem
+from kvraft.client.errors import fork_problem, reject_fork
 
 
 class BackgroundLoop:
@@ -41,6 +41,11 @@ class BackgroundLoop:
         self._stop = asyncio.Event()
         self._exited = False
         self._closers = itertools.count()
+
+    @property
+    def forked(self) -> bool:
+        """Whether the thread belongs to a parent of this process."""
+        return bool(fork_problem(self._pid))
 
     def call(self, function: Callable[[], object]) -> Any:
         """Run a function in the loop and wait for it. An interrupted wait cancels the function."""
@@ -60,8 +65,7 @@ class BackgroundLoop:
 
     def submit(self, function: Callable[[], object], future: Future[Any]) -> None:
         """Run a function in the loop; `future` gets the result. Raises RuntimeError."""
-        if problem := fork_problem(self._pid):
-            raise RuntimeError(problem)
+        reject_fork(self._pid)
         if _AtExit.closing or sys.is_finalizing():
             raise RuntimeError(
                 "this client or node is closed because the interpreter is shutting down; "
@@ -83,7 +87,7 @@ class BackgroundLoop:
 
     def close(self) -> None:
         """Run the `at_end` functions, cancel all calls, and wait for the thread to exit."""
-        if fork_problem(self._pid) or sys.is_finalizing():
+        if self.forked or sys.is_finalizing():
             return  # the thread does not run here, or not any more
         self.closed = True
         if not self._started:
@@ -107,7 +111,7 @@ class BackgroundLoop:
         return bool(self._started) and asyncio._get_running_loop() is self._started[0][0]
 
     def _post(self, callback: Callable[[], object]) -> None:
-        if self._started and not fork_problem(self._pid):
+        if self._started and not self.forked:
             with suppress(RuntimeError):  # the loop is closed, and pending calls are cancelled
                 self._started[0][0].call_soon_threadsafe(callback)
 

@@ -27,7 +27,7 @@ from kvraft.client.auth import Auth
 from kvraft.client.cleartext import as_safe_as
 from kvraft.client.dispatch import Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints, normal_url, origin_of
-from kvraft.client.errors import ClientError, ReadFailed, fork_problem
+from kvraft.client.errors import ClientError, ReadFailed, fork_problem, reject_fork
 from kvraft.client.http import Http, basic
 from kvraft.client.keymethods import KeyMethods
 from kvraft.client.limits import ROUNDS, SYNC_INTERVAL_S
@@ -322,8 +322,7 @@ class Client(KeyMethods):
     def _open(self) -> Dispatcher:
         if self._closed:
             raise RuntimeError("the client is closed")
-        if problem := fork_problem(self._pid):
-            raise RuntimeError(problem)
+        reject_fork(self._pid)
         loop = asyncio.get_running_loop()
         if self._dispatcher is None:
             self._loop, self._pid = loop, os.getpid()

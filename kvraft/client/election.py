@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import AsyncIterator, Iterable
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -90,22 +91,45 @@ class Election(Held):
 
         It misses leaders that came and went while no server answered, but never the latest.
         """
-        queue = Tree(self.directory)
-        known = False
-        shown: Leader | None = None
-        async with self._operations.watch(self.directory, recursive=True, initial=True) as changes:
-            async for change in changes:
-                queue.take(change)
-                nodes = queue.files.values()
-                leader = _leader_of(n for n in nodes if parent_of(n.key) == self.directory)
-                if not known or leader != shown:
-                    known, shown = True, leader
-                    yield leader
+        async with aclosing(LeaderChanges(self)) as leaders:
+            async for leader in leaders:
+                yield leader
 
     async def __aenter__(self) -> Self:
         await self.campaign()
         self._guard()
         return self
+
+
+class LeaderChanges:
+    """What `Election.observe` yields. Unlike a generator, it continues after a cancelled wait."""
+
+    def __init__(self, election: Election) -> None:
+        self._queue = Tree(election.directory)
+        self._changes = election._operations.watch(election.directory, recursive=True, initial=True)
+        self._known = False
+        self._shown: Leader | None = None
+
+    @property
+    def problem(self) -> str:
+        """See `Watch.problem`."""
+        return getattr(self._changes, "problem", "")
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Leader | None:
+        while True:
+            self._queue.take(await anext(self._changes))
+            nodes = self._queue.files.values()
+            leader = _leader_of(n for n in nodes if parent_of(n.key) == self._queue.root)
+            if not self._known or leader != self._shown:
+                self._known, self._shown = True, leader
+                return leader
+
+    async def aclose(self) -> None:
+        """End the watch."""
+        await self._changes.aclose()
 
 
 def _leader_of(nodes: Iterable[KeyNode]) -> Leader | None:

@@ -169,3 +169,9 @@ def fork_problem(pid: int) -> str:
         f"process {os.getpid()} is a fork of {pid}, which owns the connections and locks; "
         "make a new client or node after the fork"
     )
+
+
+def reject_fork(pid: int) -> None:
+    """Raises RuntimeError if there is a `fork_problem`."""
+    if problem := fork_problem(pid):
+        raise RuntimeError(problem)

@@ -17,6 +17,7 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
     fork_problem,
+    reject_fork,
 )
 from kvraft.client.holdings import Holdings
 from kvraft.client.limits import QUEUE_PAUSE_S, QUEUE_WARN_S
@@ -137,8 +138,7 @@ class Held:
 
     async def _acquire(self, timeout_s: float | None) -> None:
         """Reach the front. Raises LockTimeout, or what a refusal raises; nothing is left then."""
-        if problem := fork_problem(self._pid):
-            raise RuntimeError(problem)
+        reject_fork(self._pid)
         caller = CALLING_THREAD.get(asyncio.current_task())
         if caller is self._holder or caller in self._waiters:
             raise RuntimeError(f"the {self._noun} {self.directory} is in use: it is not reentrant")
@@ -190,8 +190,7 @@ class Held:
             await asyncio.sleep(QUEUE_PAUSE_S)
 
     async def _release(self) -> None:
-        if problem := fork_problem(self._pid):
-            raise RuntimeError(problem)
+        reject_fork(self._pid)
         if self._holder is not None:
             self._holder = None
             await self._leave()
@@ -276,7 +275,8 @@ class Held:
             assert task is not None
             # As asyncio.timeout does: a cancellation from elsewhere counts.
             cancelled_by_us = task.uncancel() <= self._cancelling and kind is asyncio.CancelledError
-        await self._release()
+        if self._held:  # not in a fork, which may exit through the block of its parent
+            await self._release()
         if cancelled_by_us or (kind is None and not still_held):
             raise LockLost(loss) from error
 

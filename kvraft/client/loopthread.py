@@ -73,11 +73,11 @@ class Portal:
         return self._loop.call(partial(function, *args, **kwargs))
 
     def clean_up(self, function: Callable[[], object]) -> None:
-        """As `call`, but without an error if the portal is closed: closing has cleaned up."""
+        """As `call`, but without an error after `close` or in a fork, which owns nothing."""
         try:
             self.call(function)
         except RuntimeError:
-            if not self.closed:
+            if not (self.closed or self._loop.forked):
                 raise
 
     def submit(
@@ -117,6 +117,14 @@ class Iteration(Generic[T]):
         self._iterator = iterator
         self._step_task: asyncio.Task[object] | None = None
         self._closed = False
+
+    def __repr__(self) -> str:
+        return f"<Iteration of {self._iterator!r}>"
+
+    @property
+    def problem(self) -> str:
+        """Why a watch makes no progress; empty if it does. See `Watch.problem`."""
+        return getattr(self._iterator, "problem", "")
 
     def __iter__(self) -> Iterator[T]:
         return self

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from typing import Final
+from weakref import WeakKeyDictionary
 
 from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
 from kvraft.client.limits import REWRITE_PAUSE_MAX_S, REWRITE_PAUSE_MIN_S, REWRITE_TRIES
@@ -18,6 +20,8 @@ from kvraft.client.requests import Value
 
 Derive = Callable[[str | None], Value | None]
 """The new value, given the old one or None if there is no key; None leaves the key as it is."""
+
+_JITTER: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, random.Random]] = WeakKeyDictionary()
 
 
 async def rewrite(
@@ -53,6 +57,9 @@ async def rewrite(
 
 
 async def _back_off(conflicts: int) -> None:
-    # Seeding with the loop's clock keeps simulations in virtual time reproducible.
-    jitter = random.Random(asyncio.get_running_loop().time()).random()
+    loop = asyncio.get_running_loop()
+    if loop not in _JITTER:
+        # Seeding with the loop's clock keeps simulations in virtual time reproducible.
+        _JITTER[loop] = random.Random(loop.time())
+    jitter = _JITTER[loop].random()
     await asyncio.sleep(jitter * min(REWRITE_PAUSE_MIN_S * 2**conflicts, REWRITE_PAUSE_MAX_S))

@@ -13,8 +13,8 @@ import threading
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, MutableMapping, ValuesView
 from typing import Any, Self, TypeVar
 
-from kvraft.client.election import Election, Leader
-from kvraft.client.errors import ClientError
+from kvraft.client.election import Election, Leader, LeaderChanges
+from kvraft.client.errors import ClientError, reject_fork
 from kvraft.client.heldlock import CALLING_THREAD, Exclusive, Held
 from kvraft.client.lease import Lease
 from kvraft.client.loopthread import Iteration, Portal, Twin, blocking
@@ -80,6 +80,10 @@ class SyncHeld(Twin[H]):
                 self._portal.submit(self._original._abandon, thread)
             raise
 
+    def _give_up(self, release: Callable[[], Awaitable[None]]) -> None:
+        reject_fork(self._original._pid)  # the caller must not believe that the lock is free
+        self._portal.clean_up(release)
+
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
         try:
             if kind is None:
@@ -102,7 +106,7 @@ class SyncLock(SyncHeld[Exclusive]):
 
     def release(self) -> None:
         """Release the lock if it is held. Any thread may call this."""
-        self._portal.clean_up(self._original.release)
+        self._give_up(self._original.release)
 
     def __enter__(self) -> Self:
         return self.acquire()
@@ -118,13 +122,13 @@ class SyncElection(SyncHeld[Election]):
 
     def resign(self) -> None:
         """Give up the leadership or the campaign; see `Election.resign`."""
-        self._portal.clean_up(self._original.resign)
+        self._give_up(self._original.resign)
 
     leader = blocking(Election.leader)
 
     def observe(self) -> Iteration[Leader | None]:
         """Iterate over the leaders, as `Election.observe` does; the iterator has `close()`."""
-        return self._portal.iterate(self._original.observe())
+        return self._portal.iterate(LeaderChanges(self._original))
 
     def __enter__(self) -> Self:
         return self.campaign()
@@ -137,6 +141,11 @@ class SyncLease(Twin[Lease]):
     def keys(self) -> tuple[str, ...]:
         """The keys that are kept alive now."""
         return self._original.keys
+
+    @property
+    def lost(self) -> bool:
+        """Whether a key is known to be lost."""
+        return self._original.lost.is_set()
 
     @property
     def lost_keys(self) -> dict[str, str]:

@@ -168,6 +168,9 @@ class Watch:
         self._waited_for = False
         self._closed = False
 
+    def __repr__(self) -> str:
+        return f"<Watch {self._key}{', closed' if self._closed else ''}>"
+
     @property
     def index(self) -> int:
         """Every change up to this index has been yielded; 0 before the watch has begun."""

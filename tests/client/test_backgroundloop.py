@@ -15,6 +15,7 @@ from tests.client.conftest import raised_in_fork
 
 ROOT = Path(__file__).parent.parent.parent
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
+ALLOW_FORK = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)\n"
 
 
 def output_of(program: str, *arguments: object, first: str = "") -> list[str]:
@@ -180,5 +181,46 @@ def test_a_fork_repeats_a_name_lookup_that_was_running(url: str) -> None:
             os.wait()
         os._exit(0)
     """
-    allow_fork = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)\n"
-    assert output_of(program, url, first=allow_fork) == ["True"]
+    assert output_of(program, url, first=ALLOW_FORK) == ["True"]
+
+
+def test_a_fork_exits_through_the_with_blocks_of_its_parent(url: str, root: str) -> None:
+    program = """
+        import os
+        url, root = sys.argv[1:]
+        with (
+            kvraft.SyncClient(url) as client,
+            client.lock(root) as lock,
+            client.election(root, "me"),
+            client.lease(60) as lease,
+            client.mapping(root) as mapping,
+            client.watch(root + "/a") as events,
+        ):
+            lease.set(root + "/leased", "1")
+            if os.fork() == 0:
+                sys.exit(7)
+            print(os.waitstatus_to_exitcode(os.wait()[1]), client.lock(root).try_acquire())
+            mapping["a"] = 2
+            print(lock.held, next(events).value, client.get(root + "/leased").value)
+    """
+    assert output_of(program, url, root, first=ALLOW_FORK) == ["7", "False", "True", "2", "1"]
+
+
+def test_a_fork_exits_through_an_asynchronous_lock_of_its_parent(url: str, root: str) -> None:
+    program = """
+        import asyncio, os
+        url, root = sys.argv[1:]
+
+        async def main():
+            try:
+                async with kvraft.Client(url) as client, client.lock(root):
+                    if os.fork() == 0:
+                        sys.exit(7)
+                    print(os.waitstatus_to_exitcode(os.wait()[1]))
+                    print(await client.lock(root).try_acquire())
+            except SystemExit as exit:
+                os._exit(exit.code)
+
+        asyncio.run(main())
+    """
+    assert output_of(program, url, root, first=ALLOW_FORK) == ["7", "False"]

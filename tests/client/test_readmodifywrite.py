@@ -26,6 +26,12 @@ async def test_no_change_of_many_writers_is_lost() -> None:
     assert keys.nodes["/n"].value == "8"
 
 
+async def test_writers_that_conflict_at_the_same_moment_pause_differently() -> None:
+    keys, writers = FakeKeys(), REWRITE_TRIES + 1
+    await asyncio.gather(*(rewrite(keys, "/n", one_more) for _ in range(writers)))
+    assert keys.nodes["/n"].value == str(writers)
+
+
 async def test_backoff_outlasts_a_burst_of_other_writes() -> None:
     keys = FakeKeys()
     burst_end_s = now() + 5

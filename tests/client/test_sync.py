@@ -253,3 +253,30 @@ def test_the_package_exports_what_it_says() -> None:
         assert name in dir(kvraft)
     with pytest.raises(AttributeError, match="no attribute 'Klient'"):
         _ = kvraft.Klient
+
+
+def test_observing_continues_after_a_timeout(url: str, root: str) -> None:
+    with SyncClient(url) as client, client.election(root).observe() as leaders:
+        assert next(leaders) is None
+        with pytest.raises(TimeoutError):
+            leaders.next(0.01)
+        with client.election(root, "me"):
+            assert next(leaders).value == "me"
+
+
+def test_a_lease_reports_a_loss(url: str, root: str) -> None:
+    with SyncClient(url) as client:
+        lease = client.lease(60)
+        lease.set(f"{root}/a", "1")
+        assert not lease.lost
+    assert lease.lost
+
+
+def test_a_watch_shows_its_key_and_why_it_waits(nowhere: str) -> None:
+    with SyncClient(nowhere) as client:
+        events = client.watch("/jobs")
+        assert repr(events) == "<Iteration of <Watch /jobs>>"
+        while not events.problem:
+            with pytest.raises(TimeoutError):
+                events.next(0.05)
+        assert nowhere in events.problem
