@@ -39,15 +39,15 @@ class Address(NamedTuple):
     port: int
 
 
-def parse_urls(texts: Iterable[str]) -> tuple[str, ...]:
+def parse_urls(texts: Iterable[str], allow_path: bool = False) -> tuple[str, ...]:
     """The URLs in their normal form, sorted; raises `UrlError` for the first bad one."""
-    urls = sorted(parse_url(text) for text in texts)
+    urls = sorted(parse_url(text, allow_path) for text in texts)
     if not urls:
         raise UrlError("no valid URLs given")
     return tuple(urls)
 
 
-def parse_url(text: str) -> str:
+def parse_url(text: str, allow_path: bool = False) -> str:
     """One URL without surrounding space and with its scheme in lower case."""
     text = text.strip()
     scheme, host, path = _split(text)
@@ -57,7 +57,7 @@ def parse_url(text: str) -> str:
         split_host_port(host)
     except UrlError:
         raise UrlError(f'URL address does not have the form "host:port": {text}') from None
-    if path:
+    if path and (not allow_path or "@" in path):  # that would be the rest of a password
         raise UrlError(f"URL must not contain a path: {text}")
     return scheme + text[len(scheme) :]
 

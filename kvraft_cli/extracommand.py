@@ -21,6 +21,7 @@ import functools
 import importlib
 import math
 import os
+import re
 import shutil
 from argparse import (
     ArgumentParser,
@@ -329,19 +330,14 @@ def connect_side(context: Context, settings: Settings, side: str, login: Login) 
 
 
 def _client(context: Context, urls: str, login: Login, argument: str, *, sync: bool) -> Client:
-    """Raises Trouble, also for an endpoint with a path.
+    """Raises Trouble, also for the URL of a key.
 
-    That would be asked for keys of other names, so that nothing is found, and two servers without
-    anything seem equal.
+    Every request would name a key below that one, so the cluster would seem to be empty.
     """
     for url in map(str.strip, urls.split(",")):
-        start = url.find("://") + 3 if "://" in url else 0
-        host, slash, path = url[start:].partition("/")
-        if path.strip("/"):
-            server = url[:start] + host
-            raise Trouble(
-                f"{argument}: {url} has the path {slash}{path}; give the server alone: {server}"
-            )
+        server, *key = re.split(r"/+v2/+keys(?:/|$)", url)
+        if key:
+            raise Trouble(f"{argument}: {url} is the URL of a key; give the server alone: {server}")
     user, files = login
     try:
         return Client(

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.client.http import basic
-from kvraft.dialling.addresses import host_header
+from kvraft.dialling.addresses import host_header, path_prefix
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 
 if TYPE_CHECKING:
@@ -31,19 +31,19 @@ CONNECT_S: Final = 5  # for the first answer of each loop
 
 
 class Server(NamedTuple):
-    """The URL of a server, the headers that each request needs, and connections to it."""
+    """The URL of a server, the path and headers that each request needs, and connections."""
 
     url: str
+    path: bytes
     headers: bytes
     pool: Pool
 
 
 def server_of(url: str, user: tuple[str | None, str | None], pool: Pool) -> Server:
-    """The server at an URL without a path."""
     headers = f"Host: {host_header(url)}\r\n"
     if user[0] is not None:
         headers += f"Authorization: {basic(user[0], user[1] or '')}\r\n"
-    return Server(url, headers.encode(), pool)
+    return Server(url, path_prefix(url).encode(), headers.encode(), pool)
 
 
 @dataclass(slots=True)
@@ -94,14 +94,14 @@ class Requests:
 
 
 def get(server: Server, target: str) -> bytes:
-    return b"GET %b HTTP/1.1\r\n%b\r\n" % (target.encode(), server.headers)
+    return b"GET %b%b HTTP/1.1\r\n%b\r\n" % (server.path, target.encode(), server.headers)
 
 
 def put(server: Server, target: str, form: bytes) -> bytes:
     return (
-        b"PUT %b HTTP/1.1\r\n%bContent-Type: application/x-www-form-urlencoded\r\n"
+        b"PUT %b%b HTTP/1.1\r\n%bContent-Type: application/x-www-form-urlencoded\r\n"
         b"Content-Length: %d\r\n\r\n%b"
-    ) % (target.encode(), server.headers, len(form), form)
+    ) % (server.path, target.encode(), server.headers, len(form), form)
 
 
 class RequestLoop:

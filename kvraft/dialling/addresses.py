@@ -1,4 +1,4 @@
-"""Host and port of a URL, in the forms that sockets and headers need. Pure.
+"""Host, port and path of a URL, in the forms that sockets and requests need. Pure.
 
 A host may be a name with a dot at its end, which keeps the resolver from searching; certificates
 and Host headers know nothing of that dot. It may be an address with a zone, such as
@@ -8,7 +8,7 @@ and Host headers know nothing of that dot. It may be an address with a zone, suc
 from __future__ import annotations
 
 from typing import NamedTuple
-from urllib.parse import unquote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -46,6 +46,11 @@ def host_header(url: str) -> str:
     host, port = server_address(url)
     header = ServerAddress(host if host.isascii() else host.encode("idna").decode(), port).header
     return header.rpartition(":")[0] if urlsplit(url).port is None else header
+
+
+def path_prefix(url: str) -> str:
+    """What precedes the target of each request to an endpoint, as behind a reverse proxy."""
+    return quote(urlsplit(url).path.rstrip("/"), "!$%&'()*+,/:;=@[]~", errors="surrogateescape")
 
 
 def certified_name(host: str) -> str:

@@ -249,10 +249,10 @@ def read_time(unit: str) -> Callable[[str], int]:
     return read
 
 
-def read_urls(text: str) -> tuple[str, ...]:
+def read_urls(text: str, allow_path: bool = False) -> tuple[str, ...]:
     """Comma separated URLs, sorted."""
     try:
-        return parse_urls(text.split(","))
+        return parse_urls(text.split(","), allow_path)
     except UrlError as error:
         raise FlagValueError(str(error)) from None
 

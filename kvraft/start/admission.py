@@ -108,7 +108,9 @@ async def release_name(settings: ServerSettings, own_id: int, member: Service) -
 
 
 def _failed(settings: ServerSettings, cause: object) -> JoinError:
-    if isinstance(cause, Unauthorized):
+    if isinstance(cause, Unauthorized) and settings.join_password_file:
+        cause = f"{cause}: the password is wrong, or the user lacks the role root"
+    elif isinstance(cause, Unauthorized):
         cause = f"{cause}: give the password of the user root with --join-password-file FILE"
     return JoinError(f"--join {','.join(settings.join)}: {cause}")
 

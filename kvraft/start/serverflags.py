@@ -7,6 +7,7 @@ What the flags mean together is decided in `settings.py`.
 from __future__ import annotations
 
 import textwrap
+from functools import partial
 from typing import Final
 
 from kvraft.program import flags
@@ -73,8 +74,8 @@ def _boolean(name: str, help_: str, default: bool = False, action: bool = False)
     return Flag(name, flags.read_boolean, default, boolean=True, action=action, help=help_)
 
 
-def _urls(name: str, default: tuple[str, ...], help_: str) -> Flag:
-    return Flag(name, flags.read_urls, default, help=help_)
+def _urls(name: str, default: tuple[str, ...], help_: str, allow_path: bool = False) -> Flag:
+    return Flag(name, partial(flags.read_urls, allow_path=allow_path), default, help=help_)
 
 
 def _choice(name: str, *choices: str, help_: str) -> Flag:
@@ -171,6 +172,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 (),
                 "Client URLs of a running cluster that is to add this member, or to replace it "
                 "after its disk was lost. A member with data only updates its peer URLs.",
+                allow_path=True,
             ),
             _text("join-password-file", "File with the password of root, for --join with auth."),
             _text("discovery", "URL under which the first members find each other."),

@@ -15,6 +15,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from kvraft.dialling.addresses import path_prefix
 from kvraft.errors import KvraftError
 from kvraft.http.answer import Broken, Unreachable
 from kvraft.http.blocking import Connection, get
@@ -80,12 +81,11 @@ def download(
 
 
 def _open(endpoint: str, source: BackupSource) -> Connection:
-    url = urlsplit(endpoint)
     headers = []
-    if user := source.user or unquote(url.netloc.rpartition("@")[0]):
+    if user := source.user or unquote(urlsplit(endpoint).netloc.rpartition("@")[0]):
         word = base64.b64encode(user.encode("utf-8", "surrogateescape")).decode()
         headers.append(f"Authorization: Basic {word}")
-    target = f"{url.path}/v2/admin/backup{'' if source.local else '?quorum=true'}"
+    target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
     connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
     if (status := connection.answer.status) != 200:
         with closing(connection):

@@ -8,7 +8,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.errors import ClientError
-from kvraft.dialling.addresses import host_header
+from kvraft.dialling.addresses import host_header, path_prefix
 from kvraft.http.connection import Broken, Unreachable
 from kvraft.quoting import visible
 from kvraft_cli.extracommand import Parser, Settings, add_seconds, add_switch, connect, pool_of
@@ -154,7 +154,8 @@ class _Panel:
 
     async def _get(self, url: str, path: str, method: str = "GET") -> Reply | None:
         try:
-            request = f"{method} {path} HTTP/1.1\r\nHost: {host_header(url)}\r\n\r\n"
+            target = path_prefix(url) + path
+            request = f"{method} {target} HTTP/1.1\r\nHost: {host_header(url)}\r\n\r\n"
             return await self._pool.exchange(
                 url,
                 request.encode(),

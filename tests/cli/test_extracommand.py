@@ -31,8 +31,8 @@ def test_no_server_is_code_2(command):
     assert "connection refused" in ran.err
 
 
-@pytest.mark.parametrize("path", ["/v2/keys", "/v2/keys/", "/a"])
-def test_an_endpoint_with_a_path_is_refused(source, path):
+@pytest.mark.parametrize("path", ["/v2/keys", "/v2/keys/", "/a/v2//keys/b"])
+def test_the_url_of_a_key_is_rejected_as_an_endpoint(source, path):
     """The keys would be looked for below that path, where no server has any."""
     given, both = source.url + path, f"{source.url},{source.url}{path}"
     host = given.removeprefix("http://")
@@ -49,7 +49,8 @@ def test_an_endpoint_with_a_path_is_refused(source, path):
         ran = kvraftctl(*words, typed=typed)
         assert (ran.code, ran.out) == (2, ""), words
         assert f": {argument}: " in ran.err
-        assert f"has the path {path}; give the server alone: " in ran.err
+        assert "is the URL of a key; give the server alone: " in ran.err
+        assert ran.err.endswith(host.partition("/v2/")[0] + "\n")
     assert kvraftctl("diff", f"{source.url}/", f"{source.url}, {source.url}").code == 0
 
 
@@ -86,16 +87,16 @@ def test_no_command_holds_a_whole_answer_in_memory(source, target, monkeypatch):
     assert kvraftctl("diff", source.url, target.url).code == 0
 
 
-def keys_of(url):
+def keys_of(url, path="", allowed="/v2/keys"):
     """A front that passes on the keys of a server, without its headers, and refuses all else."""
 
     def answering(seen):
-        if not seen.target.startswith("/v2/keys"):
+        if not seen.target.startswith(path + allowed):
             return answer(403, "<html>forbidden</html>", Content_Type="text/html")
         kind = seen.headers.get("content-type")
         headers = {"Content-Type": kind} if kind else {}
         with closing(http.client.HTTPConnection(url.removeprefix("http://"))) as server:
-            server.request(seen.method, seen.target, seen.body, headers)
+            server.request(seen.method, seen.target.removeprefix(path), seen.body, headers)
             reply = server.getresponse()
             return answer(reply.status, reply.read(), Content_Type="application/json")
 
@@ -115,3 +116,44 @@ def test_a_front_that_has_only_the_keys(source, target):
         assert "nobody can tell whether both are one cluster: say --same-ids" in ran.err
         assert kvraftctl("sync", "--once", "--same-ids", front.url, target.url).code == 0
     assert target.keys() == source.keys()
+
+
+@pytest.mark.parametrize(("path", "sent"), [("/a/etcd/", "/a/etcd"), ("/é d", "/%C3%A9%20d")])
+def test_every_command_works_behind_a_reverse_proxy(source, target, path, sent):
+    with Stub(keys_of(target.url, sent, "/")) as proxy:
+        url = proxy.url + path
+        there = ("--no-sync", "--endpoints", url)
+        assert kvraftctl("sync", "--once", "--same-ids", source.url, url).code == 0
+        assert kvraftctl("diff", url, source.url).code == 0
+        exported = kvraftctl(*there, "export").out.encode()
+        assert kvraftctl(*there, "import-json", "--to", "/copy", "-", typed=exported).code == 0
+        assert target.keys().keys() > {f"/copy{key}" for key in source.keys()}  # noqa: SIM118
+        load = ("--seconds", "0.1", "--keys", "2", "--connections", "1", "--kinds", "put,get")
+        assert kvraftctl(*there, "bench", *load).code == 0
+        assert all(seen.target.startswith(f"{sent}/") for seen in proxy.seen)
+
+
+def test_top_asks_a_member_that_only_a_reverse_proxy_reaches(source):
+    passing = keys_of(source.url, "/etcd", "/")
+    unreachable = closed_url().encode()
+
+    def answering(seen):
+        if seen.target != "/etcd/v2/members":
+            return passing(seen)
+        body = passing(seen).partition(b"\r\n\r\n")[2]
+        return answer(200, body.replace(source.url.encode(), unreachable))
+
+    with Stub(answering) as proxy:
+        kvraftctl("--endpoints", f"{proxy.url}/etcd", "top", "--once", "--interval", "0.1")
+    assert "/etcd/v2/stats/self" in [seen.target for seen in proxy.seen]
+
+
+def test_a_wrong_path_is_not_taken_for_an_empty_cluster(source, target):
+    before, wrong = source.keys(), f"{target.url}/wrong"
+    for words in (
+        ["diff", wrong, wrong],
+        ["sync", "--once", "--merge", "--delete", "--same-ids", wrong, source.url],
+        ["--endpoints", wrong, "export"],
+    ):
+        assert kvraftctl(*words)[:2] == (2, ""), words
+    assert source.keys() == before

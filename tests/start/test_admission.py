@@ -212,6 +212,9 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
         flags = [f"--join-password-file={tmp_path}/password"]
         with pytest.raises(JoinError, match="password: No such file"):
             await _admit(cluster.url, flags=flags)
+        (tmp_path / "password").write_text("wrong\n")
+        with pytest.raises(JoinError, match="the password is wrong, or the user lacks the role"):
+            await _admit(cluster.url, flags=flags)
         (tmp_path / "password").write_text("secret\n")
         for url in (cluster.url, f"http://root@{cluster.host}"):
             assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
@@ -263,6 +266,15 @@ async def test_a_balancer_may_send_every_other_request_to_the_joining_member():
         cluster.act = sends(balanced)
         joined = await _admit(cluster.url)
         assert [one["id"] for one in cluster.members] == [5, joined.identity.member_id]
+
+
+async def test_the_url_may_have_the_path_of_a_reverse_proxy():
+    async with FakeCluster() as cluster:
+        cluster.act = sends(
+            lambda seen: cluster.answer(seen._replace(target=seen.target.removeprefix("/etcd")))
+        )
+        assert (await _admit(f"{cluster.url}/etcd/")).identity.cluster_id == CLUSTER
+        assert "POST /etcd/v2/members" in map(str, cluster.seen)
 
 
 async def test_a_name_that_another_process_has_reserved_is_not_added():

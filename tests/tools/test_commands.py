@@ -581,9 +581,9 @@ def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatc
 
 def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
     server.act = sends(sent(saved.read_bytes()))
-    url = f"http://root:p%40ss@{server.host}/behind/proxy/"
+    url = f"http://root:p%40ss@{server.host}/behind/a proxy/"
     assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
-    assert str(server.seen[0]) == "GET /behind/proxy/v2/admin/backup?quorum=true"
+    assert str(server.seen[0]) == "GET /behind/a%20proxy/v2/admin/backup?quorum=true"
     assert base64.b64decode(server.seen[0].headers["authorization"][6:]) == b"root:p@ss"
     late = run("backup", "--endpoint", url, "--total-timeout", "1ns", "--out", tmp_path / "y")
     assert "--total-timeout exceeded" in late.err
