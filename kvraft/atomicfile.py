@@ -21,6 +21,7 @@ from kvraft.files import PosixFiles
 DEFAULT_MODE: Final = 0o644
 # A temporary file that is not locked by then was left behind: locking it takes microseconds.
 STALE_S: Final = 60.0
+_MAX_STEM_BYTES: Final = 200  # of a name's 255 bytes; the rest is for numbers and a suffix
 _REMOVABLE: Final = "0"  # begins the number of a temporary file, unless that is to be kept
 
 
@@ -42,6 +43,7 @@ class AtomicFile:
     ) -> None:
         """Makes an empty file. Raises FileError."""
         directory, name = os.path.split(guard.dest if guard else dest)
+        name = os.fsencode(name)[:_MAX_STEM_BYTES].decode(errors="ignore")
         self.dest: str = dest
         self.keep = keep
         self.replaced = False

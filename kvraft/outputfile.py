@@ -4,7 +4,8 @@
 * Pipes, devices and open descriptors (`/dev/stdout`, `/dev/fd/3`) are written to, never replaced.
 * A symbolic link is followed. A write-protected file is rejected.
 * A regular file appears complete or not at all, and no error or catchable signal leaves a temporary
-  file. Only in a read-only directory is an existing file overwritten in place.
+  file. An existing file is overwritten in place only if its directory is read-only, or if it is
+  private to another user and group.
 * The content is secret, so a new file has mode 0600. A replaced file keeps its owner, and keeps its
   mode unless that gave access to all users.
 """
@@ -61,6 +62,8 @@ class OutputFile:
         return self._old is None or (
             stat.S_ISREG(self._old.st_mode)
             and not (os.path.islink(self.name) and self.name.startswith(("/dev/", "/proc/")))
+            # Only root can keep another user's ownership; keeping the content secret comes first.
+            and (os.geteuid() in (0, self._old.st_uid) or self._old.st_mode & stat.S_IRWXO != 0)
             and os.access(self._path, os.W_OK)
             and os.access(os.path.dirname(self._path), os.W_OK)
         )

@@ -60,6 +60,24 @@ def test_a_file_in_a_read_only_directory_is_overwritten(tmp_path, monkeypatch):
     assert (file.read_bytes(), file.stat().st_ino) == (b"new", inode)
 
 
+@pytest.mark.parametrize(("mode", "in_place"), [(0o660, True), (0o666, False)])
+def test_a_private_file_of_another_user_keeps_its_owner(tmp_path, monkeypatch, mode, in_place):
+    """Only root could give a replacement to that user."""
+    file = tmp_path / "file"
+    file.write_bytes(b"old content")
+    file.chmod(mode)
+    before = file.stat()
+    monkeypatch.setattr(os, "geteuid", lambda: before.st_uid + 1)
+    save(file)
+    assert (file.read_bytes(), file.stat().st_ino == before.st_ino) == (b"new", in_place)
+
+
+@pytest.mark.parametrize("name", ["x" * 255, "x" + "é" * 127], ids=["ascii", "utf-8"])
+def test_the_longest_name_can_be_written(tmp_path, name):
+    save(tmp_path / name)
+    assert os.listdir(tmp_path) == [name]
+
+
 def test_errors_name_the_destination(tmp_path):
     (tmp_path / "loop").symlink_to("loop")
     for name, text in (

@@ -5,6 +5,7 @@ One linearizable read shows the keys at one index. The file is written atomicall
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -62,6 +63,8 @@ def add_arguments(parser: Parser) -> None:
 async def run(context: Context, settings: Settings) -> int:
     with closing(Progress(context, settings.quiet)) as progress, _output_errors():
         output = OutputFile(settings.output, context.stdout)
+        if output.is_stdout and not sys.stdout:  # the context has /dev/null in its place
+            raise Trouble("standard output is closed; redirect it, or give --output FILE")
         async with connect(context) as client:
             if not settings.no_auto_hidden:
                 settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))

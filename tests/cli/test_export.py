@@ -82,6 +82,13 @@ def test_export_replaces_files_only(source, tmp_path):
     assert Path("/dev/full").is_char_device()
 
 
+def test_a_closed_standard_output_is_an_error(source, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.stdout", None)
+        ran = source.ctl("export")
+    assert (ran.code, "standard output is closed" in ran.err) == (2, True)
+
+
 def test_the_password_prompt_is_not_part_of_an_export(source):
     ran = source.ctl("--username", "root", "export", "-q", typed=b"secret\n")
     assert (ran.code, ran.err) == (0, "Password: \n")
