@@ -18,7 +18,8 @@ quietly() { "$@" >"$place/log" 2>&1 || { cat "$place/log" >&2; exit 1; }; }
 
 # build PYTHON: a compiled wheel for it, whose tag says which systems it runs on.
 build() {
-    KVRAFT_COMPILED=1 quietly "$1" -m pip wheel --no-deps --wheel-dir "$place/built" .
+    "$1" -m venv "$place/built" # Debian's Python has no pip outside a virtual environment
+    KVRAFT_COMPILED=1 quietly "$place/built/bin/pip" wheel --no-deps --wheel-dir "$place/built" .
     quietly auditwheel repair --wheel-dir dist "$place"/built/*.whl
     rm -r "$place/built"
 }

@@ -42,3 +42,9 @@ def test_runners_and_actions_are_not_retired(workflow: Path) -> None:
     for action, version in re.findall(r"uses: actions/(\S+)@v(\d+)", text):
         assert int(version) >= first_on_node_24[action]
     assert min(re.findall(r"runs-on: ubuntu-(\S+)", text)) >= "24.04"
+
+
+def test_a_release_needs_no_pip_outside_a_virtual_environment() -> None:
+    """The workflow's Python is Debian's, which has pip only there."""
+    for script in (ROOT / "packaging").rglob("*.sh"):
+        assert " -m pip " not in script.read_text(), script
