@@ -244,7 +244,7 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
         if reason.refusals:
             return ""  # they say it themselves
     # Without a quorum, members hold a request for longer than the default timeout.
-    if re.search("no leader|timeout|deadline exceeded|in time", texts):
+    if re.search("no leader|timeout|request timed out|deadline exceeded|in time", texts):
         options = words[: len(words) - len(parse(GLOBAL_FLAGS, words).arguments)]
         slow = "" if "no leader" in texts else "; if it has, raise --timeout and --total-timeout"
         line = _line([*options, "cluster-health"])

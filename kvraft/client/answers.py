@@ -168,6 +168,8 @@ def refusal(answer: Answer, route: str = "") -> EtcdError:
         message = f"status {answer.status}{_detail(answer.body)}"
         if answer.status == 404 and answer.body.startswith(b"404 page not found"):
             message += " (is the v2 API served there? etcd 3.4 needs --enable-v2)"
+        elif answer.status == 404:
+            message += " (check the endpoint's URL, including its path)"
     if route == "auth":
         return AuthError(0, message)
     if route == "members":

@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from kvraft.client.client import Client
+from kvraft.replica.replica import TIMED_OUT
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.exportfile import ExportHead, encode
 from tests.cli.conftest import Ran, closed_url, kvraftctl
@@ -157,3 +158,12 @@ def test_a_wrong_path_is_not_taken_for_an_empty_cluster(source, target):
     ):
         assert kvraftctl(*words)[:2] == (2, ""), words
     assert source.keys() == before
+    with Stub(lambda _: answer(404, "<html>not found</html>")) as proxy:
+        assert "including its path" in kvraftctl("--endpoints", proxy.url, "export").err
+
+
+def test_a_cluster_without_a_quorum_is_not_taken_for_a_missing_server():
+    with Stub(lambda _: answer(500, {"message": TIMED_OUT})) as survivor:
+        urls = f"{survivor.url},{closed_url()}"
+        ran = kvraftctl("--no-sync", "--endpoints", urls, "export", terminal=True)
+    assert "cluster-health` shows whether the cluster has a quorum" in ran.err
