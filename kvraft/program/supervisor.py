@@ -133,6 +133,12 @@ class Supervisor:
         return True
 
 
+def catch(numbers: Collection[int]) -> None:
+    """Have these signals written to the descriptor of `signal.set_wakeup_fd`, and nothing else."""
+    for number in numbers:
+        signal.signal(number, lambda *_: None)
+
+
 def exit_as(status: int) -> NoReturn:
     """Exit with a status of `Supervisor.poll`: shells and systemd tell signals from exit codes."""
     if status < 0:
@@ -223,7 +229,7 @@ class _Tree:
         wakeups, wakeup_writer = socket.socketpair()
         wakeup_writer.setblocking(False)
         signal.set_wakeup_fd(wakeup_writer.fileno(), warn_on_full_buffer=False)
-        signal.signal(signal.SIGCHLD, lambda *_: None)
+        catch([signal.SIGCHLD])
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
         sources = [wakeups, self._owner]
         while self._reap():
@@ -241,11 +247,7 @@ class _Tree:
         """False if the owner is gone."""
         match _receive(self._owner):
             case ["start", variables]:
-                signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, statuses are discarded
-                self._main = processtree.fork(lambda: self._command.execute(self._name, variables))
-                self._started_s = _now()
-                os.setsid()
-                self._report("started", self._main)
+                self._start(variables)
             case ["deadline", term_s, kill_s]:
                 if _now() < self._deadline_term_s:  # one that has passed is final
                     self._deadline_term_s, self._deadline_kill_s = term_s, kill_s
@@ -257,6 +259,23 @@ class _Tree:
             case _:
                 return False
         return True
+
+    def _start(self, variables: Mapping[str, str]) -> None:
+        """The command waits until a signal to the owner's group no longer reaches this process."""
+
+        def become() -> NoReturn:
+            os.close(gate_writer)
+            if not os.read(gate, 1):  # the supervisor was killed
+                os._exit(_CANNOT_RUN)
+            self._command.execute(self._name, variables)
+
+        gate, gate_writer = os.pipe()
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, statuses are discarded
+        self._main = processtree.fork(become)
+        self._started_s = _now()
+        os.setsid()
+        os.write(gate_writer, b".")
+        self._report("started", self._main)
 
     def _forward(self, number: int, group_signaled_s: float) -> None:
         # The owner may have been suspended before it could forward the signal that suspended it.

@@ -11,7 +11,9 @@ import contextlib
 import math
 import os
 import signal
+import socket
 from argparse import ArgumentTypeError
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvraft.client.claim import Claim
@@ -23,7 +25,7 @@ from kvraft.client.readmodifywrite import rewrite
 from kvraft.durations import parse_seconds
 from kvraft.program import processtree
 from kvraft.program.limits import DEADLINE_POLL_S, GRACE_S
-from kvraft.program.supervisor import FATAL, FORWARDED, Supervisor, exit_as
+from kvraft.program.supervisor import FATAL, FORWARDED, Supervisor, catch, exit_as
 from kvraft_cli.extracommand import Parser, Settings, Trouble, add_value, parse_key, say
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
@@ -88,6 +90,8 @@ def _ttl(text: str) -> int:
 
 async def run(context: Context, settings: Settings) -> int:
     """Returns the exit code, unless a signal has ended the command or the wait for the lock."""
+    if settings.name == "/":
+        raise Trouble("NAME is empty: give one such as `nightly`")
     with contextlib.closing(Supervisor(_NAME, settings.command, settings.kill_after)) as supervisor:
         async with context.client() as client:
             status = await _Job(context, settings, client, supervisor).run()
@@ -119,15 +123,9 @@ class _Job:
 
     async def run(self) -> int:
         """Returns an exit code, or a negated signal."""
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
-        assert task is not None
-        # uvloop does not accept a handler for this signal.
-        signal.signal(signal.SIGCHLD, lambda *_: loop.call_soon_threadsafe(self._reap))
-        for number in FATAL:
-            if signal.getsignal(number) != signal.SIG_IGN:
-                loop.add_signal_handler(number, self._interrupt, task, number)
         try:
-            return await self._run_locked()
+            with self._receiving_signals():
+                return await self._run_locked()
         except asyncio.CancelledError:
             self._say("interrupted")
             return -(self._interrupted_by or signal.SIGINT)  # asyncio handles it at first
@@ -140,8 +138,23 @@ class _Job:
                 f"cannot lock {self._lock.directory}: {error}; check --username and its password, "
                 f"or run {' and '.join(grants)}"
             ) from None
-        finally:
-            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+    @contextlib.contextmanager
+    def _receiving_signals(self) -> Iterator[None]:
+        """Not with `add_signal_handler`: uvloop rejects SIGCHLD, and reports some signals twice."""
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task is not None
+        numbers, writer = socket.socketpair()
+        with numbers, writer:
+            writer.setblocking(False)
+            before = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+            loop.add_reader(numbers, lambda: self._on_signal(numbers.recv(1)[0], task))
+            catch([signal.SIGCHLD, *(n for n in FATAL if signal.getsignal(n) != signal.SIG_IGN)])
+            try:
+                yield
+            finally:
+                loop.remove_reader(numbers)
+                signal.set_wakeup_fd(before)
 
     async def _run_locked(self) -> int:
         # The first check keeps machines that start together from queuing behind the one that runs.
@@ -193,8 +206,7 @@ class _Job:
     async def _run_command(self) -> int:
         lock, supervisor = self._lock, self._supervisor
         if self._update_deadline() > 0:
-            for number in FORWARDED:
-                asyncio.get_running_loop().add_signal_handler(number, supervisor.forward, number)
+            catch(FORWARDED)
             supervisor.start({"KVRAFT_FENCE": str(lock.fencing_index)})
             lost = asyncio.create_task(lock.lost.wait())
             lost.add_done_callback(lambda _: self._changed.set())
@@ -219,16 +231,16 @@ class _Job:
         self._supervisor.set_deadline(term_in_s, kill_in_s)
         return term_in_s
 
-    def _interrupt(self, task: asyncio.Task[int], number: int) -> None:
-        if not self._interrupted_by:  # a second signal must not cancel leaving the queue
+    def _on_signal(self, number: int, task: asyncio.Task[int]) -> None:
+        if number == signal.SIGCHLD:
+            with contextlib.suppress(ChildProcessError):
+                list(processtree.reap())  # pid 1 of a container inherits all orphans
+            self._changed.set()
+        elif self._supervisor.pid:
+            self._supervisor.forward(number)
+        elif not self._interrupted_by:  # a second signal must not cancel leaving the queue
             self._interrupted_by = number
             task.cancel()
-
-    def _reap(self) -> None:
-        """As pid 1 of a container, this process inherits all orphans."""
-        with contextlib.suppress(ChildProcessError):
-            list(processtree.reap())
-        self._changed.set()
 
     def _say(self, text: str) -> None:
         with contextlib.suppress(OSError):  # the terminal may be gone

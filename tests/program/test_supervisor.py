@@ -11,6 +11,7 @@ import termios
 import pytest
 
 from jepsen_like.procs.members import wait_until
+from kvraft.confd.child import survives
 from kvraft.program.processtree import descendants, is_alive, is_stopped, kill_all, parent, send
 from kvraft_cli.commands.lock import LOST
 from tests.cli.test_lock import Machines
@@ -41,6 +42,14 @@ input()
 supervisor.set_deadline(0.01, 0.02)
 sys.stdin.read()
 """
+# Runs a script under a supervisor that is slow to leave the process group.
+SLOW_SUPERVISOR = """\
+import os, sys, time
+from kvraft.program.supervisor import Supervisor
+os.setsid = lambda setsid=os.setsid: (time.sleep(0.2), setsid())
+Supervisor("owner", [b"sh", b"-c", sys.argv[1].encode()], 1000).start({})
+sys.stdin.read()
+"""
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
@@ -60,7 +69,8 @@ def script(machines, text, *flags, **options):
 
 
 def listener(machines, **options):
-    process = machines.lock("x", "--", sys.executable, "-ISc", LISTENER, **options)
+    words = ("--kill-after", "1d", "x", "--", sys.executable, "-ISc", LISTENER)
+    process = machines.lock(*words, **options)
     return process, int(process.stdout.readline())
 
 
@@ -100,6 +110,14 @@ def test_no_process_survives_a_killed_wrapper(machines, victim):
     os.kill(pids[victim], signal.SIGKILL)
     wait_until("the daemon is gone", lambda: not is_alive(daemon))
     assert process.wait() == -signal.SIGKILL
+
+
+def test_the_command_starts_after_the_supervisor_has_left_the_group():
+    """Otherwise SIGKILL to the group would kill the supervisor, and a daemon would survive."""
+    words = [sys.executable, "-c", SLOW_SUPERVISOR, "echo $PPID; exec sleep 1000"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
+        supervisor = int(owner.stdout.readline())
+        assert os.getpgid(supervisor) == supervisor
 
 
 @AS_ROOT
@@ -144,6 +162,16 @@ def test_each_signal_arrives_once(machines):
             assert received(process) == []
 
 
+def test_signals_in_quick_succession_are_not_repeated(machines):
+    process, _ = listener(machines)
+    for _ in range(500):
+        process.send_signal(signal.SIGRTMIN)
+        process.send_signal(signal.SIGRTMIN + 1)
+        got = {int(process.stdout.readline()) for _ in range(2)}
+        assert got == {signal.SIGRTMIN, signal.SIGRTMIN + 1}
+    assert received(process) == []
+
+
 def test_the_command_has_the_terminal(machines):
     keyboard, terminal = os.openpty()
     process, command = listener(
@@ -176,6 +204,7 @@ def test_the_wrapper_is_suspended_and_resumed_with_its_command(machines):
         kill(process.pid, signal.SIGCONT)
         print("runs", file=process.stdin, flush=True)
         assert process.stdout.readline() == "runs\n"
+        wait_until("the handler is back", lambda: survives(process.pid, signal.SIGTSTP))
     assert process.communicate() == ("", "")
 
 
