@@ -22,6 +22,7 @@ from kvraft.client.errors import (
     DidNotHappen,
     KeyExists,
     KeyNotFound,
+    NotADirectory,
     OutcomeUnknown,
     ReadFailed,
 )
@@ -157,7 +158,8 @@ class _ClaimedKey:
         except KeyExists:
             found = await self._operations.get(self.key, quorum=True)
             left_s = 0
-            if not self._is_ours(found.node):
+            # A directory has no holder to wait for; the swap raises NotAFile.
+            if not found.node.dir and not self._is_ours(found.node):
                 if not replace or not self._outranks(found.value or ""):
                     return found
                 # Its holder believes in it until its TTL would have ended.
@@ -196,7 +198,7 @@ class _ClaimedKey:
                         self.key, prev_index=node.modified_index
                     )
                 return
-            except KeyNotFound:
+            except (KeyNotFound, NotADirectory):
                 return
             except (CompareFailed, DidNotHappen, OutcomeUnknown, ReadFailed):
                 await asyncio.sleep(QUEUE_PAUSE_S)

@@ -110,10 +110,10 @@ def test_with_a_real_etcd(tmp_path):
 def test_the_second_starts_a_ttl_after_the_first_was_killed(machines, kvraft_server):
     first = machines.lasting("--ttl", "1000")
     second = machines.lock("--ttl", "5000", "x", "--", "echo", "then")
-    machines.wait_places(2)
+    held, _ = machines.wait_places(2)
     first.kill()
     assert first.communicate()[0] == "told to end\n"  # the command does not go on without the lock
-    assert len(machines.places()) == 2
+    assert machines.places()[0] == held
     kvraft_server.advance(1001)
     assert second.communicate() == ("then\n", "")
 
@@ -180,6 +180,14 @@ def test_the_same_claim_twice_runs_once(machines):
     assert machines.client.get("/x").value == "host-1"
 
 
+@pytest.mark.parametrize(("key", "cause"), [("/x", "Not a file"), ("/x/y/z", "Not a directory")])
+def test_a_key_that_cannot_be_claimed_is_an_error(machines, key, cause):
+    machines.client.set("/x/y", "")
+    process = machines.lock("--try", "--claim", "host-1", key, "--", "echo", "no")
+    (error,) = process.communicate()[1].splitlines()
+    assert (process.returncode, cause in error) == (2, True)
+
+
 def test_the_interval_is_checked_once_the_lock_is_held(machines, kvraft_server):
     first = machines.lasting("--ttl", "1d")
     for count in (1, 2):
@@ -242,6 +250,11 @@ def test_the_signal_that_ends_a_command(machines):
 def test_bad_arguments(words, problem):
     ran = kvraftctl("--endpoints", closed_url(), "lock", *words.split())
     assert ran == (2, "", f"kvraftctl lock: {problem}\nsee: kvraftctl lock --help\n")
+
+
+def test_an_empty_name():
+    code, _, error = finished("--endpoints", closed_url(), "lock", "", "--", "true")
+    assert (code, error) == (2, b"kvraftctl lock: NAME is empty: give one such as `nightly`\n")
 
 
 def test_no_server():
