@@ -22,9 +22,12 @@ from kvraft.confd.lines import log
 
 # Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
 _PLAIN_WORDS: Final = r"""(?:[\w @%+=:,./-]|'[^']*'|"[^"$`\\]*")+"""
-_LITERAL: Final = r"""(?s)\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\([^()]*\)+|[<>]&|>\|"""
+_EXPANSION: Final = r"\\.|`[^`]*`|\$\([^()]*\)+|\$\{[^{}]*\}"
+_LITERAL: Final = rf"""(?s){_EXPANSION}|'[^']*'|"(?:{_EXPANSION}|[^"])*+"|[<>]&|>\|"""
+_COMMENT: Final = r"(?<!\S)#[^\n]*"
 _OPERATOR: Final = r"[;&|(\n]"
 _ASSIGNMENTS: Final = r"^(?:[A-Za-z_]\w*=\S*\s+)*"
+_BUILTIN: Final = r"(?:exec|eval|command|exit|[.!])\s"  # `exec` cannot run these
 _SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"  # as in /proc/PID/cmdline
 
 
@@ -57,11 +60,10 @@ class Child:
 
         `next_signal` waits for a signal that has a handler.
         """
-        from kvraft.program.supervisor import FORWARDED
+        from kvraft.program.supervisor import FORWARDED, catch
 
         log.info("Starting %s", self._command)
-        for number in (*FORWARDED, signal.SIGCHLD):
-            signal.signal(number, lambda *_: None)
+        catch([*FORWARDED, signal.SIGCHLD])
         with self._lock:
             self._supervisor.start({})
         while (status := self._supervisor.poll()) is None:
@@ -79,10 +81,11 @@ def arguments(command: str) -> list[str]:
     one, because a shell changes the environment and the signal mask.
     """
     command = command.strip()
-    masked = re.sub(_LITERAL, lambda found: "-" * len(found[0]), command)
-    if re.search(_OPERATOR, masked) or re.match(rf"{_ASSIGNMENTS}exec\s", masked):
-        return [SHELL, "-c", command]
+    masked = re.sub(f"{_LITERAL}|{_COMMENT}", lambda found: "-" * len(found[0]), command)
     start = len(re.findall(_ASSIGNMENTS, masked)[0])
+    nested = "${" in masked[:start]  # the end of the assignments is not known then
+    if nested or re.search(_OPERATOR, masked) or re.match(_BUILTIN, masked[start:]):
+        return [SHELL, "-c", command]
     if not start and re.fullmatch(_PLAIN_WORDS, command):
         return shlex.split(command)
     return [SHELL, "-c", f"{command[:start]}exec {command[start:]}"]

@@ -149,6 +149,10 @@ def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
         ("A='1; 2' B=$(echo 3) sh -c 'printf \"$A$B\"'", "1; 23"),
         ("printenv dotted.name", "kept\n"),
         ("cat", "input"),
+        ("A=${UNSET:-${UNSET} 2} printenv A", " 2\n"),
+        ("printf a # it's one\nprintf b # that's two", "ab"),
+        ("eval 'printf a; printf b'", "ab"),
+        (". /dev/null", ""),
     ],
 )
 def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output):
@@ -195,6 +199,8 @@ def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
         ("serve $A 2>&1", "exec serve $A 2>&1"),
         ("A='1 2' serve 'x;' a\\&b", "A='1 2' exec serve 'x;' a\\&b"),
         ("A=1 exec serve", "A=1 exec serve"),
+        ("A=${A:--x -y} serve # a; b", "A=${A:--x -y} exec serve # a; b"),
+        ('A="$(cat "a b")" serve', 'A="$(cat "a b")" exec serve'),
     ],
 )
 def test_a_single_command_replaces_its_shell(command, line):
