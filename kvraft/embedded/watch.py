@@ -59,6 +59,9 @@ class NodeWatch:
         self._waiting: asyncio.Future[None] | None = None
         self._closed = False
 
+    def __repr__(self) -> str:
+        return f"<NodeWatch {self._key}{', closed' if self._closed else ''}>"
+
     @property
     def index(self) -> int:
         """Every change up to this index has been yielded; 0 before the watch has begun."""

@@ -28,6 +28,13 @@ async def write(node: Node, key: str, count: int) -> list[int]:
     return [result.etcd_index for result in results]
 
 
+async def test_a_watch_shows_its_key() -> None:
+    async with Node() as node:
+        async with node.watch("/a") as events:
+            assert repr(events) == "<NodeWatch /a>"
+        assert repr(events) == "<NodeWatch /a, closed>"
+
+
 async def test_each_change_is_told_once_and_in_order() -> None:
     async with Node() as node, node.watch("/a", recursive=True) as events:
         indices = await write(node, "/a/b", 3)
