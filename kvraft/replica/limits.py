@@ -32,6 +32,7 @@ PURGE_INTERVAL_S: Final = 30  # how often old files are looked for; as etcd 2.3
 # --- observability -----------------------------------------------------------------------
 CLOCK_DIFFERENCE_S: Final = 1.0  # between members, to be warned of (as etcd 2.3)
 CLOCK_SKEW_S: Final = 0.25  # clocks that are kept right differ by less, messages are late by less
+LOG_TIME_MIN_LAG_S: Final = 0.05  # a restart drops a smaller lag, so that jitter does not add up
 LOG_TIME_LAG_S: Final = 30.0  # longer than messages are late; beyond it the wall clock was wrong
 
 # --- membership --------------------------------------------------------------------------

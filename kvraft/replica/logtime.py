@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 _WRONG_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
 _SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
+_MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
 _PACE = 50  # it goes at most a fiftieth slower or faster than the clock: no TTL is off by 3 %
 
@@ -42,8 +43,7 @@ class LogTime:
         self._clock = clock
         self._monotonic_ns = clock.monotonic_ns()
         self._stamp_ns = last_stamp_ns
-        # Clocks differ by less anyway, and only a wrong clock by more.
-        known_lag_ns = lag_ns if _SKEW_NS < lag_ns <= _MAX_LAG_NS else 0
+        known_lag_ns = lag_ns if _MIN_LAG_NS < lag_ns <= _MAX_LAG_NS else 0
         self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
         self._term = 0  # whose leader's time this is; 0: it rests on the wall clock
         self._slow = False

@@ -67,9 +67,13 @@ def test_a_wall_clock_that_was_set_may_be_right_or_wrong(set_ns: int, lag_ns: in
     assert behind.lag_ns() == lag_ns
 
 
-@pytest.mark.parametrize("lag_ns", [SECOND // 5, HOUR])
+@pytest.mark.parametrize("lag_ns", [SECOND // 20, HOUR])
 def test_clocks_that_differ_a_little_or_by_hours_say_nothing_of_a_lag(lag_ns: int) -> None:
     assert LogTime(ManualClock(BOOT + SECOND), BOOT, lag_ns).now_ns() == BOOT + SECOND
+
+
+def test_a_small_lag_does_not_add_to_the_clock_error_of_a_restart() -> None:
+    assert LogTime(ManualClock(BOOT + SECOND), BOOT, SECOND // 5).now_ns() == BOOT + SECOND * 4 // 5
 
 
 def test_the_first_word_of_a_leader_replaces_the_wall_clock() -> None:
