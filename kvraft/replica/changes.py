@@ -351,6 +351,7 @@ class LeaderChanges:
         if not self.queue:
             self._promote()
         elif self.queue[0].held:
+            self._promote()  # retries of an unsafe change can keep the queue occupied indefinitely
             self.queue[0].held = False
             self.queue[0].patience -= 1
 

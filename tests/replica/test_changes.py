@@ -102,6 +102,20 @@ def test_a_new_member_votes_once_it_has_caught_up() -> None:
     assert cluster[1].store.digest() == new.store.digest()
 
 
+def test_retries_of_an_unsafe_change_do_not_block_a_promotion(cluster: Cluster) -> None:
+    member = added_after(cluster, cluster.add(1, NEW))
+    cluster.isolate(3)
+    cluster.tick(ELECTION_TICKS)
+    cluster.join(member, "new")
+    for _ in range(ELECTION_TICKS):
+        cluster.add(1, "http://127.0.0.1:7778")
+        cluster.remove(1, 2)
+        cluster.tick()
+        if member in cluster[1].core.membership.voters:
+            break
+    assert member in cluster[1].core.membership.voters
+
+
 def test_a_learner_serves_like_any_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = led_by_one(1)
     member = added_learner(cluster, monkeypatch)
