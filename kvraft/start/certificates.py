@@ -90,7 +90,10 @@ def proxy_peer_port(settings: ServerSettings) -> tuple[str, ...]:
 
 
 def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iterator[str]:
-    """Who else an https peer port accepts: it identifies peers only by the CA of a certificate."""
+    """Who else a peer port with TLS files accepts: it identifies peers only by their CA."""
+    plain = [url for url in settings.listen_peer_urls if url.startswith("http:")]
+    if plain and settings.proxy == "observe" and settings.peer_tls.cert_file:
+        yield f"Anyone who reaches {plain[0]} can copy all keys: use https in --listen-peer-urls."
     secure = [url for url in settings.listen_peer_urls if url.startswith("https:")]
     if not secure:
         return

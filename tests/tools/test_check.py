@@ -270,6 +270,7 @@ def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
     found = _examine(place, *words, "--listen-peer-urls", place.peer)
     _the(Severity.WARNING, found, f"The scheme of peer url {place.peer} is http")
     _the(Severity.OK, found, f"{place.peer} can be listened at")
+    assert place.peer in _the(Severity.WARNING, found, "copy all keys")
 
 
 def test_a_proxy_that_lends_its_certificate(place):
