@@ -87,6 +87,7 @@ class Feeds:
     ) -> None:
         """`max_feeds`: so many may follow at one time. `soon`: runs a call in the next turn."""
         self.distance = 0  # from the members: that of an observer is one more than its source's
+        self.proven = True  # False: the source may be stale, so an observer may be ahead of it
         self._replica = replica
         self._max_feeds = max_feeds
         self._led_term = 0  # the latest one whose leader was known during a call
@@ -228,7 +229,7 @@ class Feeds:
         replica = self._replica
         index, term = feed.position
         if index > replica.applied_index:
-            if replica.current_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
+            if self.proven and replica.current_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
                 feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
             return
         checksums = {feed.unverified, log_checksum(replica, index)}

@@ -70,7 +70,7 @@ class SourceFrames:
             self._message, self._restorer = frame, Restorer()
             return
         if type(frame) is Heartbeat and not self._verifies:
-            state.confirm(self._now_ns())  # such a source provides no better evidence
+            state.confirm(self._now_ns(), proven=False)
         state.receive(frame)
 
     def _take_notice(self, notice: Notice) -> None:

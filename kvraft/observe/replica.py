@@ -98,11 +98,16 @@ class ObservedState:
     def is_healthy(self) -> bool:
         return self.accepting() and self.behind_s() < SOURCE_SILENCE_S
 
-    def confirm(self, current_ns: int) -> None:
-        """This copy has all that was committed at this time of its clock."""
+    def confirm(self, current_ns: int, *, proven: bool = True) -> None:
+        """This copy has all that was committed at this time of its clock.
+
+        `proven`: False if that is only assumed, because the source is of release 0.3.0.
+        """
         if current_ns > self.replica.current_ns:
             self.replica.current_ns = current_ns
             self.confirmed = True
+            if self.feeds is not None:
+                self.feeds.proven = proven
 
     def verification(self, *, last_resort: bool = False) -> tuple[int, int]:
         """The log checksum and the clock, for the request to a source.
@@ -145,7 +150,7 @@ class ObservedState:
         """Go on from a snapshot. Raises ClusterReplaced."""
         meta, replica = message.meta, self.replica
         went_back = store.index < replica.store.index or meta.term < replica.applied_term
-        if meta.index >= replica.applied_index and went_back:
+        if meta.index >= replica.applied_index and (went_back or store.contradicts(replica.store)):
             raise ClusterReplaced.at(meta.index, replica.applied_index)
         if meta.index == replica.applied_index:
             replica.reload(meta, store)

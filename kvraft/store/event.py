@@ -70,6 +70,11 @@ class Event:
         """Whether this is the end of a directory, and with it of all that was below."""
         return self.node is None and type(self.prev) is not File
 
+    def identity(self) -> tuple[int, bytes, bytes, bytes]:
+        """What changed, for comparisons; cheaper than the document."""
+        node = self.node
+        return self.index, self.action, self.path, node.value if type(node) is File else b""
+
     def body(self) -> bytes:
         """The JSON document, newline included."""
         body = self._body

@@ -270,6 +270,12 @@ class Store:
         """The watchers that got events or were closed since the last call."""
         return self.hub.take_woken()
 
+    def contradicts(self, old: Store) -> bool:
+        """Whether the two stores remember different events for the same index."""
+        first = max(store._history.oldest(store.index) for store in (self, old))
+        own, others = (store._history.since(first, store.index) for store in (self, old))
+        return any(a.identity() != b.identity() for a, b in zip(own, others, strict=False))
+
     def take_over(self, old: Store) -> None:
         """Take over the watchers of a store that this one replaces, after a received snapshot.
 

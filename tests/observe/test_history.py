@@ -8,10 +8,12 @@ from kvraft.observe.feeds import Feed, Feeds
 from kvraft.observe.frames import SourceFrames
 from kvraft.observe.history import UNKNOWN, log_checksum
 from kvraft.observe.limits import AHEAD_MARGIN_S, CLOCK_INTERVAL_S, SOURCE_SILENCE_S
-from kvraft.observe.notices import frame_from_wire
+from kvraft.observe.notices import FRAME_NUMBERS, frame_from_wire
 from kvraft.observe.replica import ClusterReplaced, ObservedState
-from kvraft.raft.message import MalformedMessage
+from kvraft.raft.message import Heartbeat, MalformedMessage
+from kvraft.store.limits import HISTORY_EVENTS
 from kvraft.store.request import Op, Request
+from kvraft.transport.codec import FrameEncoder
 from tests.observe.sources import Member, Turns, assert_same, follow, observed
 
 Source = Member | ObservedState
@@ -109,15 +111,27 @@ def test_a_replaced_history_is_detected(values: str, term: int, level: int) -> N
     assert state.replica.store.digest() == digest
 
 
-@pytest.mark.parametrize("values", ["xyz", "xyzzy"])
-def test_a_history_that_cannot_be_verified_is_reloaded(values: str) -> None:
+@pytest.mark.parametrize("values", ["xyz", "xbc", "xyzzy"])
+def test_a_snapshot_with_other_events_is_of_another_history(values: str) -> None:
+    """After a reload, watchers would continue with these events and miss the replacement."""
     site = Site()
-    old, state, below = site.member("abc"), site.observer(), site.observer()
+    state, member = site.copy_of(site.member("abc")), site.member(values)
+    member.forget_log()
+    Link(member, state)
+    with pytest.raises(ClusterReplaced):
+        site.run(0.3)
+
+
+@pytest.mark.parametrize("later", ["", "zy"])
+def test_a_history_that_cannot_be_verified_is_reloaded(later: str) -> None:
+    site = Site()
+    same_events = "." * HISTORY_EVENTS
+    old, state, below = site.member("abc" + same_events), site.observer(), site.observer()
     source, lower = Link(old, state), Link(state, below)
     site.run(0.2)
     assert_same(below, old)
     source.abort()
-    member = site.member(values)
+    member = site.member("xyz" + same_events + later)
     member.forget_log()
     assert log_checksum(member.replica, state.replica.applied_index) == UNKNOWN
     Link(member, state)
@@ -160,6 +174,22 @@ def test_a_source_without_a_quorum_neither_rejects_nor_confirms_an_observer() ->
     site.run(SOURCE_SILENCE_S + 0.2)
     assert not state.is_healthy()
     assert link.aborted
+
+
+def test_an_observer_below_a_stale_member_of_an_earlier_release_rejects_nobody() -> None:
+    site = Site()
+    member, lagging = site.member("abc"), site.observer()
+    member.feeds.end(follow(member, lagging))
+    member.put("/missed", "1")
+    ahead = site.copy_of(member)
+    Link(lagging, ahead)
+    term = member.replica.core.term
+    heartbeat = FrameEncoder(FRAME_NUMBERS).encode([Heartbeat(1, 2, term, 0, 0, 0)])
+    for _ in range(AHEAD_MARGIN_S + SOURCE_SILENCE_S):
+        site.run(1)
+        SourceFrames(lagging).feed(heartbeat)
+    assert lagging.is_healthy(), "it cannot know better"
+    assert not ahead.is_healthy()
 
 
 def test_a_member_that_cannot_apply_is_stale_at_every_level() -> None:
