@@ -47,7 +47,8 @@ SLOW_SUPERVISOR = """\
 import os, sys, time
 from kvraft.program.supervisor import Supervisor
 os.setsid = lambda setsid=os.setsid: (time.sleep(0.2), setsid())
-Supervisor("owner", [b"sh", b"-c", sys.argv[1].encode()], 1000).start({})
+supervisor = Supervisor("owner", [b"sh", b"-c", sys.argv[1].encode()], 1000)
+supervisor.start({})
 sys.stdin.read()
 """
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
