@@ -12,6 +12,7 @@ from tests.integration.test_proxy import initial
 from tests.proxy.observer.test_main import followed, is_healthy, put, value_of
 
 FIRST_RELEASE_WITH_OBSERVERS = "59d648a2"
+NO_REFRESH = "--proxy-refresh-interval=3600000"  # so that only the observer can notice a change
 
 
 @contextmanager
@@ -48,7 +49,7 @@ def test_it_exits_after_a_new_bootstrap_with_the_same_flags(tmp_path):
 def test_it_exits_for_another_cluster_though_other_members_are_down(tmp_path):
     with Cluster(KVRAFT, 2, tmp_path) as cluster:
         first, second = cluster.start().members
-        with observing(tmp_path, initial(cluster)) as observer:
+        with observing(tmp_path, initial(cluster), NO_REFRESH) as observer:
             second.kill()
             first.initial_cluster = f"{first.name}={first.peer_url}"
             bootstrap_again(first, "--initial-cluster-token=restored")
@@ -62,8 +63,7 @@ def test_it_learns_new_members_from_the_log(tmp_path):
         old.initial_cluster = f"{old.name}={old.peer_url}"
         old.start()
         old.wait_ready()
-        never = "--proxy-refresh-interval=3600000"
-        with observing(tmp_path, old.initial_cluster, never) as observer:
+        with observing(tmp_path, old.initial_cluster, NO_REFRESH) as observer:
             new.initial_cluster = ""
             new.extra_flags = (f"--join={old.client_url}",)
             new.initial_cluster_state = "existing"
