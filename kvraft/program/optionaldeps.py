@@ -30,8 +30,9 @@ def missing(package: str, purpose: str) -> str:
     It names the library, not the extra: kvraft is on no package index.
     """
     import shlex
-    from importlib.util import find_spec
+    from importlib.machinery import PathFinder
 
     python, distribution = shlex.quote(sys.executable), _DISTRIBUTIONS.get(package, package)
-    pip = f"{python} -m pip install" if find_spec("pip") else f"uv pip install --python {python}"
+    has_pip = PathFinder.find_spec("pip")  # setuptools' import hook warns if it is asked for pip
+    pip = f"{python} -m pip install" if has_pip else f"uv pip install --python {python}"
     return f"{purpose} needs {package}, which is missing: {pip} {distribution}"
