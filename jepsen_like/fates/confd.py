@@ -175,7 +175,7 @@ class ConfdTrial:
 
     # --- the commands of the resource -----------------------------------------------------------
 
-    def check(self, text: str, src: str, dest: str, timeout_s: float | None) -> None:
+    def check(self, text: str, src: str, dest: str, timeout_s: float | None, name: str) -> None:
         self._command("check")
         if Path(src).read_text() not in self._indexes:
             self.wrong.append("a file that is no whole one was to be checked")
