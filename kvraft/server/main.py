@@ -65,7 +65,11 @@ def _serve(words: list[str]) -> NoReturn:
     if outcome.check:
         from kvraft.tools import check
 
-        sys.exit(check.run(outcome, sys.stdout))
+        try:
+            sys.exit(check.run(outcome, sys.stdout))
+        except BrokenPipeError:  # as in `| head`; the flush at exit must not fail again
+            del sys.stdout
+            sys.exit(1)
     logs.configure(outcome.log_level, outcome.log_package_levels, formatter=formatter)
     logs.emit(outcome.lines)
     log = logs.logger("etcdmain")

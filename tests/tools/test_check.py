@@ -7,6 +7,8 @@ import os
 import re
 import resource
 import socket
+import subprocess
+import sys
 import time
 from dataclasses import dataclass
 from itertools import count
@@ -105,6 +107,17 @@ def test_the_report(place):
     assert check.run(place.settings("--initial-cluster", "b=http://127.0.0.1:1"), out) == 1
     assert "error    couldn't find local name" in out.getvalue()
     assert out.getvalue().endswith("It would not start: 1 error.\n")
+
+
+def test_a_closed_pipe_causes_no_traceback(place):
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as out:
+        words = [sys.executable, "-m", "kvraft", "--check", f"--data-dir={place.data}"]
+        words += [f"--listen-peer-urls={place.peer}", f"--listen-client-urls={place.client}"]
+        words += [f"--advertise-client-urls={place.client}"]
+        ran = subprocess.run(words, stdout=out, stderr=subprocess.PIPE, check=False)
+    assert (ran.returncode, ran.stderr) == (1, b"")
 
 
 def test_colours_and_counts():
