@@ -137,9 +137,9 @@ class ObserverServer(ProxyServer):
 
     def status(self) -> str:
         source = self.following.search.url
-        return (
-            f"answering reads, following {source}" if source else "looking for a member to follow"
-        )
+        if not source:
+            return "looking for a member to follow"
+        return f"{'answering reads' if self.ready() else 'catching up'}, following {source}"
 
     async def stop(self) -> None:
         await self._stop_following()
