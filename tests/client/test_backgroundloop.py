@@ -118,6 +118,9 @@ def test_interpreter_shutdown(url: str, root: str, tmp_path: Path) -> None:
         client, node = kvraft.SyncClient(url), kvraft.SyncNode(data)
         lock = client.claim(root + "/claim", "me").acquire()
         client.set(root + "/large", "1" + " " * 100_000)
+        starts_late = sys.version_info[:2] != (3, 12)  # 3.12 starts no threads at exit
+        if not starts_late:
+            node.start()
 
         async def read():
             async with kvraft.Client(url) as own:
@@ -126,7 +129,8 @@ def test_interpreter_shutdown(url: str, root: str, tmp_path: Path) -> None:
         def work():
             threading.main_thread().join()
             client.mapping(root)["a"] = 2
-            node.start()
+            if starts_late:
+                node.start()
             print(int(client.get(root + "/large").value), asyncio.run(read()), node.health())
 
         threading.Thread(target=work).start()
