@@ -29,6 +29,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Self
 
@@ -453,11 +454,13 @@ class Watch:
 
 async def parse_result(answer: Answer) -> Result:
     """`answers.result_of`; in a thread for a large body, so that the event loop keeps running."""
-    if len(answer.body) > PARSE_INLINE_BYTES:
+    # Python shuts its thread pools down once the main thread has ended. On 3.12 even the attempt
+    # would make the caller's `asyncio.run` fail, because closing the pool needs a new thread.
+    if len(answer.body) > PARSE_INLINE_BYTES and threading.main_thread().is_alive():
         try:
             parsing = asyncio.get_running_loop().run_in_executor(None, answers.result_of, answer)
         except RuntimeError:
-            pass  # Python shuts its thread pools down once the main thread has ended
+            pass  # the main thread is just ending
         else:
             return await parsing
     return answers.result_of(answer)
