@@ -16,7 +16,7 @@ _UNITS_S: Final = {
     "h": 3600,
     "d": 86400,
 }
-_MAX_S: Final = (1 << 63) / 1e9  # Go's limit, 292 years; TTLs are stored as 64-bit nanoseconds
+MAX_DURATION_S: Final = (1 << 63) / 1e9  # Go's limit: 64-bit nanoseconds, or 292 years
 
 
 def parse_seconds(text: str, unit: str = "s") -> float:
@@ -31,7 +31,7 @@ def parse_seconds(text: str, unit: str = "s") -> float:
             seconds = read_duration(text.removeprefix("+"))
         except ValueError:
             seconds = -1
-    if not 0 <= seconds <= _MAX_S:
+    if not 0 <= seconds <= MAX_DURATION_S:
         raise ValueError("expected a duration such as 500ms, 30s, 1h30m or 1d")
     return seconds
 

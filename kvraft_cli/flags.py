@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from kvraft.durations import parse_seconds, parse_whole, read_duration
+from kvraft.durations import MAX_DURATION_S, parse_seconds, parse_whole, read_duration
 
 Value = bool | int | float | str | list[str]
 Kind = Callable[[str], Value]
@@ -20,7 +20,6 @@ _TRUE: Final = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 _INT: Final = r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)"
 _INT64: Final = 1 << 63
-_MAX_DURATION_S: Final = _INT64 / 1e9
 
 
 class Flag(NamedTuple):
@@ -97,7 +96,7 @@ def parse_duration(text: str) -> float:
         total = read_duration(text[1:] if text[:1] in ("+", "-") else text)
     except ValueError:
         total = float("inf")  # `math` takes longer to load than all this
-    if total > _MAX_DURATION_S:
+    if total > MAX_DURATION_S:
         raise ValueError(f"no duration: {text}")
     return -total if text[0] == "-" else total
 

@@ -114,7 +114,7 @@ class FleetSettings(NamedTuple):
     @property
     def ttl(self) -> int:
         """The seconds of `agent_ttl`."""
-        return int(parse_seconds(self.agent_ttl))
+        return int(read_duration(self.agent_ttl))
 
     @property
     def access(self) -> StoreAccess:
