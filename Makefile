@@ -24,7 +24,7 @@ JOBS ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) * 2 )))
 EDITABLE := --config-settings editable_mode=compat -e
 # The tests of what differs most between versions of Python also run on these, where they are installed.
 PYTHONS ?= 3.12 3.13 3.14
-BY_PYTHON := tests/transport tests/api tests/client tests/embedded
+BY_PYTHON := tests/server/transport tests/server/api tests/client tests/embedded
 # The compiled build: the whole package with its library. PYTHONSAFEPATH keeps the source out of its way.
 COMPILED := build/compiled
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
@@ -32,8 +32,8 @@ ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
 CORE := build/core
 # These tests also run on the compiled build, and so many runs of the simulator.
 COMPILED_RUNS := 20
-ON_BOTH := tests/raft tests/store tests/replica tests/embedded/test_odd_values.py \
-           tests/conformance/test_keys.py tests/conformance/test_admin.py
+ON_BOTH := tests/core/raft tests/core/store tests/core/replica tests/embedded/test_odd_values.py \
+           tests/system/conformance/test_keys.py tests/system/conformance/test_admin.py
 # Further arguments for pytest, the benchmarks, the fault tests ...
 ARGS ?=
 # The tests start thousands of processes: each would compile anew what it needs of tests and harness.
@@ -101,7 +101,7 @@ check: lint ## after an edit: linter, types, and the tests of what differs from 
 	@$(MAKE) --no-print-directory -j2 types touched
 
 touched: $(READY)
-	@tests=$$($(BIN)/python -m tests.touched) && echo "--- pytest $$tests" \
+	@tests=$$($(BIN)/python -m tests.support.touched) && echo "--- pytest $$tests" \
 	    && $(BIN)/pytest -q -n $(JOBS) --dist worksteal $$tests $(ARGS)
 
 lint: $(READY)
@@ -121,13 +121,13 @@ unit: $(READY)
 	@$(BIN)/pytest -q -n $(JOBS) --dist worksteal $(ARGS)
 
 scenarios: $(READY) ## the written Raft scenarios
-	$(BIN)/pytest -q tests/raft/test_scenarios.py $(ARGS)
+	$(BIN)/pytest -q tests/core/raft/test_scenarios.py $(ARGS)
 
 conformance: $(READY) ## replay the recorded cases against kvraft
-	$(BIN)/pytest -q -n $(JOBS) tests/conformance $(ARGS)
+	$(BIN)/pytest -q -n $(JOBS) tests/system/conformance $(ARGS)
 
 integration: $(READY) ## real processes, driven from outside
-	$(BIN)/pytest -q -n $(JOBS) --dist worksteal tests/integration $(ARGS)
+	$(BIN)/pytest -q -n $(JOBS) --dist worksteal tests/system/integration $(ARGS)
 
 examples: $(READY) ## run the manual's examples (ARGS=--update: renew what they show)
 	$(BIN)/python -m tests.docs $(ARGS)
@@ -161,8 +161,8 @@ lowest: ## the same tests with the lowest versions of everything that setup.cfg 
 	@sed -nE 's/^    ([a-z_]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
 	@$(VENV)-lowest/bin/python -m pip install --quiet --disable-pip-version-check \
 	    -c $(VENV)-lowest/lowest.txt $(EDITABLE) '.[dev]'
-	@$(VENV)-lowest/bin/pytest -q -n $(JOBS) --dist worksteal $(BY_PYTHON) tests/discovery \
-	    tests/proxy $(ARGS)
+	@$(VENV)-lowest/bin/pytest -q -n $(JOBS) --dist worksteal $(BY_PYTHON) tests/server/discovery \
+	    tests/server/proxy $(ARGS)
 
 # Where there is no C compiler, only the plain build can be tested.
 core:
@@ -171,7 +171,7 @@ core:
 
 # Beside the other tests: what it prints comes at its end.
 on-core: $(CORE)/.ready
-	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(CORE) nice $(BIN)/python -m pytest -q tests/raft tests/store \
+	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(CORE) nice $(BIN)/python -m pytest -q tests/core/raft tests/core/store \
 	    tests/embedded/test_odd_values.py >$(CORE).log 2>&1 || { cat $(CORE).log; exit 1; }
 	@echo "--- pytest on the compiled core: $$(tail -n 1 $(CORE).log)"
 
@@ -189,7 +189,7 @@ compiled: library ## core, store, replica and the simulator on the compiled buil
 
 cover: $(READY) ## the tests with coverage
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -q --ignore tests/integration --ignore tests/conformance $(ARGS)
+	$(BIN)/coverage run -m pytest -q --ignore tests/system/integration --ignore tests/system/conformance $(ARGS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html --quiet
@@ -225,13 +225,13 @@ upgrades: $(READY) ## from released packages to those of today, member by member
 ##@ Beside a real etcd (Debian: etcd-server, etcd-client), and how fast
 
 etcdctl-diff: $(READY) ## Debian's etcdctl on kvraft and on a real etcd: what differs
-	@$(BIN)/pytest -q --slow tests/sidebyside/test_etcdctl_diff.py $(ARGS)
+	@$(BIN)/pytest -q --slow tests/system/sidebyside/test_etcdctl_diff.py $(ARGS)
 
 control: $(READY) ## the harness on a real etcd and on kvraft: stale reads have to be found on both; 3 minutes
 	@$(BIN)/python -m jepsen_like control $(ARGS)
 
 story: $(READY) ## a guide from its first line to its last, on five hosts; ARGS='--kill 10': one of them dies
-	@$(BIN)/python -m tests.lab.story $(ARGS)
+	@$(BIN)/python -m tests.tools.lab.story $(ARGS)
 
 migrate: $(READY) ## move from a real etcd to kvraft under load, compare; 2 minutes (needs etcd-server)
 	$(BIN)/python -m jepsen_like migrate $(ARGS)

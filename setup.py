@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
@@ -20,25 +21,35 @@ from typing import Final
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
 
 # A link to a file of the repository leads nowhere on a package index, which gets its name instead.
 LINK: Final = re.compile(r"\[([^\]]+)\]\((?!\w+://)([^)#]+)[^)]*\)")
 
 WANTED: Final = os.environ.get("KVRAFT_COMPILED") in ("1", "core")
 ABOUT: Final = frozenset(("egg_info", "dist_info"))  # commands that tell of it and build nothing
-CORE: Final = "histogram ids limits raft/* store/* storage/record"
-COMPILED: Final = (
-    f"{CORE} replica/* storage/wal"
-    " auth/authversion auth/limits auth/permission http/guards http/limits http/slots"
-    " server/delays server/diskqueue server/driver server/frames server/limits"
-    " server/member server/metrics server/peerstats"
-    " transport/codec transport/hub transport/limits transport/listener transport/peer"
-    " api/access api/budget api/connection api/exchange api/excerpt api/keys"
-    " api/keysroute api/limits api/mediatype api/outbox api/params api/standstill api/percent"
-    " api/port api/response api/routes api/service api/slow api/target api/longanswers"
-).split()
+CORE: Final = """
+    kvraft/lib/limits kvraft/core/histogram kvraft/core/ids kvraft/core/raft/*
+    kvraft/core/store/* kvraft/core/storage/record
+"""
+COMPILED: Final = f"""
+    {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/authversion
+    kvraft/core/auth/limits kvraft/core/auth/permission kvraft/lib/http/guards
+    kvraft/lib/http/limits kvraft/lib/http/slots kvraft/server/delays
+    kvraft/server/diskqueue kvraft/server/driver kvraft/server/frames kvraft/server/limits
+    kvraft/server/member kvraft/server/metrics kvraft/server/peerstats
+    kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
+    kvraft/server/transport/listener kvraft/server/transport/peer kvraft/server/api/access
+    kvraft/server/api/budget kvraft/server/api/connection kvraft/server/api/exchange
+    kvraft/server/api/excerpt kvraft/server/api/keys kvraft/server/api/keysroute
+    kvraft/server/api/limits kvraft/server/api/mediatype kvraft/server/api/outbox
+    kvraft/server/api/params kvraft/server/api/standstill kvraft/server/api/percent
+    kvraft/server/api/port kvraft/server/api/response kvraft/server/api/routes
+    kvraft/server/api/service kvraft/server/api/slow kvraft/server/api/target
+    kvraft/server/api/longanswers
+""".split()
 # Programs derive exceptions of their own from these classes, which no compiled class allows.
-PLAIN: Final = "kvraft/store/machine.py"
+PLAIN: Final = "kvraft/core/store/machine.py"
 # Enough for the cores of most machines, and each takes 0.25 GB of memory to compile.
 BUNDLES: Final = 8
 # What is not installed while this is built is taken for any type: the tests check all types.
@@ -54,7 +65,9 @@ def extensions(place: str) -> list[Extension]:
 
     core = os.environ["KVRAFT_COMPILED"] == "core"
     names, level = (CORE.split(), "0") if core else (COMPILED, "1")
-    paths = sorted({path for name in names for path in glob(f"kvraft/{name}.py")} - {PLAIN})
+    found = {name: glob(f"{name}.py") for name in names}
+    assert all(found.values()), f"no such modules: {[name for name in found if not found[name]]}"
+    paths = sorted({path for each in found.values() for path in each} - {PLAIN})
     made = mypycify(
         [*FLAGS, *paths], opt_level=level, debug_level="0", target_dir=place, multi_file=True
     )
@@ -103,13 +116,30 @@ class SideBySide(build_ext):
         super().build_extension(extension)
 
 
+class WithOldPaths(build_py):
+    """Adds real files at the old module paths for readers that run no import hook."""
+
+    def run(self) -> None:
+        super().run()
+        moved = runpy.run_path("kvraft/_moved.py")
+        for old in moved["AS_FILES"]:
+            new = moved["current_name"](old)
+            is_package = Path(*new.split(".")).is_dir()
+            path = Path(self.build_lib, *old.split("."))
+            path = path / "__init__.py" if is_package else path.with_suffix(".py")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            for package in path.relative_to(self.build_lib).parents[:-1]:
+                Path(self.build_lib, package, "__init__.py").touch()
+            path.write_text(f'"""The old path of `{new}`."""\n\nfrom {new} import *\n')
+
+
 readme = Path(__file__).with_name("README.md").read_text("utf-8")
 with tempfile.TemporaryDirectory(prefix="kvraft-build-") as place:
     # In ./build modules that no longer exist would wait for the next wheel.
     setup(
         long_description=LINK.sub(r"\1 (\2)", readme),
         ext_modules=extensions(place),
-        cmdclass={"build_ext": SideBySide},
+        cmdclass={"build_ext": SideBySide, "build_py": WithOldPaths},
         setup_requires=[compiler()] if WANTED else [],
         options={
             "build": {"build_base": place},

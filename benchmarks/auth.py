@@ -33,7 +33,7 @@ from benchmarks.beside import (
 )
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned, in_words
-from jepsen_like.procs.members import Member
+from jepsen_like.cluster.members import Member
 
 CONNECTIONS: Final = 8  # etcd takes some 50 ms for a password, and all have to be served in a run
 KINDS: Final = {"get": "GET", "put": "PUT"}

@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from jepsen_like.procs.members import ETCD, KVRAFT, Cluster
+from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster
 
 # 2.3's default; later versions keep ten times as many entries in memory, which would be no fair
 # comparison of memory.

@@ -34,7 +34,7 @@ from benchmarks.crowd import Crowd, Writer, get, watch
 from benchmarks.load import KEYS, load_keys
 from benchmarks.report import aligned, in_words
 from benchmarks.watchers import KEY, changes_per_s
-from jepsen_like.procs.members import Member, raise_file_limit
+from jepsen_like.cluster.members import Member, raise_file_limit
 
 # kvraft takes 16 384 clients, and closes idle connections early from four fifths of that on.
 CONNECTIONS: Final = (1_000, 4_000, 13_000)

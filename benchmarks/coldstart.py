@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from jepsen_like.procs.members import KVRAFT, Cluster
+from jepsen_like.cluster.members import KVRAFT, Cluster
 
 RUNS: Final = 20
 BUDGET_MS: Final = 60.0

@@ -30,7 +30,7 @@ from benchmarks.beside import (
 )
 from benchmarks.load import KEYS, Measured, load_keys, run_wrk
 from benchmarks.report import as_table, goals_in_words, missed_bars
-from jepsen_like.procs.members import Cluster
+from jepsen_like.cluster.members import Cluster
 
 CONNECTIONS: Final = (1, 32, 256)
 KINDS: Final = ("get", "quorum", "put")

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import network
-from jepsen_like.procs.members import ETCD, KVRAFT, Member, wait_until
+from jepsen_like.cluster.members import ETCD, KVRAFT, Member, wait_until
 
 SERVERS: Final = {"kvraft": KVRAFT, "etcd": ETCD}
 GIVE_UP_S: Final = 120.0

@@ -31,7 +31,7 @@ from benchmarks.beside import FLAGS_MANY_KEYS, progress
 from benchmarks.crowd import Crowd, Writer, watch
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned
-from jepsen_like.procs.members import (
+from jepsen_like.cluster.members import (
     KVRAFT,
     Cluster,
     Member,

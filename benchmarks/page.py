@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from benchmarks.load import load_keys
 from benchmarks.recovery import percentile
-from jepsen_like.procs.members import FORM, KVRAFT, LOCALHOST, Cluster, Member
+from jepsen_like.cluster.members import FORM, KVRAFT, LOCALHOST, Cluster, Member
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from benchmarks.beside import MISSING, SETTLE_S, Servers, in_turn, lacks_programs, middles, progress
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned
-from jepsen_like.procs.members import ETCD, KVRAFT, Cluster, Member, Proxy
+from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, Proxy
 
 CONNECTIONS: Final = 32
 KINDS: Final = {"get": "GET", "put": "PUT"}

@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.report import aligned
-from jepsen_like.procs.members import ETCD, KVRAFT, Cluster, Member, wait_until
+from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, wait_until
 
 KILLS: Final = 50
 SIZE: Final = 3

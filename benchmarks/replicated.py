@@ -33,7 +33,7 @@ from benchmarks.beside import (
 )
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned
-from jepsen_like.procs.members import LOCALHOST, Cluster, free_ports, release_ports, wait_until
+from jepsen_like.cluster.members import LOCALHOST, Cluster, free_ports, release_ports, wait_until
 
 SIZE: Final = 3
 WRITERS: Final = (1, 32, 256)

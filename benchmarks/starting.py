@@ -34,7 +34,7 @@ from benchmarks.beside import (
 from benchmarks.firstwrite import POLL_S, first_write_s
 from benchmarks.load import key_path, load_keys
 from benchmarks.report import aligned, in_words
-from jepsen_like.procs.members import Member, wait_until
+from jepsen_like.cluster.members import Member, wait_until
 
 KEYS: Final = 1_000_000
 RUNS: Final = 5

@@ -36,7 +36,7 @@ from benchmarks.beside import (
 )
 from benchmarks.crowd import Crowd, Writer, watch
 from benchmarks.report import aligned, in_words
-from jepsen_like.procs.members import Member, Proxy, raise_file_limit
+from jepsen_like.cluster.members import Member, Proxy, raise_file_limit
 
 WATCHERS: Final = 10_000
 PROXY_WATCHERS: Final = 8_000  # a proxy takes 8192 clients, since each needs a connection onwards

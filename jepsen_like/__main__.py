@@ -26,19 +26,25 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "run": ("jepsen_like.campaign.command", "strike real members, judge every answer"),
     "faults": ("jepsen_like.faults.registry", "the fault matrix, and what can run here"),
     "sim": ("jepsen_like.sim.command", "simulate whole clusters, many seeds"),
-    "fates": ("jepsen_like.fates.command", "fleets, networks, locks and files under faults"),
+    "fates": ("jepsen_like.sim.layers.command", "fleets, networks, locks and files under faults"),
     "replay": ("jepsen_like.sim.replay", "show a simulated run, as text or as a page"),
     "shrink": ("jepsen_like.sim.shrink", "make a failing simulated run short"),
     "mutants": ("jepsen_like.mutants.command", "plant known bugs, see that each is caught"),
     "check": ("jepsen_like.check.command", "judge recorded histories again"),
-    "fuzz": ("jepsen_like.fuzz.command", "damage and cut the power on a small log, everywhere"),
-    "upgrades": ("jepsen_like.procs.upgrades", "from released packages to those of today"),
-    "observing": ("jepsen_like.crowd.command", "watch through observers while all of them die"),
-    "migrate": ("jepsen_like.procs.migrate", "move from a real etcd to kvraft under load"),
-    "control": ("jepsen_like.control.command", "the same on a real etcd, side by side"),
+    "fuzz": (
+        "jepsen_like.sim.storage.command",
+        "damage and cut the power on a small log, everywhere",
+    ),
+    "upgrades": ("jepsen_like.campaign.upgrades", "from released packages to those of today"),
+    "observing": (
+        "jepsen_like.workloads.fanout.command",
+        "watch through observers while all of them die",
+    ),
+    "migrate": ("jepsen_like.campaign.migrate", "move from a real etcd to kvraft under load"),
+    "control": ("jepsen_like.campaign.control.command", "the same on a real etcd, side by side"),
     "rest": ("jepsen_like.campaign.idlecost", "what large fleets and networks cost at rest"),
-    "probe": ("jepsen_like.faults.probes", "what this machine allows"),
-    "report": ("jepsen_like.report.text", "the result of a campaign as text and page"),
+    "probe": ("jepsen_like.cluster.probes", "what this machine allows"),
+    "report": ("jepsen_like.campaign.report.text", "the result of a campaign as text and page"),
 }
 
 EXAMPLES: Final = f"""\

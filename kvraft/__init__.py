@@ -8,6 +8,8 @@ PYTEST_DONT_REWRITE: a program that imports this before it calls pytest gets no 
 
 from __future__ import annotations
 
+from kvraft import _moved
+
 TYPE_CHECKING = False  # as typing's own; importing that costs several times what all else does
 if TYPE_CHECKING:
     from kvraft.client.client import Client as Client
@@ -45,6 +47,8 @@ if TYPE_CHECKING:
     from kvraft.embedded.sync import SyncNode as SyncNode
 
 __version__ = "0.4.0"
+
+_moved.install()
 
 # name -> the module that defines it
 _LAZY = {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvraft.server.main import main
+from kvraft.main import main
 
 if __name__ == "__main__":
     main()

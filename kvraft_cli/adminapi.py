@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvraft.gojson import syntax_error
-from kvraft_cli.errors import RequestError, bare_failure, require_utf8
-from kvraft_cli.http import JSON
+from kvraft.lib.cli.errors import RequestError, bare_failure, require_utf8
+from kvraft.lib.cli.http import JSON
+from kvraft.lib.go.gojson import syntax_error
 from kvraft_cli.output import go_string
 
 if TYPE_CHECKING:
-    from kvraft_cli.http import Reply
+    from kvraft.lib.cli.http import Reply
     from kvraft_cli.session import Session
 
 MEMBERS: Final = "/v2/members"

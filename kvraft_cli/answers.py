@@ -7,7 +7,7 @@ Pure. An answer of any other shape is a `BadAnswer`.
 import json
 from typing import Any, NamedTuple
 
-from kvraft_cli.errors import EMPTY_BODY, INVALID_JSON, BadAnswer, ServerRefused
+from kvraft.lib.cli.errors import EMPTY_BODY, INVALID_JSON, BadAnswer, ServerRefused
 
 _REPLACEMENT = "\ufffd"
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from kvraft_cli.errors import About, Usage
-from kvraft_cli.flags import Flags, Parsed, parse, rearrange
+from kvraft.lib.cli.errors import About, Usage
+from kvraft.lib.cli.flags import Flags, Parsed, parse, rearrange
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, VERSION, Command, Group
 
 if TYPE_CHECKING:

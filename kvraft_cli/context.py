@@ -10,18 +10,18 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, TextIO
 
 from kvraft.client import options
-from kvraft_cli.errors import ConfigError
-from kvraft_cli.flags import Flags
+from kvraft.lib.cli.errors import ConfigError
+from kvraft.lib.cli.flags import Flags
 from kvraft_cli.limits import MAX_CONNECT_S
 
 if TYPE_CHECKING:
     import ssl
 
     from kvraft.client.client import Client
-    from kvraft_cli.endpoints import Url
-    from kvraft_cli.http import Transport
+    from kvraft.lib.cli.endpoints import Url
+    from kvraft.lib.cli.http import Transport
+    from kvraft.lib.cli.tls import TlsFiles
     from kvraft_cli.session import Session
-    from kvraft_cli.tls import TlsFiles
 
 
 class Context:
@@ -95,7 +95,7 @@ class Context:
 
     def endpoints(self) -> list[Url]:
         """The endpoints as given by flags, variables or the DNS. Raises ConfigError."""
-        from kvraft_cli.endpoints import with_scheme
+        from kvraft.lib.cli.endpoints import with_scheme
 
         try:
             _, urls = options.endpoints(self.flags.string, self.environ)
@@ -105,7 +105,7 @@ class Context:
 
     def tls_files(self) -> TlsFiles:
         """Each file from its flag or else its variable; the files are not read yet."""
-        from kvraft_cli.tls import TlsFiles
+        from kvraft.lib.cli.tls import TlsFiles
 
         return TlsFiles(*options.tls_files(self.flags.string, self.environ))
 
@@ -113,7 +113,7 @@ class Context:
     def transport(self) -> Transport:
         """Connections for single exchanges. Raises ConfigError for bad TLS files."""
         if self._transport is None:
-            from kvraft_cli.http import Transport
+            from kvraft.lib.cli.http import Transport
 
             if any(options.tls_files(self.flags.string, self.environ)):
                 self._tls_context()  # bad files are refused, whether they will be needed or not
@@ -123,7 +123,7 @@ class Context:
 
     def _tls_context(self) -> ssl.SSLContext:
         if self._tls is None:
-            from kvraft_cli.tls import make_context
+            from kvraft.lib.cli.tls import make_context
 
             self._tls = make_context(self.tls_files())
         return self._tls

@@ -36,14 +36,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, Type
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
-from kvraft.durations import parse_seconds
-from kvraft_cli.errors import Failure, Usage
-from kvraft_cli.exitcodes import OWN_USAGE
+from kvraft.lib.cli.errors import Failure, Usage
+from kvraft.lib.cli.exitcodes import OWN_USAGE
+from kvraft.lib.cli.tls import TlsFiles, make_context
+from kvraft.lib.go.durations import parse_seconds
 from kvraft_cli.table import PROGRAM, Command
-from kvraft_cli.tls import TlsFiles, make_context
 
 if TYPE_CHECKING:
-    from kvraft.http.pool import Pool
+    from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
     from kvraft_cli.mirror.lanes import Lanes
 
@@ -356,8 +356,8 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
 @asynccontextmanager
 async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
     """Connections for many requests, or for one member each."""
-    from kvraft.http.pool import Pool
-    from kvraft.tls import usual_context
+    from kvraft.lib.http.pool import Pool
+    from kvraft.lib.net.tls import usual_context
 
     tls = make_context(files) if any(files) else None
     pool = Pool(lambda: tls or usual_context(), dial_timeout_ms=round(CONNECT_S * 1000))

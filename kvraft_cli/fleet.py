@@ -2,7 +2,7 @@
 
 import sys
 
-from kvraft.fleet.ctl.main import main
+from kvraft.layers.fleet.ctl.main import main
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 from rich.console import Console
 from rich.live import Live
 
+from kvraft.lib.cli.sanitize import drawing_on
 from kvraft_cli.prompts import unseen
-from kvraft_cli.sanitize import drawing_on
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvraft_cli.flags import BOOL, LIST, Flag
+from kvraft.lib.cli.flags import BOOL, LIST, Flag
 from kvraft_cli.table import GLOBAL_FLAGS, HELP, PROGRAM, SUMMARY, VERSION, Command, Group
 
 TAB: Final = 8

@@ -14,9 +14,16 @@ from typing import Final
 
 from kvraft import __version__
 from kvraft.client.options import PRECEDENCE
-from kvraft.quoting import without_credentials
-from kvraft_cli.errors import INVALID_JSON, About, ClusterUnavailable, Failure, ServerRefused, Usage
-from kvraft_cli.flags import BOOL, is_flag, parse
+from kvraft.lib.cli.errors import (
+    INVALID_JSON,
+    About,
+    ClusterUnavailable,
+    Failure,
+    ServerRefused,
+    Usage,
+)
+from kvraft.lib.cli.flags import BOOL, is_flag, parse
+from kvraft.lib.go.quoting import without_credentials
 from kvraft_cli.helptext import aligned
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, Command, Group
 

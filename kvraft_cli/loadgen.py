@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.client.http import basic
-from kvraft.dialling.addresses import host_header, path_prefix
+from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 
 if TYPE_CHECKING:
-    from kvraft.http.connection import Broken, Connection, Unreachable
-    from kvraft.http.pool import Pool
+    from kvraft.lib.http.connection import Broken, Connection, Unreachable
+    from kvraft.lib.http.pool import Pool
 
 KINDS: Final = ("put", "get", "quorum", "watch")
 NAMES: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}

@@ -6,15 +6,15 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NoReturn, TextIO
 
+from kvraft.lib.cli.errors import Failure, Usage
+from kvraft.lib.cli.exitcodes import SUCCESS
+from kvraft.lib.cli.process import end_with
 from kvraft_cli import app
-from kvraft_cli.errors import Failure, Usage
-from kvraft_cli.exitcodes import SUCCESS
-from kvraft_cli.process import end_with
 from kvraft_cli.table import PROGRAM
 
 if TYPE_CHECKING:
+    from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
@@ -25,7 +25,7 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
     """Run one command; returns the exit code."""
 
     if stdout.isatty() or stderr.isatty():
-        from kvraft_cli.sanitize import shown_safely
+        from kvraft.lib.cli.sanitize import shown_safely
 
         stdout, stderr = shown_safely(stdout), shown_safely(stderr)
     made: list[Context] = []

@@ -17,7 +17,7 @@ class Progress:
             from rich.console import Console
             from rich.progress import Progress as Bar
 
-            from kvraft_cli.sanitize import drawing_on
+            from kvraft.lib.cli.sanitize import drawing_on
 
             console = Console(file=drawing_on(context.stderr))
             self._bar = Bar(console=console, transient=True, refresh_per_second=per_second)

@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Final
 
 from kvraft.client.cleartext import as_safe_as, exposes, has_password
-from kvraft_cli.endpoints import PORTS, Url, UrlError, clean_path, encode_form, parse_url
-from kvraft_cli.errors import (
+from kvraft.lib.cli.endpoints import PORTS, Url, UrlError, clean_path, encode_form, parse_url
+from kvraft.lib.cli.errors import (
     Answered,
     BadAnswer,
     ClusterUnavailable,
@@ -25,8 +25,8 @@ from kvraft_cli.errors import (
     TransportError,
     command_failure,
 )
-from kvraft_cli.exitcodes import BAD_CONNECTION
-from kvraft_cli.http import Receive, Reply, Transport, basic
+from kvraft.lib.cli.exitcodes import BAD_CONNECTION
+from kvraft.lib.cli.http import Receive, Reply, Transport, basic
 from kvraft_cli.limits import MAX_REDIRECTS
 
 MEMBERS: Final = "/v2/members"
@@ -202,7 +202,9 @@ class Session:
             location = reply.headers.get("location", "")
             if not location:
                 raise TransportError("Location header not set")
-            from kvraft.http.redirect import escaped  # redirects are rare, and it is slow to load
+            from kvraft.lib.http.redirect import (
+                escaped,  # redirects are rare, and it is slow to load
+            )
 
             location = escaped(location)
             try:
@@ -316,6 +318,6 @@ def _curl_line(method: str, url: Url, body: bytes | None) -> str:
     line = f"cURL Command: curl -X {method} {url}"
     if body is None:
         return line
-    from kvraft.quoting import quote
+    from kvraft.lib.go.quoting import quote
 
     return f"{line} -d {quote(body.decode('utf-8', 'surrogateescape'))}"

@@ -8,7 +8,7 @@ Pure data. The code of a command is imported when it is run, so that a `get` doe
 import sys
 from typing import Final, NamedTuple
 
-from kvraft_cli.flags import BOOL, DURATION, INT, LIST, STRING, TTL, Flag
+from kvraft.lib.cli.flags import BOOL, DURATION, INT, LIST, STRING, TTL, Flag
 
 # Linked as etcdctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "etcdctl" if sys.argv[0].rpartition("/")[2] == "etcdctl" else "kvraftctl"

@@ -50,7 +50,7 @@ try_wheel() {
     rm -r "$home"
 }
 
-# debian PYTHON: the packages. tests/packaging/test_deb.py tries them on a Debian of their own.
+# debian PYTHON: the packages. tests/system/packaging/test_deb.py tries them on a Debian of their own.
 debian() {
     local packages=$place/deb/usr/lib/kvraft/lib/python3.11/site-packages
     quietly packaging/deb/build.sh "$1" dist/kvraft-*-cp311-*.whl

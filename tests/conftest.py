@@ -21,13 +21,13 @@ from typing import Any, Final
 import pytest
 from hypothesis import settings
 
-from jepsen_like.procs import released
-from jepsen_like.procs.members import Member
+from jepsen_like.cluster import released
+from jepsen_like.cluster.members import Member
+from kvraft.lib.versions import BUILD
 from kvraft.testing.virtual import VirtualLoop
-from kvraft.versions import BUILD
-from tests import forkserver
-from tests.leftovers import end_with_this_process
-from tests.loops import LOOPS, forget_where_things_were_made
+from tests.support import forkserver
+from tests.support.leftovers import end_with_this_process
+from tests.support.loops import LOOPS, forget_where_things_were_made
 
 # marker -> (program it needs, how to install it)
 PROGRAMS: Final = {
@@ -100,7 +100,7 @@ def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     """`mark.asyncio(loop_factories=["virtual"])` asks for a loop in which time jumps to the next
-    timer, `tests.loops.each_loop` for the loops of servers."""
+    timer, `tests.support.loops.each_loop` for the loops of servers."""
     marker = item.get_closest_marker("asyncio")
     if marker is not None and "loop_factories" in marker.kwargs:
         return {"virtual": VirtualLoop, **LOOPS}

@@ -20,10 +20,10 @@ from typing import NamedTuple
 
 import pytest
 
-from kvraft.api.listener import listen
-from kvraft.api.port import ClientPort
 from kvraft.embedded.pipe import join
-from kvraft.transport.handshake import (
+from kvraft.server.api.listener import listen
+from kvraft.server.api.port import ClientPort
+from kvraft.server.transport.handshake import (
     ACCEPTANCE,
     SNAPSHOT_PATH,
     STREAM_PATH,
@@ -31,14 +31,14 @@ from kvraft.transport.handshake import (
     HandshakeError,
     request_head,
 )
-from kvraft.transport.tls import Tls
-from tests.api.fakes import FakeService
-from tests.discovery.world import World
-from tests.loops import LOOPS
-from tests.proxy.fakes import FakeMember as MemberBehindProxy
-from tests.proxy.fakes import proxying
-from tests.transport.authority import Authority
-from tests.transport.members import HELLO, FakeMember, listening
+from kvraft.server.transport.tls import Tls
+from tests.server.api.fakes import FakeService
+from tests.server.discovery.world import World
+from tests.server.proxy.fakes import FakeMember as MemberBehindProxy
+from tests.server.proxy.fakes import proxying
+from tests.server.transport.authority import Authority
+from tests.server.transport.members import HELLO, FakeMember, listening
+from tests.support.loops import LOOPS
 
 pytestmark = pytest.mark.skipif(
     "uvloop" not in LOOPS, reason="asyncio's own transports refer to themselves"

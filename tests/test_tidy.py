@@ -10,14 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from tests.syntaxtree import parse
+from tests.support.syntaxtree import parse
 
 ROOT: Final = Path(__file__).parent.parent
 MAX_LINE_CHARS: Final = 100
 MAX_MODULE_LINES: Final = 1000  # then it does two things
 MAX_FUNCTION_LINES: Final = 70  # what fits on a screen
 
-CONFORMANCE: Final = ROOT / "tests" / "conformance"
+CONFORMANCE: Final = ROOT / "tests" / "system" / "conformance"
 AS_RECORDED: Final = frozenset(CONFORMANCE.glob("replay*.py"))
 SOURCES: Final = sorted(
     path.relative_to(ROOT)
@@ -28,7 +28,13 @@ SOURCES: Final = sorted(
 # Python would compile the postponed annotations of each `NamedTuple` here: a tenth of the time of
 # a `kvraftctl get`, as nothing else in it needs the compiler.
 EVALUATED: Final = frozenset(
-    Path("kvraft_cli", name) for name in ("answers.py", "endpoints.py", "flags.py", "table.py")
+    Path(name)
+    for name in (
+        "kvraft/lib/cli/endpoints.py",
+        "kvraft/lib/cli/flags.py",
+        "kvraft_cli/answers.py",
+        "kvraft_cli/table.py",
+    )
 )
 UNFINISHED: Final = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 LIMITS: Final = [path for path in SOURCES if path.name == "limits.py"]
@@ -145,7 +151,7 @@ def test_every_limit_is_used() -> None:
 
 
 def test_packages_have_a_place_for_their_tests() -> None:
-    """Tests mirror the packages: tests/raft/test_log.py is for kvraft/raft/log.py."""
+    """Tests mirror the packages: tests/core/raft/test_log.py is for kvraft/core/raft/log.py."""
     packages = {path.parent.relative_to("kvraft") for path in SOURCES if path.parts[0] == "kvraft"}
     missing = [str(name) for name in sorted(packages) if not (ROOT / "tests" / name).is_dir()]
     assert not missing

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Outcome
-from jepsen_like.procs.clients import ROOT, Client, Recorder
-from jepsen_like.procs.connection import Answer, BrokenError, NotSentError, once
-from jepsen_like.procs.deadline import Deadline
-from jepsen_like.procs.processcluster import ProcessCluster
-from jepsen_like.procs.watchers import ServerWatcher
-from kvraft.store.request import Op, Request
+from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.workloads.clients import ROOT, Client, Recorder
+from jepsen_like.workloads.watchers import ServerWatcher
+from kvraft.core.store.request import Op, Request
 
 SETTLE_LIMIT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 10.0

@@ -17,13 +17,13 @@ import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from jepsen_like.faults import probes
+from jepsen_like.cluster import probes
+from jepsen_like.cluster.connection import once
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.processcluster import ProcessCluster
 from jepsen_like.faults.fault import Setting, Wires
 from jepsen_like.options import NO_VERDICT, add_seed, count, explain, natural, positive, run_to_end
-from jepsen_like.procs.clients import Recorder
-from jepsen_like.procs.connection import once
-from jepsen_like.procs.daemon import Daemon
-from jepsen_like.procs.processcluster import ProcessCluster
+from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.flannelpackets import FlannelPackets
 from jepsen_like.workloads.fleetunits import FleetUnits
 from jepsen_like.workloads.load import always

@@ -7,9 +7,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from jepsen_like.campaign.report.result import Slice
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.report.result import Slice
-from kvraft.store.request import Op
+from kvraft.core.store.request import Op
 
 SLICE_NS: Final = 100_000_000  # availability is counted in tenths of a second
 NS_PER_S: Final = 1e9

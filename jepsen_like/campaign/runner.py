@@ -13,11 +13,8 @@ from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
 from jepsen_like.campaign.plan import Budget, Planned
-from jepsen_like.campaign.stages import place_of, run_stage, skipped
-from jepsen_like.campaign.trial import Job
-from jepsen_like.options import commit
-from jepsen_like.report import page, words
-from jepsen_like.report.result import (
+from jepsen_like.campaign.report import page, words
+from jepsen_like.campaign.report.result import (
     FAILED,
     PASSED,
     SKIPPED,
@@ -27,6 +24,9 @@ from jepsen_like.report.result import (
     Stage,
     save,
 )
+from jepsen_like.campaign.stages import place_of, run_stage, skipped
+from jepsen_like.campaign.trial import Job
+from jepsen_like.options import commit
 from kvraft import __version__
 
 RESULT: Final = "campaign.json"

@@ -18,18 +18,18 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from jepsen_like.campaign.convergence import Convergence, SharedState
+from jepsen_like.campaign.report.result import Strike
 from jepsen_like.check.history import Outcome
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.members import KVRAFT
+from jepsen_like.cluster.processcluster import ProcessCluster
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.mix import Mix, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
-from jepsen_like.procs.clients import Client, Recorder
-from jepsen_like.procs.deadline import Deadline
-from jepsen_like.procs.members import KVRAFT
-from jepsen_like.procs.processcluster import ProcessCluster
-from jepsen_like.procs.watchers import ServerWatcher, watch_all
-from jepsen_like.report.result import Strike
+from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.load import Load, work_of
+from jepsen_like.workloads.watchers import ServerWatcher, watch_all
 from jepsen_like.workloads.workload import WorkloadVerdict
 
 ELECTION_MS: Final = 1000

@@ -15,12 +15,12 @@ from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.campaign import measures
+from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, StageVerdict
 from jepsen_like.campaign.trial import RECOVERY_LIMIT_S, Trial
 from jepsen_like.check.history import Evidence, LastLook, Moment
 from jepsen_like.check.judge import judge
-from jepsen_like.procs.clients import ROOT
-from jepsen_like.procs.members import KVRAFT
-from jepsen_like.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, StageVerdict
+from jepsen_like.cluster.members import KVRAFT
+from jepsen_like.workloads.clients import ROOT
 
 TRACEBACK: Final = "Traceback (most recent call last)"
 HARNESS_LOG: Final = "harness.txt"

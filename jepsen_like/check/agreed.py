@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 from jepsen_like.base import Violation
 from jepsen_like.check.commands import Tally
 from jepsen_like.check.model import Change, Model, RefusedRequest
-from kvraft.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, decode_conf_change
-from kvraft.replica import membership
-from kvraft.store.request import Op, Request, decode_request
+from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, decode_conf_change
+from kvraft.core.replica import membership
+from kvraft.core.store.request import Op, Request, decode_request
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

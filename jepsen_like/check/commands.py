@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Tally:
-    """Counts commands and remembers their order: a `kvraft.store.machine.Machine`."""
+    """Counts commands and remembers their order: a `kvraft.core.store.machine.Machine`."""
 
     def __init__(self) -> None:
         self.state: tuple[int, int] = (0, 0)  # how many, and a checksum over all of them

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
     from jepsen_like.check.coverage import Session
-    from kvraft.store.request import Request
+    from kvraft.core.store.request import Request
 
 ANY_INDEX: Final = 1 << 62  # beyond all that a run can reach
 

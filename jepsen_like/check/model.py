@@ -1,6 +1,6 @@
 """A model of the key space: what the requests of the log must have done.
 
-Written from the API's description and sharing no code with `kvraft.store`, so that both do not make
+Written from the API's description and sharing no code with the store, so that both do not make
 the same mistake: a flat table of paths where the real store has a tree of nodes. It keeps every
 version of every key, so that an answer given at any index can be compared with the state at that
 index. It has no statistics.

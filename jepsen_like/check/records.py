@@ -28,7 +28,7 @@ from jepsen_like.check.history import (
     Outcome,
     Watch,
 )
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

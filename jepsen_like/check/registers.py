@@ -22,7 +22,7 @@ from jepsen_like.check.linear import (
     SearchVerdict,
     search,
 )
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

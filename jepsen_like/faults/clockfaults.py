@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from jepsen_like.cluster.clocks import SEEN_S, Clocks
 from jepsen_like.faults import steps
-from jepsen_like.faults.clocks import SEEN_S, Clocks
 from jepsen_like.faults.fault import Arena, Fault, Setting
 from jepsen_like.faults.processes import kill, names
 from jepsen_like.faults.victims import Victims, anybody, everybody

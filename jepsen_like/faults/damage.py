@@ -13,10 +13,10 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.deadline import POLL_S
 from jepsen_like.faults import filedamage, steps
 from jepsen_like.faults.fault import HARNESSED, Arena, Fault
 from jepsen_like.faults.scenes import Scene
-from jepsen_like.procs.deadline import POLL_S
 
 DECIDED_S: Final = 60.0  # until a start has come to an end, one way or the other
 REFUSED: Final = 1

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from jepsen_like.faults import probes
+from jepsen_like.cluster import probes
 
 if TYPE_CHECKING:
     import random
 
-    from jepsen_like.procs.processcluster import ProcessCluster
+    from jepsen_like.cluster.processcluster import ProcessCluster
 
 
 class Wires(StrEnum):

@@ -6,8 +6,8 @@ import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from kvraft.storage.limits import WAL_RECORD_BYTES
-from kvraft.storage.record import HEADER_BYTES, scan
+from kvraft.core.storage.limits import WAL_RECORD_BYTES
+from kvraft.core.storage.record import HEADER_BYTES, scan
 
 Spoil = Callable[[Path, random.Random], Path | None]
 """Changes something below a data directory; returns what, None if there is nothing of that kind."""

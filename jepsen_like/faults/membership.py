@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.members import free_ports
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.partition import between, network
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.scenes import LARGEST, SMALLEST, Scene
 from jepsen_like.faults.steps import a_leader, wait_for_writes
-from jepsen_like.procs.members import free_ports
 
 WITHOUT_ONE: Final = 100  # writes that the others must take
 NOTICED_S: Final = 3.0  # after three election timeouts a leader knows who is not there

@@ -10,12 +10,12 @@ import re
 from functools import partial
 from typing import Final
 
+from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.processcluster import ProcessCluster
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.partition import Cuts, Shape, between, partition
 from jepsen_like.faults.processes import kill, names, on, pause
 from jepsen_like.faults.victims import Victims
-from jepsen_like.procs.connection import BrokenError, NotSentError, once
-from jepsen_like.procs.processcluster import ProcessCluster
 
 ROW: Final = 29
 SETTING: Final = Setting(wires=Wires.NAMESPACES, observers=4, flags=("--max-observers=1",))

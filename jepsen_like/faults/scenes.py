@@ -8,11 +8,11 @@ import random
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
+from jepsen_like.cluster.changes import RETRY_S, STEP_S, Changes, ask
+from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.faults.fault import Arena
 from jepsen_like.faults.processes import names, pause, restore
 from jepsen_like.faults.steps import a_leader, wait_until_all_vote
-from jepsen_like.procs.changes import RETRY_S, STEP_S, Changes, ask
-from jepsen_like.procs.deadline import Deadline
 
 SMALLEST: Final = 3
 LARGEST: Final = 6

@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.procs.connection import BrokenError, NotSentError, once
-from jepsen_like.procs.deadline import Deadline
+from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.deadline import Deadline
 
 if TYPE_CHECKING:
+    from jepsen_like.cluster.processcluster import ProcessCluster
     from jepsen_like.faults.fault import Arena
-    from jepsen_like.procs.processcluster import ProcessCluster
 
 PROGRESS_S: Final = 30.0  # ten elections on a loaded machine; beyond it the cluster hangs
 REACH_S: Final = 15.0  # until a process that was started listens to its harness

@@ -14,16 +14,16 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.scenes import Scene
 from jepsen_like.faults.steps import check_no_storm, highest_term, until
-from jepsen_like.procs.connection import BrokenError, NotSentError, once
-from jepsen_like.procs.deadline import Deadline
-from kvraft.raft.message import Append, Vote
+from kvraft.core.raft.message import Append, Vote
 from kvraft.server.frames import FRAME_NUMBERS
-from kvraft.transport.codec import FrameEncoder
-from kvraft.transport.handshake import REMOVED, STREAM_PATH, Hello, request_head
+from kvraft.server.transport.codec import FrameEncoder
+from kvraft.server.transport.handshake import REMOVED, STREAM_PATH, Hello, request_head
 
 FAR_TERM: Final = 1 << 40
 """No election gets there by itself."""

@@ -15,15 +15,15 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.proxies import Proxies
+from jepsen_like.cluster.proxy import Link
+from jepsen_like.cluster.wire import Rule
 from jepsen_like.faults import absence, steps
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.processes import names
-from jepsen_like.faults.proxies import Proxies
-from jepsen_like.faults.proxy import Link
 from jepsen_like.faults.victims import Victims, anybody, everybody, leader, majority, one
-from jepsen_like.faults.wire import Rule
-from jepsen_like.procs.deadline import Deadline
-from jepsen_like.procs.processcluster import ProcessCluster
 
 SETTING: Final = Setting(wires=Wires.PROXY)
 MEMORY_LIMIT_BYTES: Final = 512 << 20

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.deadline import end_tasks
+from jepsen_like.cluster.members import Proxy, release_ports
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Arena, Fault
-from jepsen_like.procs.deadline import end_tasks
-from jepsen_like.procs.members import Proxy, release_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.model import Resync

@@ -20,11 +20,12 @@ from jepsen_like.member.control import Calls, serve
 from jepsen_like.member.failpoints import FailpointOrder, Failpoints, parse_order
 from jepsen_like.member.filepoints import WatchedFiles
 from jepsen_like.member.lossy import Faults, LossyFiles
-from kvraft.server import lifecycle, main
-from kvraft.start import bootstrap, initialstate
-from kvraft.start import settings as server_settings
-from kvraft.storage import Files, PosixFiles
-from kvraft.storage.wal import Wal
+from kvraft import main
+from kvraft.core.storage import Files, PosixFiles
+from kvraft.core.storage.wal import Wal
+from kvraft.server import lifecycle
+from kvraft.server.bootstrap import bootstrap, initialstate
+from kvraft.server.bootstrap import settings as server_settings
 
 SEGMENT_BYTES: Final = 1 << 16
 """Small, so that segments are cut and purged during a test."""

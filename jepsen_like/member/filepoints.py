@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.member.failpoints import Failpoints, device_error
-from kvraft.files import SET_ASIDE, TEMPORARY, Files
+from kvraft.lib.files import SET_ASIDE, TEMPORARY, Files
 
 _MOMENTS: Final = tuple(
     f"{moment} {kind} {call}"
@@ -24,7 +24,7 @@ _NAME_MOMENTS: Final = tuple(
 
 
 class WatchedFiles:
-    """`kvraft.files.Files` handing every call on to `files`."""
+    """`kvraft.lib.files.Files` handing every call on to `files`."""
 
     def __init__(self, files: Files, points: Failpoints) -> None:
         self._files = files

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from typing import NoReturn
 
 from jepsen_like.sim.disk import BLOCK, Disk, DiskFiles, Inode
-from kvraft.files import DIRECTORY_MODE, FILE_MODE, PosixFiles, parent
+from kvraft.lib.files import DIRECTORY_MODE, FILE_MODE, PosixFiles, parent
 
 _MIRRORED = ".mirrored"  # a real file being made; never seen by the process
 
@@ -46,7 +46,7 @@ class FaultyDisk(Disk):
 
 
 class LossyFiles(DiskFiles):
-    """`kvraft.files.Files` on the real directories `roots`, for all threads."""
+    """`kvraft.lib.files.Files` on the real directories `roots`, for all threads."""
 
     def __init__(self, roots: Iterable[str], seed: int) -> None:
         self._rng = random.Random(seed)

@@ -12,17 +12,17 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from jepsen_like.member.failpoints import Failpoints, storage_error
-from kvraft.replica.proposals import ProposalTable
-from kvraft.replica.replica import Replica
-from kvraft.replica.rounds import Rounds
+from kvraft.core.replica.proposals import ProposalTable
+from kvraft.core.replica.replica import Replica
+from kvraft.core.replica.rounds import Rounds
+from kvraft.core.storage import datadir
+from kvraft.core.storage import recover as recovery
+from kvraft.core.storage.datadir import SnapshotWriter, Storage
+from kvraft.core.storage.snapshots import SnapshotFile
+from kvraft.core.storage.wal import Wal
 from kvraft.server import lifecycle
+from kvraft.server.bootstrap import initialstate
 from kvraft.server.driver import Driver
-from kvraft.start import initialstate
-from kvraft.storage import datadir
-from kvraft.storage import recover as recovery
-from kvraft.storage.datadir import SnapshotWriter, Storage
-from kvraft.storage.snapshots import SnapshotFile
-from kvraft.storage.wal import Wal
 
 When = Callable[..., bool]
 

@@ -13,8 +13,8 @@ from jepsen_like.mutants import trial
 from jepsen_like.mutants.mutant import Mutant, Staged
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.options import WRONG_USE, begin_worker, explain, natural
-from kvraft.raft import core
-from kvraft.raft.core import RaftCore
+from kvraft.core.raft import core
+from kvraft.core.raft.core import RaftCore
 
 TEXT_WIDTH = 110  # of a verdict's text in the table
 

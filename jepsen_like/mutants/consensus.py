@@ -15,13 +15,13 @@ from jepsen_like.mutants.mutant import (
     scenario,
 )
 from jepsen_like.mutants.situations import CUTS, ROUGH
-from kvraft.raft import core, election, replication
-from kvraft.raft.core import RaftCore
-from kvraft.raft.log import RaftLog
-from kvraft.raft.message import Heartbeat, InstallSnapshot
-from kvraft.raft.quorum import reached_by_majority
-from kvraft.raft.ready import ReadState
-from kvraft.storage.datadir import Storage
+from kvraft.core.raft import core, election, replication
+from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.log import RaftLog
+from kvraft.core.raft.message import Heartbeat, InstallSnapshot
+from kvraft.core.raft.quorum import reached_by_majority
+from kvraft.core.raft.ready import ReadState
+from kvraft.core.storage.datadir import Storage
 
 
 def _commit_before_sync(core: RaftCore) -> None:

@@ -7,9 +7,9 @@ from typing import Any, Final
 from jepsen_like.mutants import situations
 from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, Simulated, scenario
 from jepsen_like.mutants.situations import CALM
-from kvraft.raft import election
-from kvraft.raft.core import RaftCore
-from kvraft.raft.message import Append, Heartbeat, InstallSnapshot, PreVote, PreVoteReply
+from kvraft.core.raft import election
+from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, PreVote, PreVoteReply
 
 DEADLOCK: Final = f"{REGRESSIONS}::test_long_log_of_a_low_term_against_short_log_of_a_high_term"
 

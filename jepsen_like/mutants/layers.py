@@ -8,12 +8,12 @@ from typing import Any, Final
 from jepsen_like.mutants.mutant import LayerRuns, Mutant, Patch
 from kvraft.client.lockqueue import QueuePlace
 from kvraft.client.refresher import Refresher
-from kvraft.confd import watcher
-from kvraft.confd.watcher import after_run
-from kvraft.flannel.leases import LostLeases
-from kvraft.fleet import agent
-from kvraft.fleet.lostmachines import LostMachines
-from kvraft.fleet.registry import Registry
+from kvraft.layers.confd import watcher
+from kvraft.layers.confd.watcher import after_run
+from kvraft.layers.flannel.leases import LostLeases
+from kvraft.layers.fleet import agent
+from kvraft.layers.fleet.lostmachines import LostMachines
+from kvraft.layers.fleet.registry import Registry
 
 
 def _never_given_up() -> list[Patch]:

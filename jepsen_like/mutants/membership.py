@@ -7,13 +7,13 @@ from typing import Any, Final
 from jepsen_like.mutants import situations
 from jepsen_like.mutants.mutant import Mutant, Patch, Simulated, scenario
 from jepsen_like.mutants.situations import CALM, CHANGING, CUTS
-from kvraft.raft import confchange, replication
-from kvraft.raft.core import RaftCore, Role
-from kvraft.raft.entry import Entry, EntryKind, encode_conf_change
-from kvraft.raft.quorum import majority
-from kvraft.replica.changes import LeaderChanges
-from kvraft.replica.removals import Removals
-from kvraft.replica.replica import Replica
+from kvraft.core.raft import confchange, replication
+from kvraft.core.raft.core import RaftCore, Role
+from kvraft.core.raft.entry import Entry, EntryKind, encode_conf_change
+from kvraft.core.raft.quorum import majority
+from kvraft.core.replica.changes import LeaderChanges
+from kvraft.core.replica.removals import Removals
+from kvraft.core.replica.replica import Replica
 
 
 def _learner_counts() -> list[Patch]:

@@ -11,7 +11,7 @@ from jepsen_like.sim.actor import Action
 from jepsen_like.sim.shape import Shape
 
 ROOT: Final = Path(__file__).parents[2]
-REGRESSIONS: Final = "tests/raft/test_regressions.py"
+REGRESSIONS: Final = "tests/core/raft/test_regressions.py"
 
 Patch = tuple[Any, str, Any]
 """Owner (module or class), name of the attribute, and what takes its place."""
@@ -101,10 +101,10 @@ def planted(patches: Callable[[], list[Patch]]) -> Iterator[None]:
 def scenario(file: str, expects: str, *, blind: bool = False) -> OneTest:
     """A written scenario of the consensus core, by the name of its file."""
     path = ROOT / "tests" / "scenarios" / f"{file}.txt"
-    return OneTest("tests/raft/test_scenarios.py::test_scenario", expects, (path,), blind)
+    return OneTest("tests/core/raft/test_scenarios.py::test_scenario", expects, (path,), blind)
 
 
 def power_cuts(history: str, expects: str) -> OneTest:
     """Power cuts at every disk call of a history of the storage."""
     test = "test_a_power_cut_at_any_call_loses_nothing_promised"
-    return OneTest(f"tests/storage/test_crash.py::{test}", expects, (history,))
+    return OneTest(f"tests/core/storage/test_crash.py::{test}", expects, (history,))

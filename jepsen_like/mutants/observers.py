@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, Final
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.shape import OBSERVER_FAULTS
-from kvraft.observe import feeds as feeding
-from kvraft.observe import replica as observing
-from kvraft.observe.feeds import Feed, Feeds, Position
-from kvraft.observe.limits import MAX_DISTANCE
-from kvraft.observe.replica import ObservedState
-from kvraft.raft.message import Heartbeat
-from kvraft.store.request import Op, Request
+from kvraft.core.raft.message import Heartbeat
+from kvraft.core.store.request import Op, Request
+from kvraft.server.observer import feeds as feeding
+from kvraft.server.observer import replica as observing
+from kvraft.server.observer.feeds import Feed, Feeds, Position
+from kvraft.server.observer.limits import MAX_DISTANCE
+from kvraft.server.observer.replica import ObservedState
 
 if TYPE_CHECKING:
-    from kvraft.replica.replica import Replica
+    from kvraft.core.replica.replica import Replica
 
 OBSERVED: Final = ROUGH._replace(
     observers=4, feeds_of_member=1, snapshot_keep_entries=1,
@@ -151,7 +151,7 @@ MUTANTS: Final = (
         _circles,
         (
             OneTest(
-                "tests/observe/test_feeds.py::test_observers_that_follow_each_other_notice",
+                "tests/server/observer/test_feeds.py::test_observers_that_follow_each_other_notice",
                 "DID NOT RAISE",
             ),
         ),
@@ -162,7 +162,7 @@ MUTANTS: Final = (
         _sends_the_term_of_a_candidate,
         (
             OneTest(
-                "tests/observe/test_feeds.py"
+                "tests/server/observer/test_feeds.py"
                 "::test_a_candidate_does_not_keep_observers_from_other_members",
                 "core.term < leader",
             ),

@@ -6,11 +6,11 @@ import re
 import tempfile
 from pathlib import Path
 
+from jepsen_like.campaign.report.result import FAILED, PASSED, Stage
 from jepsen_like.campaign.stages import run_stage
 from jepsen_like.campaign.trial import Job
 from jepsen_like.faults.registry import BY_NAME
 from jepsen_like.mutants.mutant import Mutant, Staged
-from jepsen_like.report.result import FAILED, PASSED, Stage
 
 SEEDS = (1, 2, 3)
 

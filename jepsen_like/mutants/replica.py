@@ -6,15 +6,15 @@ from typing import Any, Final
 
 from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, Simulated, Staged
 from jepsen_like.mutants.situations import ROUGH
-from kvraft.raft.core import RaftCore
-from kvraft.raft.entry import EntryKind
-from kvraft.replica.authchecks import AuthChanges
-from kvraft.replica.forwarder import ForwardOutbox
-from kvraft.replica.logtime import LogTime
-from kvraft.replica.proposals import ProposalTable
-from kvraft.replica.reads import ReadQueue
-from kvraft.replica.replica import Replica
-from kvraft.store.request import decode_request
+from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.entry import EntryKind
+from kvraft.core.replica.authchecks import AuthChanges
+from kvraft.core.replica.forwarder import ForwardOutbox
+from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.proposals import ProposalTable
+from kvraft.core.replica.reads import ReadQueue
+from kvraft.core.replica.replica import Replica
+from kvraft.core.store.request import decode_request
 
 
 def _local_read_as_quorum_read() -> list[Patch]:
@@ -194,7 +194,7 @@ MUTANTS: Final = (
         _surplus_taken_off_at_once,
         (
             OneTest(
-                "tests/replica/test_logtime.py::"
+                "tests/core/replica/test_logtime.py::"
                 "test_a_surplus_from_a_clock_that_was_wrong_wears_off",
                 "never back",
             ),
@@ -206,7 +206,7 @@ MUTANTS: Final = (
         (
             Simulated(ROUGH, "serves at log index"),
             OneTest(
-                "tests/replica/test_replica.py"
+                "tests/core/replica/test_replica.py"
                 "::test_a_member_is_ready_when_what_it_knew_is_applied",
                 "applied_index == 3",
             ),
@@ -220,7 +220,7 @@ MUTANTS: Final = (
         (
             Simulated(ROUGH._replace(auth_every_ms=200), "was judged by"),
             OneTest(
-                "tests/replica/test_authchecks.py::"
+                "tests/core/replica/test_authchecks.py::"
                 "test_a_member_that_was_cut_off_writes_nothing_by_old_records",
                 "judge.asked",
             ),
@@ -233,7 +233,7 @@ MUTANTS: Final = (
         (
             Simulated(ROUGH._replace(auth_every_ms=200), "was judged by"),
             OneTest(
-                "tests/replica/test_authchecks.py::"
+                "tests/core/replica/test_authchecks.py::"
                 "test_a_new_leader_trusts_no_judgement_from_before_its_time",
                 "judge.asked",
             ),

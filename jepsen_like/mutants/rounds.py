@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.mutants.mutant import Mutant, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
+from kvraft.core.replica.rounds import Rounds
+from kvraft.core.storage import Storage
 from kvraft.errors import DiskFull
-from kvraft.replica.rounds import Rounds
-from kvraft.storage import Storage
 
 if TYPE_CHECKING:
-    from kvraft.raft.ready import Persist
+    from kvraft.core.raft.ready import Persist
 
 _LOST: Final = "refuses its undamaged disk|recovered less|promises what it has not saved"
 _STILL: Final = "no 20 writes succeeded"

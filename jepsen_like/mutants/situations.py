@@ -15,8 +15,8 @@ from jepsen_like.sim.actor import Action
 from jepsen_like.sim.clock import EPOCH_NS
 from jepsen_like.sim.operator import NAMES
 from jepsen_like.sim.shape import Shape
-from kvraft import ids
-from kvraft.replica.outcomes import ChangeKind
+from kvraft.core import ids
+from kvraft.core.replica.outcomes import ChangeKind
 
 RESTARTS: Final = ("kill", "kill leader", "power", "power everywhere", "kill at a step")
 CUTS: Final = ("partition", "isolate leader", "one way", "pause", "loss")

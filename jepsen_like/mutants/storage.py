@@ -10,11 +10,11 @@ from jepsen_like.member.lossy import LossyFiles
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated, Staged, power_cuts
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.disk import DiskFiles
-from kvraft import files
+from kvraft.core.raft.entry import Entry, HardState
+from kvraft.core.storage import datadir, record, recover, snapshots, wal
+from kvraft.core.storage.advice import DAMAGED
 from kvraft.errors import Corrupt
-from kvraft.raft.entry import Entry, HardState
-from kvraft.storage import datadir, record, recover, snapshots, wal
-from kvraft.storage.advice import DAMAGED
+from kvraft.lib import files
 
 
 def _cut_at_first_bad_crc() -> list[Patch]:
@@ -169,9 +169,9 @@ def _directories_of_a_killed_start() -> list[Patch]:
     return [(datadir, "make_dirs", make_dirs)]
 
 
-BUGS_OF_OTHERS: Final = "tests/regressions/test_bugs_of_others.py"
-DATADIR: Final = "tests/storage/test_datadir.py"
-FUZZ: Final = "tests/storage/test_fuzz.py"
+BUGS_OF_OTHERS: Final = "tests/system/regressions/test_bugs_of_others.py"
+DATADIR: Final = "tests/core/storage/test_datadir.py"
+FUZZ: Final = "tests/core/storage/test_fuzz.py"
 
 MUTANTS: Final = (
     Mutant(
@@ -217,7 +217,8 @@ MUTANTS: Final = (
     Mutant(
         "goes on without its files", "A member writes into a log that was taken away from it.", "",
         _goes_on_without_its_files,
-        (OneTest("tests/storage/test_place.py::test_a_log_without_a_name_is_noticed", "DID NOT"),),
+        (OneTest("tests/core/storage/test_place.py::test_a_log_without_a_name_is_noticed",
+                 "DID NOT"),),
     ),
     Mutant(
         "state before snapshot", "A received snapshot's commit index is durable before it.",

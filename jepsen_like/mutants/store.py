@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated, Staged
 from jepsen_like.mutants.situations import ROUGH
-from kvraft.store import watch
-from kvraft.store.event import EXPIRE, Event
-from kvraft.store.limits import HISTORY_EVENTS, WATCH_QUEUE
-from kvraft.store.store import Restorer, Store
-from kvraft.store.watch import Hub
+from kvraft.core.store import watch
+from kvraft.core.store.event import EXPIRE, Event
+from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
+from kvraft.core.store.store import Restorer, Store
+from kvraft.core.store.watch import Hub
 
 
 def _drop_on_overflow() -> list[Patch]:
@@ -105,14 +105,14 @@ MUTANTS: Final = (
     Mutant(
         "future index ignored", "A watch on an index to come gets the next event there is.",
         "watch on a future index", _future_index_ignored,
-        (OneTest("tests/store/test_watch.py::test_an_index_to_come", "assert"),),
+        (OneTest("tests/core/store/test_watch.py::test_an_index_to_come", "assert"),),
     ),
     Mutant(
         "quiet watch cleared", "A watch ends when the history no longer reaches its beginning.",
         "quiet key watched past 1000 foreign events", _quiet_watch_cleared,
         (
             OneTest(
-                "tests/regressions/test_bugs_of_others.py::"
+                "tests/system/regressions/test_bugs_of_others.py::"
                 "test_quiet_key_watched_past_1000_foreign_events",
                 "_indices",
             ),

@@ -20,7 +20,6 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from jepsen_like.fates.layers import run_layer
 from jepsen_like.mutants.mutant import (
     ROOT,
     LayerRuns,
@@ -32,8 +31,9 @@ from jepsen_like.mutants.mutant import (
     Staged,
     planted,
 )
+from jepsen_like.sim.layers.layers import run_layer
 from jepsen_like.sim.run import Run
-from kvraft.raft import invariants
+from kvraft.core.raft import invariants
 
 RUN_LIMIT_S: Final = 300  # a mistake may send a run into an endless circle
 VERDICTS: Final = (

@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.model import Change
-from kvraft.auth.authversion import basis
-from kvraft.auth.model import GUEST, SWITCH, role_record, user_record
-from kvraft.raft.entry import EntryKind, decode_conf_change
-from kvraft.replica.membership import decode_context
-from kvraft.store.request import Op, Request, decode_request
+from kvraft.core.auth.authversion import basis
+from kvraft.core.auth.model import GUEST, SWITCH, role_record, user_record
+from kvraft.core.raft.entry import EntryKind, decode_conf_change
+from kvraft.core.replica.membership import decode_context
+from kvraft.core.store.request import Op, Request, decode_request
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
-    from kvraft.api.params import Params
-    from kvraft.raft.entry import Entry
-    from kvraft.replica.outcomes import ChangeDone, MemberChange
-    from kvraft.replica.proposals import Done
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.replica.outcomes import ChangeDone, MemberChange
+    from kvraft.core.replica.proposals import Done
+    from kvraft.server.api.params import Params
 
 BASES: Final = (  # the records that one write may be judged by
     (SWITCH,),

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.history import Delivered, Watch
 from jepsen_like.sim.requests import WATCHED
-from kvraft.store import limits
-from kvraft.store.errors import ErrorKind, StoreError
+from kvraft.core.store import limits
+from kvraft.core.store.errors import ErrorKind, StoreError
 
 if TYPE_CHECKING:
     import random
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from jepsen_like.check.history import History
     from jepsen_like.sim.cluster import Cluster, Source
-    from kvraft.store.watch import Watcher
+    from kvraft.core.store.watch import Watcher
 
 MAX_WATCHES = 300  # of one run
 STUCK_NS = 500 * MILLISECOND_NS  # until a client that is cut off looks again

@@ -17,9 +17,9 @@ from jepsen_like.sim.net import Network
 from jepsen_like.sim.observer import FIRST_NUMBER, Observer
 from jepsen_like.sim.statecomparison import ShownStates
 from jepsen_like.sim.world import World
-from kvraft.raft import invariants
-from kvraft.raft.core import Role
-from kvraft.replica.outcomes import MemberInfo
+from kvraft.core.raft import invariants
+from kvraft.core.raft.core import Role
+from kvraft.core.replica.outcomes import MemberInfo
 
 if TYPE_CHECKING:
     from jepsen_like.sim.clientwatches import WatchOwner

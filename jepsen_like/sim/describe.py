@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.check.history import Outcome
-from kvraft.raft.entry import SnapshotMeta
-from kvraft.store.request import Op, Request
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     from jepsen_like.check.history import Operation

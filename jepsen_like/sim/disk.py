@@ -330,7 +330,7 @@ class Disk:
 
 
 class DiskFiles:
-    """The disk as one process sees it: `kvraft.files.Files`, with handles and locks."""
+    """The disk as one process sees it: `kvraft.lib.files.Files`, with handles and locks."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk

@@ -16,7 +16,7 @@ from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Source
     from jepsen_like.sim.observer import Observer
-    from kvraft.observe.feeds import Feed
+    from kvraft.server.observer.feeds import Feed
 
 UNSENT_BYTES: Final = 4 << 10  # far less than in production, so that sources have to wait
 AGAIN_NS: Final = 50 * MILLISECOND_NS  # until what was held back is sent again

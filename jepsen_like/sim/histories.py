@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from jepsen_like.check.commands import Tally
     from jepsen_like.sim.observer import Observer
     from jepsen_like.sim.world import World
-    from kvraft.raft.entry import Entry
-    from kvraft.replica.replica import Replica
-    from kvraft.store.store import Store
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.store.store import Store
 
 DRIFT_NS: Final = 200 * MILLISECOND_NS  # two clocks drift apart by 1%, for seconds, at each level
 

@@ -13,14 +13,14 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import Violation
-from kvraft.raft.core import Role
-from kvraft.raft.message import AppendReply, Vote, VoteReply
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.message import AppendReply, Vote, VoteReply
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member
-    from kvraft.raft.ready import Persist
-    from kvraft.replica.replica import Frame
-    from kvraft.storage.datadir import Recovered
+    from kvraft.core.raft.ready import Persist
+    from kvraft.core.replica.replica import Frame
+    from kvraft.core.storage.datadir import Recovered
 
 
 class Promises:

@@ -20,22 +20,22 @@ from jepsen_like.sim.disk import Disk, DiskFiles, DiskQueue, PowerCut
 from jepsen_like.sim.statecomparison import StateComparison
 from jepsen_like.sim.steps import RoundsListener, Steps
 from jepsen_like.sim.transfer import Receiver, send_snapshot
+from kvraft.core.raft import invariants
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.replica.rounds import Rounds
+from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import Corrupt, DataLost, DiskFailed, DiskFull, StorageError
-from kvraft.observe.feeds import Feeds
-from kvraft.raft import invariants
-from kvraft.raft.message import InstallSnapshot
-from kvraft.replica.rounds import Rounds
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
-from kvraft.store.limits import RECLAIM_SLICE_NODES
-from kvraft.transport.codec import FrameDecoder, FrameEncoder
+from kvraft.server.observer.feeds import Feeds
+from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
 
 if TYPE_CHECKING:
     from jepsen_like.check.commands import Tally
     from jepsen_like.sim.cluster import Cluster
-    from kvraft.raft.entry import Entry
-    from kvraft.replica.replica import Frame, Replica
-    from kvraft.replica.rounds import Finished, Job
-    from kvraft.storage.datadir import Storage
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.replica.replica import Frame, Replica
+    from kvraft.core.replica.rounds import Finished, Job
+    from kvraft.core.storage.datadir import Storage
 
 FOREVER_NS = 1 << 62
 MAX_TURNS = 125  # in a row with work left over: this member would never be done

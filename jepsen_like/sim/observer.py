@@ -15,21 +15,21 @@ from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.feedlink import FeedLink
 from jepsen_like.sim.histories import check_claim
 from jepsen_like.sim.statecomparison import StateComparison
-from kvraft.observe.feeds import Feed, Feeds
-from kvraft.observe.frames import SourceFrames
-from kvraft.observe.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
-from kvraft.observe.replica import ClusterReplaced, ObservedState, UselessSource
-from kvraft.observe.search import SourceSearch
-from kvraft.raft.message import MalformedMessage
+from kvraft.core.raft.message import MalformedMessage
+from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.observer.frames import SourceFrames
+from kvraft.server.observer.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
+from kvraft.server.observer.replica import ClusterReplaced, ObservedState, UselessSource
+from kvraft.server.observer.search import SourceSearch
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from jepsen_like.sim.cluster import Cluster, Source
-    from kvraft.raft.entry import Entry
-    from kvraft.raft.message import InstallSnapshot
-    from kvraft.replica.replica import Replica
-    from kvraft.store.store import Store
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.raft.message import InstallSnapshot
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.store.store import Store
 
 FIRST_NUMBER: Final = 1001  # members have small numbers, or ids that are far larger
 

@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from kvraft.replica.membership import members_from_records
-from kvraft.replica.outcomes import (
+from kvraft.core.replica.membership import members_from_records
+from kvraft.core.replica.outcomes import (
     ChangeKind,
     ChangeOutcome,
     MemberChange,

@@ -10,12 +10,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from jepsen_like.check.commands import Tally
-from kvraft.raft.entry import NO_STATE
-from kvraft.raft.settings import RaftSettings
-from kvraft.start.bootstrap import build_replica, initial_entries, restore_store
-from kvraft.storage.datadir import Storage
-from kvraft.storage.wal import Identity
-from kvraft.store.store import Store
+from kvraft.core.raft.entry import NO_STATE
+from kvraft.core.raft.settings import RaftSettings
+from kvraft.core.storage.datadir import Storage
+from kvraft.core.storage.wal import Identity
+from kvraft.core.store.store import Store
+from kvraft.server.bootstrap.bootstrap import build_replica, initial_entries, restore_store
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member

@@ -22,22 +22,22 @@ from jepsen_like.sim.disk import Disk, DiskFiles
 from jepsen_like.sim.histories import LogHistory, claimed_ns
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
-from kvraft.raft.core import Role
-from kvraft.raft.entry import HardState, Membership, SnapshotMeta
-from kvraft.replica import membership
-from kvraft.start.bootstrap import initial_entries
-from kvraft.start.forcenewcluster import forced_log
-from kvraft.start.initialstate import restore
-from kvraft.storage import Identity, Storage
-from kvraft.store.codec import with_records
-from kvraft.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.store.request import Op, Request
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
+from kvraft.core.replica import membership
+from kvraft.core.storage import Identity, Storage
+from kvraft.core.store.codec import with_records
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.core.store.request import Op, Request
+from kvraft.server.bootstrap.bootstrap import initial_entries
+from kvraft.server.bootstrap.forcenewcluster import forced_log
+from kvraft.server.bootstrap.initialstate import restore
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
-    from kvraft.replica.replica import Frame
-    from kvraft.storage import Recovered
+    from kvraft.core.replica.replica import Frame
+    from kvraft.core.storage import Recovered
 
 BUDGET_NS: Final = 120 * SECOND_NS  # observers try one source after the other, with pauses
 MAX_WRITES: Final = 50  # in a row: the store's digest is taken after each

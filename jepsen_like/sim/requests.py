@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     import random

@@ -27,8 +27,8 @@ from jepsen_like.sim.replacement import Replacements
 from jepsen_like.sim.shape import Shape, draw_shape
 from jepsen_like.sim.workload import ObserverClient, Workload
 from jepsen_like.sim.world import World
-from kvraft.raft.invariants import InvariantViolation
-from kvraft.replica import limits
+from kvraft.core.raft.invariants import InvariantViolation
+from kvraft.core.replica import limits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

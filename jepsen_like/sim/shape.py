@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
-from kvraft.replica.replica import ReplicaSettings
+from kvraft.core.replica.replica import ReplicaSettings
 
 if TYPE_CHECKING:
     import random

@@ -15,17 +15,17 @@ from typing import TYPE_CHECKING, Any
 
 from jepsen_like.base import Violation
 from jepsen_like.check.model import Node
-from kvraft.store.stats import LOGGED_COUNTERS
+from kvraft.core.store.stats import LOGGED_COUNTERS
 
 if TYPE_CHECKING:
     from jepsen_like.check.agreed import AgreedLog
     from jepsen_like.check.commands import Tally
     from jepsen_like.check.model import Change
-    from kvraft.raft.entry import Entry
-    from kvraft.replica.digests import CheckFrame
-    from kvraft.replica.replica import Replica
-    from kvraft.store.node import ShownNode
-    from kvraft.store.store import Store
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.replica.digests import CheckFrame
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.store.node import ShownNode
+    from kvraft.core.store.store import Store
 
 _counters = attrgetter(*LOGGED_COUNTERS)
 Summary = tuple[object, ...]

@@ -1,6 +1,6 @@
 """The simulator's parts around the rounds of a member: kills between steps, and checks.
 
-The rounds are those of production (`kvraft.replica.rounds`). They see the replica through `Steps`,
+The rounds are those of production (`replica/rounds.py`). They see the replica through `Steps`,
 and tell `RoundsListener` what becomes of their writes.
 """
 
@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from jepsen_like.sim.member import Member
+    from kvraft.core.raft.entry import Entry, SnapshotMeta
+    from kvraft.core.raft.ready import Persist
+    from kvraft.core.replica.replica import Frame, SnapshotJob, Work
+    from kvraft.core.replica.rounds import Hindrance
     from kvraft.errors import DiskFull
-    from kvraft.raft.entry import Entry, SnapshotMeta
-    from kvraft.raft.ready import Persist
-    from kvraft.replica.replica import Frame, SnapshotJob, Work
-    from kvraft.replica.rounds import Hindrance
 
 
 class Steps:

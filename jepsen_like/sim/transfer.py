@@ -11,13 +11,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
+from kvraft.core.store.store import Restorer
 from kvraft.errors import DiskFull
-from kvraft.store.store import Restorer
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member
-    from kvraft.raft.message import InstallSnapshot
-    from kvraft.storage.datadir import SnapshotWriter
+    from kvraft.core.raft.message import InstallSnapshot
+    from kvraft.core.storage.datadir import SnapshotWriter
 
 RESET_PROBABILITY = 0.03  # of each chunk
 

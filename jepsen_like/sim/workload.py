@@ -19,16 +19,16 @@ from jepsen_like.check.history import History, Operation, Outcome
 from jepsen_like.check.replay import nodes_of
 from jepsen_like.sim.clientwatches import ClientWatches
 from jepsen_like.sim.requests import READ, REGISTERS, Seen, draw_request
-from kvraft.replica.outcomes import Unavailable
-from kvraft.store.errors import StoreError
-from kvraft.store.request import Op, Request
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster, Source
     from jepsen_like.sim.member import Member
     from jepsen_like.sim.observer import Observer
-    from kvraft.store.event import Event
-    from kvraft.store.machine import Applied
+    from kvraft.core.store.event import Event
+    from kvraft.core.store.machine import Applied
 
 RETRY_MS = 20  # until a member that does not accept clients yet is asked again
 READ_SHARE: Final = 0.5

@@ -14,8 +14,8 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from jepsen_like.base import Violation
-from jepsen_like.procs.daemon import Daemon
-from jepsen_like.procs.deadline import Deadline
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.lockholder import HOLD, TAKE
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 

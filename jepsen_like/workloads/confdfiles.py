@@ -10,14 +10,14 @@ import sys
 from pathlib import Path
 from typing import Final, TextIO
 
-from jepsen_like.procs.clients import Client
-from jepsen_like.procs.daemon import Daemon
-from jepsen_like.procs.deadline import Deadline
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
-CONFD: Final = (sys.executable, "-m", "kvraft.confd")
+CONFD: Final = (sys.executable, "-m", "kvraft.layers.confd")
 DAEMONS: Final = 2
 WRITERS: Final = 2
 KEYS: Final = 20

@@ -20,14 +20,14 @@ from jepsen_like.base import Violation
 from jepsen_like.check.coverage import merge
 from jepsen_like.check.explain import Explanation
 from jepsen_like.check.history import Operation
-from jepsen_like.procs.clients import Recorder
-from jepsen_like.procs.deadline import Deadline, end_tasks
+from jepsen_like.cluster.deadline import Deadline, end_tasks
+from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.keys import Keys, keys_below, queue_below
 from jepsen_like.workloads.memberwatches import MemberWatches
 from jepsen_like.workloads.workload import Context, WorkloadVerdict
 from kvraft.client.client import Client
 from kvraft.client.model import KeyNode, Resync, WatchEvent
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 FORGOTTEN: Final = 1500  # changes during a sleep: more than the 1000 that members remember
 WAKE_EVENTS: Final = 100  # events that a sleeper takes before it sleeps again

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.procs.clients import Client
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 4
 LAST_ATTEMPTS: Final = 50

@@ -18,13 +18,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from jepsen_like.faults.namespaces import Namespaces, ip, socket_in
-from jepsen_like.procs.daemon import Daemon
-from jepsen_like.procs.deadline import Deadline
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.namespaces import Namespaces, ip, socket_in
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.flannel import subnetfile
+from kvraft.layers.flannel import subnetfile
 
-FLANNELD: Final = (sys.executable, "-m", "kvraft.flannel.main")
+FLANNELD: Final = (sys.executable, "-m", "kvraft.layers.flannel.main")
 FIRST: Final = 100
 """Of the numbers of hosts; members have those before."""
 HOSTS: Final = 3

@@ -16,15 +16,15 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.check.units import Program
-from jepsen_like.procs import machines
-from jepsen_like.procs.daemon import Daemon
-from jepsen_like.procs.members import LOCALHOST
-from jepsen_like.procs.processcluster import ProcessCluster
-from kvraft.fleet.process import processes
+from jepsen_like.cluster import machines
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.members import LOCALHOST
+from jepsen_like.cluster.processcluster import ProcessCluster
+from kvraft.layers.fleet.process import processes
 
-FLEETD: Final = (sys.executable, "-m", "kvraft.fleet")
+FLEETD: Final = (sys.executable, "-m", "kvraft.layers.fleet")
 KIND: Final = "fleet"
-RUNNER: Final = "kvraft.fleet.process.runner"
+RUNNER: Final = "kvraft.layers.fleet.process.runner"
 PROGRAM: Final = "/bin/sleep 1000000"
 STOP: Final = "/bin/sleep 3"  # it has to end here before it begins elsewhere
 MARK: Final = "KVRAFT_TRIAL"

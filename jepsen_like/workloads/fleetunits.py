@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.units import NOT_AT_ALL, FleetLook, judge_units
-from jepsen_like.procs.daemon import Daemon
-from jepsen_like.procs.deadline import Deadline
-from jepsen_like.procs.members import LOCALHOST, call, free_ports, release_ports
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.members import LOCALHOST, call, free_ports, release_ports
 from jepsen_like.workloads import fleetmachine
 from jepsen_like.workloads.fleetmachine import UnitProcesses
 from jepsen_like.workloads.workload import (

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from jepsen_like.check.explain import previous_of, value_of
 from jepsen_like.check.history import ANY_INDEX, Delivered, Outcome, Watch
-from jepsen_like.procs.clients import Client
-from jepsen_like.procs.connection import LINE_BYTES, BrokenError, Connection, NotSentError
+from jepsen_like.cluster.connection import LINE_BYTES, BrokenError, Connection, NotSentError
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import Context
 
 HEAD_TIMEOUT_S: Final = 5.0

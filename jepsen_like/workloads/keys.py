@@ -10,11 +10,11 @@ from collections import Counter
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.procs.clients import Client, Recorder
-from jepsen_like.procs.processcluster import ProcessCluster
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.pace import ClientWorkload
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 KEYS: Final = 10
 LEAVES: Final = 0.01  # how often a client asks another member next, without a reason

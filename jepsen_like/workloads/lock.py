@@ -18,10 +18,10 @@ from typing import Final
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.order import sweep
-from jepsen_like.procs.clients import Client
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import clients_of, work
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 CONTENDERS: Final = 4
 LOCKS: Final = 2

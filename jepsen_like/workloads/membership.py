@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from jepsen_like.procs.connection import BrokenError, NotSentError, once
-from jepsen_like.procs.deadline import Deadline
-from jepsen_like.procs.processcluster import ProcessCluster
+from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.processcluster import ProcessCluster
 from jepsen_like.workloads.pace import work
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 

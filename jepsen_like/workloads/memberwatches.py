@@ -6,8 +6,8 @@ import asyncio
 from typing import Final
 
 from jepsen_like.check.coverage import Seen, Session
-from jepsen_like.procs.deadline import end_tasks
-from jepsen_like.procs.watchers import ServerWatcher, watch_all
+from jepsen_like.cluster.deadline import end_tasks
+from jepsen_like.workloads.watchers import ServerWatcher, watch_all
 from jepsen_like.workloads.workload import Context
 
 LOOK_S: Final = 0.1

@@ -12,9 +12,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from jepsen_like.check.history import Operation
-from jepsen_like.procs.clients import Client
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import Context
-from kvraft.store.request import Op
+from kvraft.core.store.request import Op
 
 Step = Callable[[], Awaitable[None]]
 ClientStep = Callable[[Client], Awaitable[None]]

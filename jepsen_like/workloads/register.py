@@ -15,10 +15,10 @@ from typing import Final
 from jepsen_like.check.history import Outcome
 from jepsen_like.check.linear import Result, SearchVerdict
 from jepsen_like.check.registers import judge_registers
-from jepsen_like.procs.clients import Client
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 KEYS: Final = 10
 CLIENTS: Final = 5

@@ -12,11 +12,11 @@ from typing import Final
 
 from jepsen_like.campaign import measures
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.procs.clients import Client
-from jepsen_like.procs.deadline import Deadline
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import ClientWorkload
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 ANSWER_S: Final = 3.0  # until a client asks the next member
 RATE_PER_S: Final = 100.0  # of each client: a pause is known to a hundredth of a second

@@ -14,10 +14,10 @@ import time
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.procs.clients import Client
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
 CHANGES: Final = 25  # in one subtree

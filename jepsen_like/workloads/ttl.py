@@ -19,11 +19,11 @@ from typing import Final, NamedTuple
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.coverage import Seen
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.procs.clients import Client
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.memberwatches import MemberWatches
 from jepsen_like.workloads.pace import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
 LIVE_KEYS: Final = 4  # per client

@@ -16,13 +16,13 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.check.history import Outcome
-from jepsen_like.procs.clients import Client
-from jepsen_like.procs.deadline import end_tasks
+from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.workloads import watchverdict
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.followers import Follower, FollowerSettings, ShownEvents
 from jepsen_like.workloads.pace import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.store.request import Op, Request
+from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
 HOT_KEYS: Final = 8

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Sequence
 
-    from jepsen_like.procs.clients import Recorder
-    from jepsen_like.procs.processcluster import ProcessCluster
+    from jepsen_like.cluster.processcluster import ProcessCluster
+    from jepsen_like.workloads.clients import Recorder
 
 
 LAYERS: Final = ("fleet", "confd", "flannel", "locks")

@@ -35,12 +35,12 @@ from kvraft.client.model import MemberRecord, Result
 from kvraft.client.outage import Outage
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.watcher import Watch, parse_result
-from kvraft.tls import TlsError, client_context
+from kvraft.lib.net.tls import TlsError, client_context
 
 if TYPE_CHECKING:
     import aiohttp
 
-    from kvraft.http.pool import Dial
+    from kvraft.lib.http.pool import Dial
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 

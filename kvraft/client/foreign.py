@@ -9,9 +9,9 @@ from collections.abc import Callable
 import aiohttp
 from yarl import URL
 
-from kvraft.http.connection import Connection
-from kvraft.http.pool import Dial
-from kvraft.tls import usual_context
+from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.pool import Dial
+from kvraft.lib.net.tls import usual_context
 
 
 def dial_by(

@@ -19,14 +19,14 @@ from kvraft.client.answers import Answer
 from kvraft.client.cleartext import exposes, has_password
 from kvraft.client.limits import LOOKUP_S, MAX_ANSWER_BYTES, MAX_ORIGINS, MAX_REDIRECTS
 from kvraft.client.requests import Request
-from kvraft.dialling.addresses import host_header, server_address
-from kvraft.dialling.names import NAMES
-from kvraft.http.connection import Broken, Unreachable
-from kvraft.http.pool import Dial, Pool
-from kvraft.http.question import Reply
-from kvraft.http.redirect import redirect_url
-from kvraft.http.stream import Stream
-from kvraft.tls import refusal, refuses_certificate, speaks_no_tls, usual_context
+from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.pool import Dial, Pool
+from kvraft.lib.http.question import Reply
+from kvraft.lib.http.redirect import redirect_url
+from kvraft.lib.http.stream import Stream
+from kvraft.lib.net.addresses import host_header, server_address
+from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.tls import refusal, refuses_certificate, speaks_no_tls, usual_context
 
 _SEE_OTHER: Final = 303
 _REDIRECTS: Final = frozenset((301, 302, _SEE_OTHER, 307, 308))

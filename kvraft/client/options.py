@@ -52,7 +52,7 @@ def look_up_service(domain: str) -> list[str]:
 
     Raises LookupError if neither kind of record can be resolved.
     """
-    from kvraft.dialling.services import look_up
+    from kvraft.lib.net.services import look_up
 
     urls: list[str] = []
     errors: list[str] = []

@@ -62,8 +62,8 @@ from kvraft.client.limits import (
 )
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.outage import Outage
-from kvraft.http.connection import Broken
-from kvraft.http.stream import Stream
+from kvraft.lib.http.connection import Broken
+from kvraft.lib.http.stream import Stream
 
 _BROKEN: Final = (Broken, OSError, TimeoutError, ValueError)
 _NOT_THERE: Final = (KeyNotFound, NotADirectory)

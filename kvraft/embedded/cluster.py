@@ -12,6 +12,8 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
+from kvraft.core.replica.outcomes import ChangeKind, MemberChange
+from kvraft.core.storage import Identity
 from kvraft.embedded.errors import NodeRemoved
 from kvraft.embedded.node import Node
 from kvraft.embedded.settings import (
@@ -22,15 +24,13 @@ from kvraft.embedded.settings import (
     memory_host,
     memory_peer_url,
 )
-from kvraft.replica.outcomes import ChangeKind, MemberChange
-from kvraft.storage import Identity
-from kvraft.transport.memory import MemoryNetwork
+from kvraft.server.transport.memory import MemoryNetwork
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
-    from kvraft.clock import Clock
+    from kvraft.core.store.machine import Machine
     from kvraft.embedded.sync import SyncMember
-    from kvraft.store.machine import Machine
+    from kvraft.lib.clock import Clock
 
 AnyNode: TypeAlias = "Node | SyncMember | str"
 """A node of a cluster, its synchronous twin or its name."""

@@ -13,9 +13,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvraft.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
-from kvraft.api.params import BadParameters, parse_params
-from kvraft.api.target import decode_path
 from kvraft.client import requests
 from kvraft.client.errors import (
     ClientError,
@@ -26,16 +23,19 @@ from kvraft.client.errors import (
 )
 from kvraft.client.keymethods import KeyMethods
 from kvraft.client.model import Result
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.path import clean
 from kvraft.embedded.values import nodes_of, read_tree, text
 from kvraft.embedded.watch import NodeWatch
-from kvraft.replica.outcomes import Unavailable
-from kvraft.store.errors import StoreError
-from kvraft.store.path import clean
+from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
+from kvraft.server.api.params import BadParameters, parse_params
+from kvraft.server.api.target import decode_path
 
 if TYPE_CHECKING:
+    from kvraft.core.store.event import Event
     from kvraft.embedded.nodelife import Life
     from kvraft.server.member import Member
-    from kvraft.store.event import Event
 
 _PREFIX = len(requests.KEYS)
 

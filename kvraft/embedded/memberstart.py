@@ -10,18 +10,18 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvraft.files import make_dirs
-from kvraft.program.logs import logger
-from kvraft.raft.entry import NO_STATE
-from kvraft.start import bootstrap
-from kvraft.start.initialstate import OpenedMember, restore
-from kvraft.storage import Identity, Recovered, Storage
-from kvraft.storage.startcounter import next_start
+from kvraft.core.raft.entry import NO_STATE
+from kvraft.core.storage import Identity, Recovered, Storage
+from kvraft.core.storage.startcounter import next_start
+from kvraft.lib.files import make_dirs
+from kvraft.lib.program.logs import logger
+from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap.initialstate import OpenedMember, restore
 
 if TYPE_CHECKING:
-    from kvraft.raft.entry import Entry, HardState
-    from kvraft.replica.outcomes import MemberInfo
-    from kvraft.storage import Files
+    from kvraft.core.raft.entry import Entry, HardState
+    from kvraft.core.replica.outcomes import MemberInfo
+    from kvraft.core.storage import Files
 
 _log = logger("etcdserver")
 

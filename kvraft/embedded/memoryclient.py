@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen
-from kvraft.dialling.addresses import server_address
 from kvraft.embedded.pipe import join
+from kvraft.lib.net.addresses import server_address
 
 if TYPE_CHECKING:
-    from kvraft.http.connection import Connection
-    from kvraft.http.pool import Dial
+    from kvraft.lib.http.connection import Connection
+    from kvraft.lib.http.pool import Dial
 
 Accept = Callable[[], asyncio.Protocol]
 """Makes the server's side of a new connection. Raises NodeStopped."""

@@ -14,6 +14,16 @@ from typing import TYPE_CHECKING, Any, Self, cast
 
 from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown
 from kvraft.client.model import MemberRecord
+from kvraft.core.ids import format_id
+from kvraft.core.raft.core import Role
+from kvraft.core.replica.outcomes import (
+    ChangeOutcome,
+    MemberChange,
+    MemberChangeError,
+    MemberInfo,
+    Unavailable,
+)
+from kvraft.core.store.machine import Applied, Machine
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.keys import DirectKeys, settle
 from kvraft.embedded.memberstart import newcomer_data
@@ -27,23 +37,13 @@ from kvraft.embedded.settings import (
     memory_host,
     usual_tick_ms,
 )
-from kvraft.ids import format_id
-from kvraft.raft.core import Role
-from kvraft.replica.outcomes import (
-    ChangeOutcome,
-    MemberChange,
-    MemberChangeError,
-    MemberInfo,
-    Unavailable,
-)
-from kvraft.store.machine import Applied, Machine
-from kvraft.versions import SERVER_VERSION
+from kvraft.lib.versions import SERVER_VERSION
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
-    from kvraft.clock import Clock
-    from kvraft.storage import Identity
-    from kvraft.transport.memory import MemoryNetwork
+    from kvraft.core.storage import Identity
+    from kvraft.lib.clock import Clock
+    from kvraft.server.transport.memory import MemoryNetwork
 
 # Without this, Python would print our warnings in programs that configure no logging.
 logging.getLogger("kvraft").addHandler(logging.NullHandler())
@@ -93,7 +93,7 @@ class Node(DirectKeys):
         which a leader is missed. `snapshot_count`: entries of the log between two snapshots.
         `state_machine`: the program's own state, changed by `submit`; a function that makes one
         if the node is to be started more than once.
-        `clock`: what TTLs follow; tests may set it forward (`kvraft.clock.ShiftedClock`).
+        `clock`: what TTLs follow; tests may set it forward (`kvraft.lib.clock.ShiftedClock`).
         `ui`: whether browsers find a web page at `client_url`, "read" or "edit".
 
         Raises ValueError for arguments that make no sense.

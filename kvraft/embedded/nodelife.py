@@ -12,9 +12,10 @@ import socket
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec
 
-from kvraft.api.listener import Listener, listen
-from kvraft.api.port import ClientPort
-from kvraft.clock import SystemClock
+from kvraft.core.replica.replica import ReplicaSettings
+from kvraft.core.storage import PosixFiles
+from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
+from kvraft.core.storage.memory import MemoryFiles
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.limits import MEMORY_SEGMENT_BYTES
 from kvraft.embedded.memberstart import InitialData, founder_data, open_storage, reopen_storage
@@ -25,29 +26,28 @@ from kvraft.embedded.settings import (
     as_server_settings,
     memory_peer_url,
 )
-from kvraft.http.guards import Guards
-from kvraft.http.slots import usual_backlog
-from kvraft.page.routes import add_page
-from kvraft.program.refusal import StartRefused
-from kvraft.replica.replica import ReplicaSettings
+from kvraft.lib.clock import SystemClock
+from kvraft.lib.go.urls import address, url_of
+from kvraft.lib.http.guards import Guards
+from kvraft.lib.http.slots import usual_backlog
+from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.versions import CLUSTER_VERSION
+from kvraft.server.api.listener import Listener, listen
+from kvraft.server.api.port import ClientPort
+from kvraft.server.bootstrap import addresses, bootstrap
+from kvraft.server.bootstrap.addresses import Bound, Group
+from kvraft.server.bootstrap.initialstate import OpenedMember, open_member, other_cluster
 from kvraft.server.diskqueue import DiskThread, InlineQueue, MakeQueue
 from kvraft.server.member import Member
-from kvraft.start import addresses, bootstrap
-from kvraft.start.addresses import Bound, Group
-from kvraft.start.initialstate import OpenedMember, open_member, other_cluster
-from kvraft.storage import PosixFiles
-from kvraft.storage.limits import WAL_SEGMENT_BYTES
-from kvraft.storage.memory import MemoryFiles
-from kvraft.transport.handshake import HandshakeError
-from kvraft.transport.memory import MemoryNetwork
-from kvraft.urls import address, url_of
-from kvraft.versions import CLUSTER_VERSION
+from kvraft.server.transport.handshake import HandshakeError
+from kvraft.server.transport.memory import MemoryNetwork
+from kvraft.server.webui.routes import add_page
 
 if TYPE_CHECKING:
     import ssl
 
-    from kvraft.replica.replica import Replica
-    from kvraft.store.machine import Machine
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.store.machine import Machine
 
 DRAIN_S: Final = 0.5
 """How long requests may take to finish when a node stops."""

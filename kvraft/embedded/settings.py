@@ -10,14 +10,14 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.page.modes import MODES
-from kvraft.start import settings as server_settings
-from kvraft.start.settings import ServerSettings
-from kvraft.urls import UrlError, address, parse_url
+from kvraft.lib.go.urls import UrlError, address, parse_url
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.settings import ServerSettings
+from kvraft.server.webui.modes import MODES
 
 if TYPE_CHECKING:
-    from kvraft.clock import Clock
-    from kvraft.transport.memory import MemoryNetwork
+    from kvraft.lib.clock import Clock
+    from kvraft.server.transport.memory import MemoryNetwork
 
 ALONE_TICK_MS: Final = 100
 """For a lone member, which needs no heartbeats, and for members on other machines."""

@@ -15,9 +15,9 @@ from typing import Any, Self
 
 from kvraft.client.loopthread import Portal, ThreadOwner, Twin, blocking
 from kvraft.client.sync import SyncClient, SyncKeyOperations
+from kvraft.core.store.machine import Machine
 from kvraft.embedded.cluster import Cluster, Links
 from kvraft.embedded.node import Node
-from kvraft.store.machine import Machine
 
 
 class SyncMember(SyncKeyOperations):

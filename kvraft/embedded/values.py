@@ -12,16 +12,16 @@ import re
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvraft.api.limits import VIEW_SLICE_NODES
 from kvraft.client.model import KeyNode, WatchEvent
-from kvraft.store.event import EXPIRE, Event
-from kvraft.store.jsontext import remaining_seconds, rfc3339
-from kvraft.store.limits import GET_INLINE_NODES
-from kvraft.store.node import Directory, File, Node, ShownNode
+from kvraft.core.store.event import EXPIRE, Event
+from kvraft.core.store.jsontext import remaining_seconds, rfc3339
+from kvraft.core.store.limits import GET_INLINE_NODES
+from kvraft.core.store.node import Directory, File, Node, ShownNode
+from kvraft.server.api.limits import VIEW_SLICE_NODES
 
 if TYPE_CHECKING:
-    from kvraft.store.store import Store
-    from kvraft.store.view import Picture
+    from kvraft.core.store.store import Store
+    from kvraft.core.store.view import Picture
 
 _SURROGATE: Final = re.compile("[\udc80-\udcff]")
 _UNDERSCORE: Final = ord("_")

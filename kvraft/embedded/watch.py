@@ -17,14 +17,14 @@ from kvraft.client import requests
 from kvraft.client.errors import KeyNotFound, NotADirectory
 from kvraft.client.eventfilter import EventFilter
 from kvraft.client.model import KeyNode, Resync, WatchEvent
+from kvraft.core.store.errors import ErrorKind, StoreError
+from kvraft.core.store.path import clean
 from kvraft.embedded.values import text, watch_event
-from kvraft.store.errors import ErrorKind, StoreError
-from kvraft.store.path import clean
 
 if TYPE_CHECKING:
+    from kvraft.core.store.watch import Watcher
     from kvraft.embedded.keys import DirectKeys
     from kvraft.embedded.nodelife import Life
-    from kvraft.store.watch import Watcher
 
 
 INITIAL = "initial"

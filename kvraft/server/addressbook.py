@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kvraft.lib.go.urls import UrlError, parse_urls
 from kvraft.server import limits
-from kvraft.urls import UrlError, parse_urls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from kvraft.replica.outcomes import MemberInfo
+    from kvraft.core.replica.outcomes import MemberInfo
 
 
 class AddressBook:

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvraft.ids import format_id
-from kvraft.program.logs import NOTICE, logger
-from kvraft.raft.core import Role
-from kvraft.replica import membership
-from kvraft.versions import check_version, major_minor
+from kvraft.core.ids import format_id
+from kvraft.core.raft.core import Role
+from kvraft.core.replica import membership
+from kvraft.lib.program.logs import NOTICE, logger
+from kvraft.lib.versions import check_version, major_minor
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kvraft.replica.outcomes import MemberInfo
-    from kvraft.replica.replica import Replica
+    from kvraft.core.replica.outcomes import MemberInfo
+    from kvraft.core.replica.replica import Replica
 
 _log = logger("etcdserver")
 _raft_log = logger("raft")
@@ -53,7 +53,9 @@ class Announcer:
     def removal(self) -> None:
         """Log, once, that this member has been removed."""
         if not self._removed:
-            from kvraft.start.runningcluster import tell_removal  # a module for members that join
+            from kvraft.server.bootstrap.runningcluster import (
+                tell_removal,  # a module for members that join
+            )
 
             self._removed = True
             tell_removal()

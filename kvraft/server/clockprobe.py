@@ -15,20 +15,20 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
-from kvraft.durations import go_duration
-from kvraft.ids import format_id
-from kvraft.program.descriptors import count_descriptors
-from kvraft.program.logs import logger
-from kvraft.replica import limits as replica_limits
+from kvraft.core.ids import format_id
+from kvraft.core.replica import limits as replica_limits
+from kvraft.lib.go.durations import go_duration
+from kvraft.lib.program.descriptors import count_descriptors
+from kvraft.lib.program.logs import logger
 from kvraft.server import limits
+from kvraft.server.bootstrap import limits as start_limits
+from kvraft.server.bootstrap.peerdocument import fetch
 from kvraft.server.metrics import Probe
-from kvraft.start import limits as start_limits
-from kvraft.start.peerdocument import fetch
-from kvraft.transport.handshake import HandshakeError
+from kvraft.server.transport.handshake import HandshakeError
 
 if TYPE_CHECKING:
     from kvraft.server.metrics import Metrics
-    from kvraft.transport.hub import PeerHub
+    from kvraft.server.transport.hub import PeerHub
 
 _log = logger("rafthttp")
 

@@ -18,7 +18,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kvraft.histogram import Histogram
+    from kvraft.core.histogram import Histogram
 
 YOUNG_OBJECTS = 20_000
 """Collected at once: about 2 ms."""

@@ -17,22 +17,22 @@ from collections.abc import Callable
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+from kvraft.core.ids import format_id
+from kvraft.core.raft.core import Role
+from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestJudgement, judge
+from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
-from kvraft.ids import format_id
-from kvraft.program.logs import logger
-from kvraft.raft.core import Role
-from kvraft.replica.digests import CheckReport, CheckVerdict, DigestJudgement, judge
+from kvraft.lib.program.logs import logger
 from kvraft.server import limits
-from kvraft.store import limits as store_limits
 
 if TYPE_CHECKING:
     from collections.abc import Set
 
-    from kvraft.replica.digests import CheckFrame
-    from kvraft.replica.replica import Replica
+    from kvraft.core.replica.digests import CheckFrame
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.store.codec import SnapshotView
+    from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics
-    from kvraft.store.codec import SnapshotView
-    from kvraft.store.store import Store
 
 _log = logger("etcdserver")
 _SHOWN_DIGITS = 16

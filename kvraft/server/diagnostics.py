@@ -16,18 +16,18 @@ from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvraft.ids import format_id
-from kvraft.program import logs
-from kvraft.quoting import without_credentials
-from kvraft.raft.core import Role
-from kvraft.raft.progress import ProgressState
+from kvraft.core.ids import format_id
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.progress import ProgressState
+from kvraft.lib.go.quoting import without_credentials
+from kvraft.lib.program import logs
 
 if TYPE_CHECKING:
-    from kvraft.api.requestmetrics import HttpMetrics
-    from kvraft.replica.replica import Replica
+    from kvraft.core.replica.replica import Replica
+    from kvraft.server.api.requestmetrics import HttpMetrics
     from kvraft.server.metrics import Metrics
     from kvraft.server.peerstats import PeerStats
-    from kvraft.transport.links import PeerLinks
+    from kvraft.server.transport.links import PeerLinks
 
 _ROLES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
 _PROGRESS = {

@@ -18,7 +18,7 @@ from kvraft.server.limits import PROMPT_S, THREAD_JOBS_PER_SLOW_S
 if TYPE_CHECKING:
     import asyncio
 
-    from kvraft.replica.rounds import Finished, Job
+    from kvraft.core.replica.rounds import Finished, Job
 
 
 class DiskQueue:

@@ -14,28 +14,28 @@ from functools import partial, wraps
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
-from kvraft.durations import go_duration
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.replica import limits as replica_limits
+from kvraft.core.replica.rounds import Rounds
 from kvraft.errors import DataLost, StorageError
-from kvraft.observe.housekeeping import reclaim_regularly
-from kvraft.program.logs import logger
-from kvraft.raft.core import Role
-from kvraft.raft.message import InstallSnapshot
-from kvraft.replica import limits as replica_limits
-from kvraft.replica.rounds import Rounds
+from kvraft.lib.go.durations import go_duration
+from kvraft.lib.program.logs import logger
 from kvraft.server import limits
 from kvraft.server.diskqueue import DiskThread, MakeQueue
-from kvraft.transport.handshake import HandshakeError
-from kvraft.transport.snapshot import read_by
+from kvraft.server.observer.housekeeping import reclaim_regularly
+from kvraft.server.transport.handshake import HandshakeError
+from kvraft.server.transport.snapshot import read_by
 
 if TYPE_CHECKING:
-    from kvraft.observe.feeds import Feeds
-    from kvraft.replica.replica import Frame, Replica
-    from kvraft.replica.rounds import Finished, Job
+    from kvraft.core.replica.replica import Frame, Replica
+    from kvraft.core.replica.rounds import Finished, Job
+    from kvraft.core.storage import Storage
+    from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics
+    from kvraft.server.observer.feeds import Feeds
     from kvraft.server.peerstats import PeerStats
-    from kvraft.storage import Storage
-    from kvraft.store.store import Store
-    from kvraft.transport.links import PeerLinks
+    from kvraft.server.transport.links import PeerLinks
 
 P = ParamSpec("P")
 

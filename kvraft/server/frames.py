@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from kvraft.api import limits as api_limits
-from kvraft.raft.entry import ConfChangeKind
-from kvraft.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
-from kvraft.replica.changes import CHANGE_VERDICTS, ChangeReply, ChangeRequest, ChangeVerdict
-from kvraft.replica.digests import CheckReport, CheckVerdict
-from kvraft.replica.forwarder import Forward, ForwardReply, ForwardVerdict
+from kvraft.core.raft.entry import ConfChangeKind
+from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
+from kvraft.core.replica.changes import CHANGE_VERDICTS, ChangeReply, ChangeRequest, ChangeVerdict
+from kvraft.core.replica.digests import CheckReport, CheckVerdict
+from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.server import limits
-from kvraft.transport.codec import Frame, MalformedFrame
+from kvraft.server.api import limits as api_limits
+from kvraft.server.transport.codec import Frame, MalformedFrame
 
 _FORWARD = 64
 _FORWARD_REPLY = 65

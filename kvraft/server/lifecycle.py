@@ -14,33 +14,33 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvraft.api.listener import Listener, listen
-from kvraft.api.port import ClientPort
-from kvraft.clock import SystemClock
-from kvraft.http.guards import Guards
-from kvraft.http.slots import usual_backlog
-from kvraft.ids import format_id
-from kvraft.page.routes import add_page
-from kvraft.program import daemon, descriptors, logs
-from kvraft.program.daemon import Server, Shutdown
-from kvraft.program.process import ExitStatus
-from kvraft.program.refusal import StartRefused, refused
+from kvraft.core.ids import format_id
+from kvraft.core.storage import PosixFiles
+from kvraft.lib.clock import SystemClock
+from kvraft.lib.go.urls import address
+from kvraft.lib.http.guards import Guards
+from kvraft.lib.http.slots import usual_backlog
+from kvraft.lib.net.tls import TlsError
+from kvraft.lib.program import daemon, descriptors, logs
+from kvraft.lib.program.daemon import Server, Shutdown
+from kvraft.lib.program.process import ExitStatus
+from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.lib.versions import SERVER_VERSION
+from kvraft.server.api.listener import Listener, listen
+from kvraft.server.api.port import ClientPort
+from kvraft.server.bootstrap import addresses, bootstrap, datadirkind
+from kvraft.server.bootstrap.addresses import Bound, Group
+from kvraft.server.bootstrap.certificates import Certificates
+from kvraft.server.bootstrap.datadirkind import ProcessKind
+from kvraft.server.bootstrap.discoveryerrors import ClusterFull
+from kvraft.server.bootstrap.initialstate import OpenedMember, open_member
 from kvraft.server.collector import Collector
 from kvraft.server.diskqueue import PromptDisk
 from kvraft.server.member import Member
-from kvraft.start import addresses, bootstrap, datadirkind
-from kvraft.start.addresses import Bound, Group
-from kvraft.start.certificates import Certificates
-from kvraft.start.datadirkind import ProcessKind
-from kvraft.start.discoveryerrors import ClusterFull
-from kvraft.start.initialstate import OpenedMember, open_member
-from kvraft.storage import PosixFiles
-from kvraft.tls import TlsError
-from kvraft.urls import address
-from kvraft.versions import SERVER_VERSION
+from kvraft.server.webui.routes import add_page
 
 if TYPE_CHECKING:
-    from kvraft.start.settings import ServerSettings
+    from kvraft.server.bootstrap.settings import ServerSettings
 
 DRAIN_SECONDS: Final = 0.5
 """Requests that take longer are cut off when the member stops."""
@@ -72,7 +72,7 @@ async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
 
 async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
     # A member need not load the HTTP client and server of a proxy.
-    from kvraft.proxy.main import start_proxy
+    from kvraft.server.proxy.main import start_proxy
 
     server = await start_proxy(settings, shutdown)
     if settings.proxy == "observe":
@@ -103,7 +103,7 @@ class MemberServer(Server):
         if settings.slow_request_ms:
             self._port.slow.limit_s = settings.slow_request_ms / 1000
         if settings.enable_pprof:
-            from kvraft.api.profiling import add_profiling_routes
+            from kvraft.server.api.profiling import add_profiling_routes
 
             add_profiling_routes(self._port.router)
         add_page(self._port, settings.ui)

@@ -14,17 +14,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvraft import __version__
-from kvraft.api.listener import Listener, close_between_calls, listen
-from kvraft.api.response import go_json
-from kvraft.durations import go_duration
-from kvraft.errors import DiskFull, StorageError
-from kvraft.ids import format_id
-from kvraft.program.logs import logger
-from kvraft.raft.core import Role
-from kvraft.raft.message import InstallSnapshot
-from kvraft.replica import limits as replica_limits
-from kvraft.replica import membership
-from kvraft.replica.outcomes import (
+from kvraft.core.ids import format_id
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.replica import limits as replica_limits
+from kvraft.core.replica import membership
+from kvraft.core.replica.outcomes import (
     ChangeDone,
     ChangeOutcome,
     ChangeRefusal,
@@ -34,10 +29,21 @@ from kvraft.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.replica.replica import DISK_FULL
+from kvraft.core.replica.replica import DISK_FULL
+from kvraft.core.storage import Identity
+from kvraft.core.store.codec import Restorer
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.errors import DiskFull, StorageError
+from kvraft.lib.go.durations import go_duration
+from kvraft.lib.program.logs import logger
+from kvraft.lib.versions import SERVER_VERSION, Downgrade
 from kvraft.server import limits
 from kvraft.server.addressbook import AddressBook
 from kvraft.server.announcer import Announcer
+from kvraft.server.api.listener import Listener, close_between_calls, listen
+from kvraft.server.api.response import go_json
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap.peerdocument import CALLERS_PATH, LEADER_PATH
 from kvraft.server.clockprobe import ClockProbe
 from kvraft.server.corruption import CorruptionCheck
 from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
@@ -46,31 +52,25 @@ from kvraft.server.driver import Driver
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.metrics import Metrics
 from kvraft.server.peerstats import PeerStats
-from kvraft.start import addresses
-from kvraft.start.peerdocument import CALLERS_PATH, LEADER_PATH
-from kvraft.storage import Identity
-from kvraft.store.codec import Restorer
-from kvraft.store.errors import CorruptSnapshot
-from kvraft.transport.codec import FrameEncoder, MalformedFrame
-from kvraft.transport.hub import PeerHub
-from kvraft.transport.listener import Document, PeerConnection, peer_protocol_factory
-from kvraft.transport.snapshot import confirm, received_parts
-from kvraft.versions import SERVER_VERSION, Downgrade
+from kvraft.server.transport.codec import FrameEncoder, MalformedFrame
+from kvraft.server.transport.hub import PeerHub
+from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
+from kvraft.server.transport.snapshot import confirm, received_parts
 
 if TYPE_CHECKING:
-    from kvraft.clock import Clock
-    from kvraft.replica.proposals import CommandDone, Done
-    from kvraft.replica.reads import Barrier
-    from kvraft.replica.replica import Replica
-    from kvraft.start.addresses import Bound
-    from kvraft.storage import Storage
-    from kvraft.store.request import Request
-    from kvraft.store.store import Store
-    from kvraft.tools.backup import OnlineBackup
-    from kvraft.transport.handshake import Hello
-    from kvraft.transport.links import PeerLinks
-    from kvraft.transport.memory import MemoryNetwork
-    from kvraft.transport.tls import Tls
+    from kvraft.core.replica.proposals import CommandDone, Done
+    from kvraft.core.replica.reads import Barrier
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.storage import Storage
+    from kvraft.core.store.request import Request
+    from kvraft.core.store.store import Store
+    from kvraft.lib.clock import Clock
+    from kvraft.server.backup import OnlineBackup
+    from kvraft.server.bootstrap.addresses import Bound
+    from kvraft.server.transport.handshake import Hello
+    from kvraft.server.transport.links import PeerLinks
+    from kvraft.server.transport.memory import MemoryNetwork
+    from kvraft.server.transport.tls import Tls
 
 _STATES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
 
@@ -311,7 +311,7 @@ class Member:
         self._driver.wake()
 
     def begin_backup(self, *, passwords: bool = True) -> OnlineBackup:
-        from kvraft.tools.backup import OnlineBackup  # few members are ever asked for one
+        from kvraft.server.backup import OnlineBackup  # few members are ever asked for one
 
         identity = Identity(self.member_id, self.cluster_id)
         backup = OnlineBackup(identity, self._replica, int(time.time()), passwords=passwords)
@@ -501,8 +501,8 @@ class Member:
     def feed(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
-        from kvraft.observe.connection import admit  # few members have observers
-        from kvraft.observe.feeds import Feeds
+        from kvraft.server.observer.connection import admit  # few members have observers
+        from kvraft.server.observer.feeds import Feeds
 
         if self._driver.feeds is None:
             soon = asyncio.get_running_loop().call_soon

@@ -28,21 +28,21 @@ from prometheus_client.metrics_core import (
 from prometheus_client.utils import floatToGoString
 
 from kvraft import __version__
-from kvraft.api.requestmetrics import COUNTED
-from kvraft.ids import format_id
-from kvraft.raft import message
-from kvraft.raft.core import Role
-from kvraft.replica.changes import ChangeReply, ChangeRequest
-from kvraft.replica.digests import CheckReport, CheckVerdict
-from kvraft.replica.forwarder import Forward, ForwardReply
-from kvraft.versions import BUILD
+from kvraft.core.ids import format_id
+from kvraft.core.raft import message
+from kvraft.core.raft.core import Role
+from kvraft.core.replica.changes import ChangeReply, ChangeRequest
+from kvraft.core.replica.digests import CheckReport, CheckVerdict
+from kvraft.core.replica.forwarder import Forward, ForwardReply
+from kvraft.lib.versions import BUILD
+from kvraft.server.api.requestmetrics import COUNTED
 
 if TYPE_CHECKING:
-    from kvraft.api.requestmetrics import HttpMetrics
-    from kvraft.histogram import Histogram
+    from kvraft.core.histogram import Histogram
+    from kvraft.core.store.stats import Stats
+    from kvraft.server.api.requestmetrics import HttpMetrics
     from kvraft.server.diagnostics import MemberParts
     from kvraft.server.metrics import Metrics
-    from kvraft.store.stats import Stats
 
 _Labels = tuple[str, ...]
 _SENT_LABELS: Final = ("sendingType", "remoteID", "msgType")

@@ -11,17 +11,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.core.histogram import Histogram, doubling
 from kvraft.errors import DiskFull
-from kvraft.histogram import Histogram, doubling
-from kvraft.program.logs import logger
+from kvraft.lib.program.logs import logger
 from kvraft.server import limits
 from kvraft.server.delays import DelayCause, Delays
 
 if TYPE_CHECKING:
-    from kvraft.clock import Clock
-    from kvraft.raft.entry import SnapshotMeta
-    from kvraft.raft.ready import Persist
-    from kvraft.replica.rounds import Hindrance
+    from kvraft.core.raft.entry import SnapshotMeta
+    from kvraft.core.raft.ready import Persist
+    from kvraft.core.replica.rounds import Hindrance
+    from kvraft.lib.clock import Clock
 
 DURATION_BOUNDS_S: Final = doubling(0.001, 14)
 """Of proposals, syncs and snapshots: those of etcd 2.3."""

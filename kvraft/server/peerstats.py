@@ -13,14 +13,14 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from kvraft.histogram import Histogram, doubling
-from kvraft.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply
+from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from kvraft.clock import Clock
-    from kvraft.replica.replica import Frame
+    from kvraft.core.replica.replica import Frame
+    from kvraft.lib.clock import Clock
 
 _WINDOW = 200
 _RATE_EXPIRY_NS = 10**9

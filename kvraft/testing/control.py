@@ -16,11 +16,11 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
-from kvraft.clock import ShiftedClock
+from kvraft.core.raft.core import Role
 from kvraft.embedded.cluster import Cluster as EmbeddedCluster
 from kvraft.embedded.errors import StartFailed
 from kvraft.errors import KvraftError
-from kvraft.raft.core import Role
+from kvraft.lib.clock import ShiftedClock
 from kvraft.testing import limits
 
 if TYPE_CHECKING:

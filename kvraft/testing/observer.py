@@ -10,13 +10,13 @@ import random
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from kvraft.proxy.observer.main import ObserverServer
-from kvraft.start import settings as server_settings
-from kvraft.start.settings import ServerSettings
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.settings import ServerSettings
+from kvraft.server.observer.main import ObserverServer
 
 if TYPE_CHECKING:
     from kvraft.embedded.node import Node
-    from kvraft.http.pool import Pool
+    from kvraft.lib.http.pool import Pool
 
 Reached = Callable[[], Sequence["Node"]]
 """Returns the members that are not cut off, running or not."""

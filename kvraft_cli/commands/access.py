@@ -9,6 +9,8 @@ import posixpath
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.lib.cli.errors import Failure, RequestError
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
 from kvraft_cli.adminapi import (
     ANY_STATUS,
     AdminError,
@@ -19,15 +21,13 @@ from kvraft_cli.adminapi import (
     request,
     text_of,
 )
-from kvraft_cli.errors import Failure, RequestError
-from kvraft_cli.exitcodes import BAD_ARGUMENTS, SUCCESS
 from kvraft_cli.prompts import ask
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
+    from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
     from kvraft_cli.session import Session
 
 USERS: Final = "/v2/auth/users"

@@ -1,6 +1,6 @@
 """`kvraftctl backup`: a copy of a data directory under new ids, also while its member runs.
 
-The storage of the server itself judges the data (`kvraft.tools.backup`). Here are only the order of
+The storage of the server itself judges the data (`server/backup.py`). Here are only the order of
 the checks, and the words, of etcdctl. A rejected source leaves no new directory; an interrupted
 copy is marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
 """
@@ -11,18 +11,18 @@ import os
 import posixpath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.core.storage import PosixFiles
 from kvraft.errors import KvraftError
-from kvraft.storage import PosixFiles
-from kvraft.tools.backup import backup_directory
-from kvraft_cli.errors import Failure
-from kvraft_cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.server.backup import backup_directory
 from kvraft_cli.logline import reason, stamped
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
 
 _MODE: Final = 0o700  # a member refuses directories that others may enter
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
-from kvraft.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import Broken, Unreachable
 from kvraft_cli import limits
 from kvraft_cli.extracommand import (
     DIFFERENT,
@@ -51,7 +51,7 @@ from kvraft_cli.loadgen import (
 from kvraft_cli.progress import Progress
 
 if TYPE_CHECKING:
-    from kvraft.http.pool import Pool
+    from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\

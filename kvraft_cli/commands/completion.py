@@ -10,8 +10,8 @@ from argparse import ArgumentTypeError
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.lib.cli.flags import BOOL, Flag
 from kvraft_cli.extracommand import Parser, Settings, add_value, parser_of
-from kvraft_cli.flags import BOOL, Flag
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, Command
 
 if TYPE_CHECKING:

@@ -10,22 +10,28 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from kvraft.quoting import one_line
+from kvraft.lib.cli.endpoints import parse_url
+from kvraft.lib.cli.errors import (
+    ConfigError,
+    Failure,
+    RequestError,
+    TransportError,
+    command_failure,
+)
+from kvraft.lib.cli.exitcodes import SERVER_ERROR, SUCCESS, UNHEALTHY
+from kvraft.lib.go.quoting import one_line
 from kvraft_cli.adminapi import document_of, members
 from kvraft_cli.answers import health_reason
 from kvraft_cli.commands.watch import end_on_interrupt
-from kvraft_cli.endpoints import parse_url
-from kvraft_cli.errors import ConfigError, Failure, RequestError, TransportError, command_failure
-from kvraft_cli.exitcodes import SERVER_ERROR, SUCCESS, UNHEALTHY
 from kvraft_cli.limits import HEALTH_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from kvraft.lib.cli.flags import Flags
+    from kvraft.lib.cli.http import Reply
     from kvraft_cli.adminapi import Member
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
-    from kvraft_cli.http import Reply
 
 _PAUSE_S: Final = 10
 

@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from kvraft.lib.cli.endpoints import encode_form
+from kvraft.lib.cli.errors import Failure, RequestError, require_utf8
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SERVER_ERROR, SUCCESS
+from kvraft.lib.cli.http import FORM
 from kvraft_cli.answers import read_answer
 from kvraft_cli.commands.keys import PREFIX
-from kvraft_cli.endpoints import encode_form
-from kvraft_cli.errors import Failure, RequestError, require_utf8
-from kvraft_cli.exitcodes import BAD_ARGUMENTS, SERVER_ERROR, SUCCESS
-from kvraft_cli.http import FORM
 from kvraft_cli.logline import stamped
 from kvraft_cli.snapshot04 import Directory, Key, LookupFailed, Snapshot
 from kvraft_cli.table import PROGRAM
@@ -26,8 +26,8 @@ from kvraft_cli.table import PROGRAM
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
     from kvraft_cli.session import Session
 
 LEAST_TTL_S: Final = 300  # a key must not be gone before the import is over
@@ -169,7 +169,7 @@ def _display(context: Context, job: SnapshotImport) -> Iterator[Show]:
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
 
-    from kvraft_cli.sanitize import drawing_on
+    from kvraft.lib.cli.sanitize import drawing_on
 
     # the bar hides the cursor: an interrupt must not end the process before that is undone
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -8,13 +8,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from kvraft.lib.cli.endpoints import encode_form
+from kvraft.lib.cli.errors import Failure, RequestError, command_failure, missing, require_utf8
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.flags import Flags
+from kvraft.lib.cli.http import FORM
 from kvraft_cli.answers import Answer, read_answer
 from kvraft_cli.context import Context
-from kvraft_cli.endpoints import encode_form
-from kvraft_cli.errors import Failure, RequestError, command_failure, missing, require_utf8
-from kvraft_cli.exitcodes import BAD_ARGUMENTS, SUCCESS
-from kvraft_cli.flags import Flags
-from kvraft_cli.http import FORM
 from kvraft_cli.limits import MAX_STDIN_BYTES
 from kvraft_cli.output import rendered, unsupported
 from kvraft_cli.session import Session

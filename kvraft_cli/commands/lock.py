@@ -22,10 +22,10 @@ from kvraft.client.limits import QUEUE_PAUSE_S
 from kvraft.client.lock import LOCKS
 from kvraft.client.lockqueue import queued
 from kvraft.client.readmodifywrite import rewrite
-from kvraft.durations import parse_seconds
-from kvraft.program import processtree
-from kvraft.program.limits import DEADLINE_POLL_S, GRACE_S
-from kvraft.program.supervisor import FATAL, FORWARDED, Supervisor, catch, exit_as
+from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.program import processtree
+from kvraft.lib.program.limits import DEADLINE_POLL_S, GRACE_S
+from kvraft.lib.program.supervisor import FATAL, FORWARDED, Supervisor, catch, exit_as
 from kvraft_cli.extracommand import Parser, Settings, Trouble, add_value, parse_key, say
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 

@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kvraft.lib.cli.errors import EMPTY_BODY, INVALID_JSON, BadAnswer, RequestError, command_failure
+from kvraft.lib.cli.exitcodes import SUCCESS
+from kvraft.lib.cli.sanitize import on_one_line
 from kvraft_cli.answers import EmptyBody, read_answer, whole_text
 from kvraft_cli.commands.keys import path_of, reading
-from kvraft_cli.errors import EMPTY_BODY, INVALID_JSON, BadAnswer, RequestError, command_failure
-from kvraft_cli.exitcodes import SUCCESS
 from kvraft_cli.jsonstream import CLOSES, Reader, Unusual, plain
-from kvraft_cli.sanitize import on_one_line
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from kvraft.lib.cli.flags import Flags
+    from kvraft.lib.cli.http import Receive, Reply
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
-    from kvraft_cli.http import Receive, Reply
 
 
 def ls(context: Context, flags: Flags, arguments: list[str]) -> int:

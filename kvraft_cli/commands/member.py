@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvraft.quoting import quote
-from kvraft.urls import UrlError, parse_urls
+from kvraft.lib.cli.errors import Failure, RequestError
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.go.urls import UrlError, parse_urls
 from kvraft_cli.adminapi import (
     MEMBERS,
     Member,
@@ -16,14 +18,12 @@ from kvraft_cli.adminapi import (
     path_of,
     request,
 )
-from kvraft_cli.errors import Failure, RequestError
-from kvraft_cli.exitcodes import BAD_ARGUMENTS, SUCCESS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
-    from kvraft_cli.flags import Flags
 
 _DOCUMENTATION = (
     "https://github.com/coreos/etcd/blob/master/Documentation/runtime-configuration.md"

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
-from kvraft.durations import parse_whole
+from kvraft.lib.go.durations import parse_whole
 from kvraft_cli.commands.diff import line_of
 from kvraft_cli.extracommand import (
     DIFFERENT,
@@ -361,7 +361,7 @@ class _SyncRun:
         from rich.console import Console
         from rich.live import Live
 
-        from kvraft_cli.sanitize import drawing_on
+        from kvraft.lib.cli.sanitize import drawing_on
 
         console = Console(file=drawing_on(self._context.stdout))
         with Live(console=console, auto_refresh=False, transient=True) as live:
@@ -375,7 +375,7 @@ class _SyncRun:
         from rich.table import Table
         from rich.text import Text
 
-        from kvraft.quoting import visible
+        from kvraft.lib.go.quoting import visible
 
         self._mirror.look_at_the_source()
         status = self._mirror.status

@@ -8,9 +8,9 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.errors import ClientError
-from kvraft.dialling.addresses import host_header, path_prefix
-from kvraft.http.connection import Broken, Unreachable
-from kvraft.quoting import visible
+from kvraft.lib.go.quoting import visible
+from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft_cli.extracommand import Parser, Settings, add_seconds, add_switch, connect, pool_of
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 from kvraft_cli.memberstatus import (
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from kvraft.client.model import MemberRecord
-    from kvraft.http.pool import Pool
-    from kvraft.http.question import Reply
+    from kvraft.lib.http.pool import Pool
+    from kvraft.lib.http.question import Reply
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\

@@ -14,12 +14,12 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from kvraft.lib.cli.errors import Failure, RequestError, command_failure, missing
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.flags import Flags
 from kvraft_cli.answers import Answer, EmptyBody, read_answer
 from kvraft_cli.commands.keys import path_of
 from kvraft_cli.context import Context
-from kvraft_cli.errors import Failure, RequestError, command_failure, missing
-from kvraft_cli.exitcodes import BAD_ARGUMENTS, SUCCESS
-from kvraft_cli.flags import Flags
 from kvraft_cli.output import rendered, unsupported
 from kvraft_cli.session import Session
 
@@ -135,7 +135,7 @@ def _start(command: list[str], variables: dict[str, str]) -> None:
 def cannot_start(program: str, error: OSError) -> str:
     """The reason without a line end."""
     if "/" not in program and error.errno in (errno.ENOENT, errno.EACCES):
-        from kvraft.quoting import quote
+        from kvraft.lib.go.quoting import quote
 
         return f"exec: {quote(program)}: executable file not found in $PATH"
     return f"fork/exec {program}: {os.strerror(error.errno or 0).lower()}"

@@ -16,8 +16,8 @@ from urllib.parse import quote_plus
 from kvraft.client.answers import AnswerVerdict, judge
 from kvraft.client.errors import OutcomeUnknown
 from kvraft.client.requests import KEYS, key_target
-from kvraft.http.connection import Broken, Connection, Unreachable
-from kvraft.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.http.connection import Broken, Connection, Unreachable
+from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
 from kvraft_cli import loadgen
 from kvraft_cli.limits import LANE_END_S, LANE_WAIT_S
 from kvraft_cli.mirror.tree import Entry

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from benchmarks.firstwrite import first_write_s
 from benchmarks.starting import table
-from jepsen_like.procs.members import KVRAFT, Cluster
+from jepsen_like.cluster.members import KVRAFT, Cluster
 
 
 def test_the_table_has_medians_and_their_ratio() -> None:

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.lib.cli.errors import BadAnswer, ServerRefused
 from kvraft_cli.answers import Answer, EmptyBody, Node, read_answer
-from kvraft_cli.errors import BadAnswer, ServerRefused
 from kvraft_cli.output import go_string, go_time, rendered, unsupported
 
 INVALID = (

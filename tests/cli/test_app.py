@@ -1,6 +1,6 @@
 """The command that a line means, help, and usage errors. No server is asked.
 
-How the pages for commands and groups are laid out was recorded (`tests/conformance`).
+How the pages for commands and groups are laid out was recorded (`tests/system/conformance`).
 """
 
 import os
@@ -8,9 +8,9 @@ from importlib import import_module
 
 import pytest
 
+from kvraft.lib.cli.flags import parse
 from kvraft_cli import app
 from kvraft_cli.context import Context
-from kvraft_cli.flags import parse
 from kvraft_cli.helptext import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
 from tests.cli.conftest import Stream, kvraftctl

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from kvraft.storage import PosixFiles
-from kvraft.tools.backup import open_directory
+from kvraft.core.storage import PosixFiles
+from kvraft.server.backup import open_directory
 from kvraft_cli.commands.backup import BackupFailed, BackupPaths, back_up
 from kvraft_cli.logline import stamped
 from tests.server import directories

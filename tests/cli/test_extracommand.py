@@ -7,11 +7,11 @@ from contextlib import closing
 import pytest
 
 from kvraft.client.client import Client
-from kvraft.replica.replica import TIMED_OUT
+from kvraft.core.replica.replica import TIMED_OUT
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.exportfile import ExportHead, encode
 from tests.cli.conftest import Ran, closed_url, kvraftctl
-from tests.scripted import Stub, answer
+from tests.support.scripted import Stub, answer
 
 
 def test_every_command_has_help_with_examples_and_codes():

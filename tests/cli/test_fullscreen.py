@@ -7,10 +7,10 @@ import termios
 
 import pytest
 
+from kvraft.lib.cli.flags import parse
+from kvraft.lib.cli.sanitize import shown_safely
 from kvraft_cli.context import Context
-from kvraft_cli.flags import parse
 from kvraft_cli.fullscreen import full_screen
-from kvraft_cli.sanitize import shown_safely
 from kvraft_cli.table import GLOBAL_FLAGS
 from tests.cli.conftest import Stream
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from kvraft.lib.cli.http import Reply
 from kvraft_cli.commands.health import is_healthy
-from kvraft_cli.http import Reply
 from tests.cli.conftest import Ran, kvraftctl
-from tests.scripted import Stub, answer, by_path
+from tests.support.scripted import Stub, answer, by_path
 
 
 def health(*says):

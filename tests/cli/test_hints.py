@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from kvraft import __version__
-from kvraft_cli.errors import (
+from kvraft.lib.cli.errors import (
     ClusterUnavailable,
     ConfigError,
     Failure,
@@ -22,8 +22,8 @@ from kvraft_cli.hints import for_failure
 from kvraft_cli.main import run
 from kvraft_cli.table import EXTRA
 from tests.cli.conftest import Stream, closed_url, kvraftctl, on_one_terminal
-from tests.scripted import Stub, answer, by_path
-from tests.transport.authority import Authority
+from tests.server.transport.authority import Authority
+from tests.support.scripted import Stub, answer, by_path
 
 
 def told(*words):

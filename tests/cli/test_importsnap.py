@@ -8,13 +8,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from kvraft.lib.cli.errors import BadAnswer, RequestError
 from kvraft_cli.commands.importsnap import SnapshotImport
-from kvraft_cli.errors import BadAnswer, RequestError
 from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
 from kvraft_cli.snapshot04 import Snapshot
 from tests.cli.conftest import Ran, kvraftctl
 from tests.cli.test_snapshot04 import NOW, directory, file
-from tests.scripted import Stub, answer
+from tests.support.scripted import Stub, answer
 
 STAMP = re.compile(r"^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} I \| ", re.MULTILINE)
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvraft_cli.limits import MAX_STDIN_BYTES
 from tests.cli.conftest import Ran, kvraftctl
-from tests.scripted import Seen, Stub, answer
+from tests.support.scripted import Seen, Stub, answer
 
 FILE = {"key": "/k", "value": "v", "createdIndex": 3, "modifiedIndex": 4}
 DIRECTORY = {"key": "/d", "dir": True, "createdIndex": 3, "modifiedIndex": 4}

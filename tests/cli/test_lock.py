@@ -11,14 +11,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from jepsen_like.procs.members import ETCD, Cluster
+from jepsen_like.cluster.members import ETCD, Cluster
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
 from tests.cli.conftest import closed_url, kvraftctl
 from tests.cli.test_main import finished, start
-from tests.scripted import Stub, answer
+from tests.support.scripted import Stub, answer
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 PLACES = "/_locks/x"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvraft_cli.table import PROGRAM
-from tests.scripted import Stub, answer
+from tests.support.scripted import Stub, answer
 
 PROGRAM_WORDS = (sys.executable, "-m", "kvraft_cli.main")
 NODE = {"key": "/k", "value": "é", "createdIndex": 3, "modifiedIndex": 4}
@@ -153,7 +153,7 @@ def test_a_get_loads_little():
     expensive = (
         "argparse asyncio aiohttp contextvars dataclasses email.message http.client logging"
         " random rich signal ssl stringprep subprocess threading urllib.parse kvraft.client.client"
-        " kvraft.quoting kvraft.tls kvraft_cli.helptext kvraft_cli.hints"
+        " kvraft.lib.go.quoting kvraft.lib.net.tls kvraft_cli.helptext kvraft_cli.hints"
     )
     assert not loaded.intersection(expensive.split())
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.cli.conftest import Ran, kvraftctl
-from tests.scripted import Stub, answer
+from tests.support.scripted import Stub, answer
 
 FIRST = {"id": "1a", "name": "n1", "peerURLs": ["http://a:1", "http://a:2"], "clientURLs": ["u"]}
 NEW = {"id": "4d", "name": "", "peerURLs": ["http://d:1"], "clientURLs": []}

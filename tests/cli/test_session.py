@@ -5,21 +5,21 @@ import time
 
 import pytest
 
-from kvraft_cli.endpoints import parse_url
-from kvraft_cli.errors import (
+from kvraft.lib.cli.endpoints import parse_url
+from kvraft.lib.cli.errors import (
     ClusterUnavailable,
     DeadlineExceeded,
     Failure,
     NoEndpoints,
     bare_failure,
 )
-from kvraft_cli.http import FORM, Transport
+from kvraft.lib.cli.http import FORM, Transport
 from kvraft_cli.session import Session
 from tests.cli.conftest import closed_url
-from tests.cli.test_http import no_tls
-from tests.scripted import Stub, answer, by_path
-from tests.sockets import silent_address
-from tests.transport.authority import Authority
+from tests.lib.cli.test_http import no_tls
+from tests.server.transport.authority import Authority
+from tests.support.scripted import Stub, answer, by_path
+from tests.support.sockets import silent_address
 
 transports = []
 

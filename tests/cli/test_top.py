@@ -18,7 +18,7 @@ from kvraft_cli.memberstatus import (
     with_own_versions,
 )
 from tests.cli.conftest import Stream, kvraftctl
-from tests.scripted import Stub, answer, by_path
+from tests.support.scripted import Stub, answer, by_path
 
 METRICS = """\
 # TYPE kvraft_term gauge

@@ -6,12 +6,12 @@ import subprocess
 
 import pytest
 
+from kvraft.lib.cli.errors import Failure
 from kvraft_cli.answers import read_answer
 from kvraft_cli.commands import watch
 from kvraft_cli.commands.watch import cannot_start, event_environment, key_and_command, wait_index
-from kvraft_cli.errors import Failure
 from tests.cli.test_keys import ran_against
-from tests.scripted import answer
+from tests.support.scripted import answer
 
 END = answer(400, '{"errorCode":401,"message":"cleared","cause":"c","index":9}')
 CLEARED = "Error:  401: cleared (c) [9]\n"

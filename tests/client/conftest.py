@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.procs.members import ETCD, KVRAFT, Cluster
+from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster
 
 _numbers = itertools.count()
 

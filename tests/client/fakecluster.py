@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, Self
 from urllib.parse import parse_qs, unquote
 
-from tests.scripted import Close, Scripted, Seen, answer, head, resets
+from tests.support.scripted import Close, Scripted, Seen, answer, head, resets
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable
 import pytest
 import pytest_asyncio
 
-from jepsen_like.procs.members import Cluster
+from jepsen_like.cluster.members import Cluster
 from kvraft import Client, Resync, WatchEvent
 from kvraft.client.auth import RoleRecord, UserRecord
 from kvraft.client.errors import (
@@ -25,7 +25,7 @@ from kvraft.client.errors import (
     Unauthorized,
     ValueRequired,
 )
-from kvraft.store.limits import HISTORY_EVENTS
+from kvraft.core.store.limits import HISTORY_EVENTS
 
 pytestmark = pytest.mark.asyncio
 

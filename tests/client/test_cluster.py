@@ -10,12 +10,12 @@ from signal import SIGCONT, SIGSTOP
 
 import pytest
 
-from jepsen_like.procs.members import KVRAFT, Cluster, Member
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from kvraft import Client, Resync
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft.client.watcher import Watch
-from tests.integration.test_tls import flags
-from tests.transport.authority import Authority
+from tests.server.transport.authority import Authority
+from tests.system.integration.test_tls import flags
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -23,10 +23,10 @@ from kvraft.client.errors import (
     Unauthorized,
 )
 from kvraft.client.requests import Request, read
-from kvraft.dialling.names import NAMES
+from kvraft.lib.net.names import NAMES
 from tests.client.conftest import InOrder
 from tests.conftest import Run
-from tests.scripted import SUCCESS, Act, Scripted, Seen, breaks, head, resets, says, sends
+from tests.support.scripted import SUCCESS, Act, Scripted, Seen, breaks, head, resets, says, sends
 
 BODY = b'{"action":"set","node":{"key":"/a","value":"1"}}'
 

@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 
 from kvraft import Client, DidNotHappen, OutcomeUnknown
-from tests.scripted import Scripted, breaks, says
-from tests.transport.authority import Authority
+from tests.server.transport.authority import Authority
+from tests.support.scripted import Scripted, breaks, says
 
 pytestmark = pytest.mark.asyncio
 

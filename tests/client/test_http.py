@@ -12,8 +12,8 @@ from kvraft import Client
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from tests.client.conftest import InOrder
 from tests.conftest import Run
-from tests.scripted import Act, Scripted, says
-from tests.transport.authority import Authority
+from tests.server.transport.authority import Authority
+from tests.support.scripted import Act, Scripted, says
 
 
 def to(url: str, status: int = 307) -> Act:

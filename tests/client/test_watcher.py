@@ -23,8 +23,8 @@ from kvraft.embedded.node import Node
 from tests.client.conftest import InOrder
 from tests.client.fakecluster import Change, FakeCluster, Faults, in_scope
 from tests.conftest import Run
-from tests.loops import until
-from tests.scripted import Scripted, says, sends
+from tests.support.loops import until
+from tests.support.scripted import Scripted, says, sends
 
 KEY: Final = "/w"
 

@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 from typing import Final, Self
 
-from jepsen_like.procs.members import KVRAFT, call, free_ports, wait_until
+from jepsen_like.cluster.members import KVRAFT, call, free_ports, wait_until
 from tests.docs.ports import Ports
 
 # The usual ports of `kvraft dev`.

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.procs.members import free_ports
+from jepsen_like.cluster.members import free_ports
 from tests.docs import markdown
 from tests.docs.compare import renewed, same
 from tests.docs.markdown import DOES_NOT_WATCH, RUNNABLE, Block, Page, Typed

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.procs.members import free_ports, release_ports
-from kvraft.confd.commands import Commands
-from kvraft.confd.resource import load
-from kvraft.confd.update import RunSettings, Updater, read
+from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.errors import KvraftError
-from tests.confd.fakes import FakeStore
+from kvraft.layers.confd.commands import Commands
+from kvraft.layers.confd.resource import load
+from kvraft.layers.confd.update import RunSettings, Updater, read
+from tests.layers.confd.fakes import FakeStore
 
 PAGE = (Path(__file__).parents[2] / "docs" / "confd.md").read_text()
 NGINX = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")

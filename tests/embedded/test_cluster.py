@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.procs.members import free_ports
+from jepsen_like.cluster.members import free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen, MembershipError
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.node import Node
 from tests.conftest import Run
-from tests.loops import until
+from tests.support.loops import until
 
 
 @pytest.mark.parametrize("kind", [str, Path])

@@ -15,10 +15,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from jepsen_like.procs.members import free_ports
+from jepsen_like.cluster.members import free_ports
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.node import Node
-from tests.loops import LOOPS
+from tests.support.loops import LOOPS
 
 CLUSTERS = 100
 

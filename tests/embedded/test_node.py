@@ -13,21 +13,21 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.procs.members import free_ports
+from jepsen_like.cluster.members import free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
+from kvraft.core.store.machine import MachineMissing
 from kvraft.embedded import nodelife
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeStopped, StartFailed
 from kvraft.embedded.node import Node
 from kvraft.errors import Locked
-from kvraft.store.machine import MachineMissing
 from tests.conftest import Run
 from tests.server.inprocess import FaultyFiles
 
 
 class Counter:
-    """The example of `kvraft.store.machine`, which refuses odd numbers of bytes."""
+    """The example of `kvraft.core.store.machine`, which refuses odd numbers of bytes."""
 
     def __init__(self) -> None:
         self.total = 0

@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 from kvraft import Cluster, Node, SyncNode
-from tests.replica.machines import Adder
+from tests.core.replica.machines import Adder
 
 SEED: Final = 20261222
 CALLS: Final = 12  # of each method

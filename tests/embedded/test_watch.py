@@ -9,11 +9,11 @@ import pytest
 
 from kvraft.client.errors import EventIndexCleared
 from kvraft.client.model import Resync, WatchEvent
+from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeStopped
 from kvraft.embedded.node import Node
 from kvraft.embedded.watch import NodeWatch
-from kvraft.store.limits import HISTORY_EVENTS, WATCH_QUEUE
 
 pytestmark = pytest.mark.asyncio
 

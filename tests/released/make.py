@@ -18,11 +18,12 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-import kvraft
 from jepsen_like.procs.members import Cluster, Member, free_ports, wait_until
 from kvraft.start.replay import census_of
 from kvraft.storage import PosixFiles
 from kvraft.tools.backup import open_directory
+
+import kvraft
 
 HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE))

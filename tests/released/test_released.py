@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 import kvraft
-from jepsen_like.procs.members import KVRAFT, Cluster, Member
-from kvraft.start.replay import census_of
-from kvraft.storage import PosixFiles
-from kvraft.tools.backup import open_directory
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member
+from kvraft.core.storage import PosixFiles
+from kvraft.server.backup import open_directory
+from kvraft.server.bootstrap.replay import census_of
 from tests.released.contents import ROOT_PASSWORD, SOON_GONE, ask, contents
 from tests.released.counter import Counter
 

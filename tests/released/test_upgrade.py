@@ -14,9 +14,9 @@ from typing import Final, Self
 
 import pytest
 
-from jepsen_like.procs import released
-from jepsen_like.procs.connection import Answer
-from jepsen_like.procs.members import KVRAFT, Cluster, Member, wait_until
+from jepsen_like.cluster import released
+from jepsen_like.cluster.connection import Answer
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member, wait_until
 from kvraft import ClientError, SyncClient
 from tests.released.contents import ROOT_PASSWORD, ask
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvraft.raft.entry import Entry, EntryKind, HardState, SnapshotMeta
-from kvraft.start import bootstrap
-from kvraft.start.replay import replay
-from kvraft.storage import Identity, PosixFiles, Recovered, Storage
-from kvraft.storage import limits as storage_limits
-from kvraft.store import limits as store_limits
-from kvraft.store.request import Op, Request, encode_request
-from kvraft.store.store import Store
-from tests.replica.replicas import infos
+from kvraft.core.raft.entry import Entry, EntryKind, HardState, SnapshotMeta
+from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
+from kvraft.core.storage import limits as storage_limits
+from kvraft.core.store import limits as store_limits
+from kvraft.core.store.request import Op, Request, encode_request
+from kvraft.core.store.store import Store
+from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap.replay import replay
+from tests.core.replica.replicas import infos
 
 CLUSTER_ID = 0xC1
 START_NS = 1_800_000_000 * 10**9

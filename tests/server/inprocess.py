@@ -13,18 +13,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from jepsen_like.procs.members import free_ports
-from kvraft.clock import Clock, SystemClock
-from kvraft.raft.core import Role
-from kvraft.replica.outcomes import Unavailable
-from kvraft.replica.replica import Replica, ReplicaSettings
+from jepsen_like.cluster.members import free_ports
+from kvraft.core.raft.core import Role
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.replica import Replica, ReplicaSettings
+from kvraft.core.storage import PosixFiles, Recovered, Storage
+from kvraft.core.store.event import Event
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
+from kvraft.lib.clock import Clock, SystemClock
+from kvraft.server.bootstrap import bootstrap
 from kvraft.server.member import Member
-from kvraft.start import bootstrap
-from kvraft.storage import PosixFiles, Recovered, Storage
-from kvraft.store.event import Event
-from kvraft.store.request import Op, Request
-from kvraft.store.store import Store
-from tests.loops import until
+from tests.support.loops import until
 
 TICK_MS = 20
 ELECTION_TICKS = 15

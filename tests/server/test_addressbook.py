@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.replica.outcomes import MemberInfo
+from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.server import limits
 from kvraft.server.addressbook import AddressBook
 

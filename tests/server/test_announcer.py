@@ -6,12 +6,12 @@ import logging
 
 import pytest
 
-from kvraft.replica.membership import version_record
-from kvraft.replica.outcomes import ChangeKind, MemberChange
+from kvraft.core.replica.membership import version_record
+from kvraft.core.replica.outcomes import ChangeKind, MemberChange
+from kvraft.lib.versions import Downgrade
 from kvraft.server import announcer
 from kvraft.server.announcer import Announcer
-from kvraft.versions import Downgrade
-from tests.replica.replicas import Cluster, Told
+from tests.core.replica.replicas import Cluster, Told
 
 
 @pytest.fixture

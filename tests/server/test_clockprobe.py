@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from jepsen_like.procs.members import free_ports
-from kvraft.clock import SystemClock
-from kvraft.program import descriptors
-from kvraft.program.descriptors import count_descriptors
+from jepsen_like.cluster.members import free_ports
+from kvraft.lib.clock import SystemClock
+from kvraft.lib.program import descriptors
+from kvraft.lib.program.descriptors import count_descriptors
 from kvraft.server import limits
 from kvraft.server.clockprobe import ClockProbe, ahead_s
 from kvraft.server.metrics import Metrics
-from tests.loops import until
-from tests.scripted import Act, Scripted, says
+from tests.support.loops import until
+from tests.support.scripted import Act, Scripted, says
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(30)]
 PEER = 0xAB

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from kvraft.replica.digests import CheckReport, CheckVerdict, DigestJudgement
+from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestJudgement
+from kvraft.core.store import limits as store_limits
+from kvraft.core.store.node import File
 from kvraft.server import limits as server_limits
 from kvraft.server.corruption import Diverged
-from kvraft.store import limits as store_limits
-from kvraft.store.node import File
-from tests.loops import until
 from tests.server.inprocess import Cluster, Running, steady
+from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

@@ -13,22 +13,22 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from kvraft.clock import SystemClock
+from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.replica import limits as replica_limits
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.storage import Storage
+from kvraft.core.store.event import Event
 from kvraft.errors import DiskFailed, DiskFull
-from kvraft.raft.entry import Entry, HardState, SnapshotMeta
-from kvraft.raft.message import InstallSnapshot
-from kvraft.replica import limits as replica_limits
-from kvraft.replica.outcomes import Unavailable
+from kvraft.lib.clock import SystemClock
 from kvraft.server.frames import FRAME_NUMBERS
-from kvraft.storage import Storage
-from kvraft.store.event import Event
-from kvraft.transport import hub
-from kvraft.transport import limits as transport_limits
-from kvraft.transport.codec import FrameEncoder
-from kvraft.transport.handshake import HandshakeError, Hello
-from kvraft.transport.snapshot import send_snapshot
-from tests.loops import until
+from kvraft.server.transport import hub
+from kvraft.server.transport import limits as transport_limits
+from kvraft.server.transport.codec import FrameEncoder
+from kvraft.server.transport.handshake import HandshakeError, Hello
+from kvraft.server.transport.snapshot import send_snapshot
 from tests.server.inprocess import Cluster, Running, running, steady
+from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

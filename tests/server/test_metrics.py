@@ -10,19 +10,19 @@ from typing import Final
 
 import pytest
 
-from kvraft.api.requestmetrics import GET, PUT, HttpMetrics
-from kvraft.clock import ManualClock
+from kvraft.core.raft.entry import Entry
+from kvraft.core.raft.message import Append, InstallSnapshot
+from kvraft.core.raft.ready import Persist
 from kvraft.errors import DiskFull
-from kvraft.raft.entry import Entry
-from kvraft.raft.message import Append, InstallSnapshot
-from kvraft.raft.ready import Persist
+from kvraft.lib.clock import ManualClock
+from kvraft.server.api.requestmetrics import GET, PUT, HttpMetrics
 from kvraft.server.delays import DelayCause
 from kvraft.server.frames import FRAME_NUMBERS
 from kvraft.server.metricfamilies import message_name
 from kvraft.server.metrics import Metrics, Probe
-from tests.loops import until
 from tests.server.inprocess import Running, running, steady
 from tests.server.test_delays import longest
+from tests.support.loops import until
 
 MS = 10**6
 NOTHING: Final = Persist(None, [], None, [], True)

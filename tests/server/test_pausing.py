@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.clock import ShiftedClock, SystemClock
-from kvraft.raft.core import Role
-from kvraft.replica import replica
-from kvraft.store.errors import StoreError
-from kvraft.store.request import Op, Request
-from tests.loops import until
+from kvraft.core.raft.core import Role
+from kvraft.core.replica import replica
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.request import Op, Request
+from kvraft.lib.clock import ShiftedClock, SystemClock
 from tests.server.inprocess import TICK_MS, Cluster, Running, running, steady
+from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from kvraft.clock import ManualClock
-from kvraft.raft.entry import Entry
-from kvraft.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply
+from kvraft.core.raft.entry import Entry
+from kvraft.core.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply
+from kvraft.lib.clock import ManualClock
 from kvraft.server.peerstats import PeerStats
 
 MS = 10**6

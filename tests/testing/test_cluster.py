@@ -14,7 +14,7 @@ from typing import Any
 import etcd
 import pytest
 
-from jepsen_like.procs.members import wait_until
+from jepsen_like.cluster.members import wait_until
 from kvraft.client.errors import KeyNotFound
 from kvraft.testing import Cluster, ControlError, Server
 

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.procs.members import free_ports
+from jepsen_like.cluster.members import free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.model import WatchEvent
+from kvraft.core.raft.election import become_follower
 from kvraft.embedded.cluster import Cluster
-from kvraft.raft.election import become_follower
 from kvraft.testing import control
 from kvraft.testing.control import AsyncCluster, ControlError, NoLeader
-from tests.loops import until
+from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -268,7 +268,7 @@ async def test_without_a_majority_nothing_expires_before_there_is_one() -> None:
 
 
 async def test_many_keys_expire_in_one_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvraft.store.store.EXPIRE_BATCH", 10)
+    monkeypatch.setattr("kvraft.core.store.store.EXPIRE_BATCH", 10)
     async with running() as (cluster, client):
         await asyncio.gather(*(client.set(f"/a/{n}", "1", ttl=5) for n in range(35)))
         await cluster.advance(6)

@@ -8,15 +8,15 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from jepsen_like.procs.members import call, free_ports
-from kvraft.api.port import ClientPort
+from jepsen_like.cluster.members import call, free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
-from kvraft.observe import source as source_module
-from kvraft.replica.limits import KEPT_LOG_BYTES
+from kvraft.core.replica.limits import KEPT_LOG_BYTES
+from kvraft.server.api.port import ClientPort
+from kvraft.server.observer import source as source_module
 from kvraft.testing import limits
 from kvraft.testing.control import AsyncCluster, ControlError
-from tests.loops import until
+from tests.support.loops import until
 
 
 @asynccontextmanager

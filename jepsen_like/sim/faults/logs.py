@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.sim.recovery import CLUSTER_ID
-from kvraft.raft.message import Vote
-from kvraft.transport.handshake import Hello, refusal_of
+from kvraft.core.raft.message import Vote
+from kvraft.server.transport.handshake import Hello, refusal_of
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 from kvraft.client.model import Result
 from kvraft.client.requests import Request
-from kvraft.clock import ManualClock
 from kvraft.embedded.node import Node
+from kvraft.lib.clock import ManualClock
 
 
 class Server(Node):

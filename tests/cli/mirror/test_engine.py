@@ -10,13 +10,13 @@ import pytest
 import pytest_asyncio
 
 from kvraft.client.errors import DidNotHappen, EtcdError, KeyNotFound, OutcomeUnknown, Unauthorized
-from kvraft.store.request import Op
-from kvraft.store.request import Request as StoreRequest
+from kvraft.core.store.request import Op
+from kvraft.core.store.request import Request as StoreRequest
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
 from tests.cli.mirror.server import Server
-from tests.loops import PATIENCE_S
+from tests.support.loops import PATIENCE_S
 
 pytestmark = pytest.mark.asyncio
 

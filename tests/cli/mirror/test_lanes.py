@@ -11,7 +11,7 @@ from kvraft_cli.loadgen import server_of
 from kvraft_cli.mirror.lanes import Lanes, put, refresh
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.conftest import closed_url
-from tests.scripted import Scripted, breaks, says
+from tests.support.scripted import Scripted, breaks, says
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,15 +9,15 @@ from hypothesis import strategies as st
 
 from kvraft.client.answers import Answer, result_of
 from kvraft.client.client import Client
-from kvraft.store.errors import StoreError
-from kvraft.store.request import Op, Request
-from kvraft.store.store import Store
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
 from kvraft_cli.jsonstream import Unusual
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.exportfile import in_order, records_of
 from kvraft_cli.mirror.listing import Listing, RecordListing
 from kvraft_cli.mirror.tree import Entry, flatten
-from tests.scripted import Stub, answer
+from tests.support.scripted import Stub, answer
 
 NAMES = st.text(min_size=1, max_size=4).map(lambda name: name.replace("/", "|").replace(".", "|"))
 KEYS = st.lists(NAMES, min_size=1, max_size=3).map(lambda names: "/" + "/".join(names))

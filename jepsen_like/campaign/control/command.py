@@ -1,0 +1,141 @@
+"""`python -m jepsen_like control`: what the harness finds on a real etcd, and on kvraft."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shutil
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Final
+
+from benchmarks.report import aligned
+from jepsen_like.campaign import plan
+from jepsen_like.campaign.control.trial import SERVERS, ControlOutcome, run_trial
+from jepsen_like.check.judge import FAILED, PASSED
+from jepsen_like.cluster.members import ETCD
+from jepsen_like.faults.registry import BY_NAME
+from jepsen_like.options import (
+    NO_VERDICT,
+    PROGRAM,
+    WRONG_USE,
+    add_seed,
+    explain,
+    folder,
+    output,
+    positive,
+)
+
+SECONDS: Final = 20.0
+FAULTS: Final = (
+    *("kill the leader", "kill all", "pause one", "pause the leader"),
+    *("the leader alone", "two halves"),
+)
+HEAD: Final = (
+    *("fault", "server", "one order", "quorum reads", "watches", "plain reads"),
+    *("stale keys", "ok", "unknown", "longest gap"),
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    explain(
+        parser,
+        "The same work and the same faults on a real etcd and on kvraft, side by side.\n"
+        "Plain reads may be stale on both: a harness that finds none gives no verdict.",
+        {
+            "control": "six faults on both",
+            "control --fault 'pause one' --seconds 6": "one",
+        },
+    )
+    add = parser.add_argument
+    add("--seconds", type=positive, default=SECONDS, help="of load, each time (%(default)g)")
+    add_seed(parser)
+    add(
+        "--fault",
+        action="append",
+        metavar="NAME",
+        help=f"repeatable; instead of {', '.join(FAULTS)}",
+    )
+    add("--server", action="append", choices=sorted(SERVERS), help="only this one")
+    parser.add_argument(
+        "--json", type=output, metavar="FILE", help="write everything that was found to this file"
+    )
+
+
+def run(options: argparse.Namespace) -> int:
+    try:
+        plan.chosen(options.fault or ())
+    except plan.UnknownNameError as error:
+        print(f"{error}; `{PROGRAM} faults` lists them all", file=sys.stderr)
+        return WRONG_USE
+    if shutil.which(ETCD[0]) is None:
+        print("there is no etcd here (Debian: etcd-server)", file=sys.stderr)
+        return WRONG_USE
+    print(f"seed {options.seed}", flush=True)
+    names = options.fault or [name for name in FAULTS if name in BY_NAME]
+    servers = options.server or list(SERVERS)
+    outcomes = []
+    with folder("kvraft-control-") as place:
+        for name in names:
+            reason = BY_NAME[name].missing()
+            if reason:
+                print(f"{name}: left out, {reason}", flush=True)
+                continue
+            for server in servers:
+                directory = place / f"{name.replace(' ', '-')}-{server}"
+                outcome = run_trial(server, BY_NAME[name], options.seed, options.seconds, directory)
+                outcomes.append(outcome)
+                print(f"{name}, {server}: {outcome.verdict}", flush=True)
+    print(table(outcomes))
+    for line in objections(outcomes):
+        print(line)
+    if options.json is not None:
+        found = {"seed": options.seed, "outcomes": [asdict(outcome) for outcome in outcomes]}
+        options.json.write_text(json.dumps(found, indent=1) + "\n")
+    return status(outcomes)
+
+
+def status(outcomes: Sequence[ControlOutcome]) -> int:
+    """0 if nothing but stale reads was found, and these on both servers; 1 for a broken promise."""
+    if any(outcome.verdict == FAILED for outcome in outcomes):
+        return 1
+    return NO_VERDICT if objections(outcomes) or not outcomes else 0
+
+
+def table(outcomes: Sequence[ControlOutcome]) -> str:
+    rows = [
+        (
+            *(outcome.fault, outcome.server),
+            _worst(outcome, "watchers", "order", "sight", "replay", "real time", "final state"),
+            _worst(outcome, "registers", "workload register"),
+            _worst(outcome, "watches", "workload watch"),
+            _worst(outcome, "reads", "local reads"),
+            str(outcome.stale_keys),
+            str(outcome.operations.get("ok", 0)),
+            str(outcome.operations.get("unknown", 0)),
+            f"{outcome.longest_gap_s:.1f} s",
+        )
+        for outcome in outcomes
+    ]
+    return "\n".join(aligned([HEAD, *rows]))
+
+
+def _worst(outcome: ControlOutcome, *checkers: str) -> str:
+    verdicts = {outcome.findings.get(checker, ["unknown"])[0] for checker in checkers}
+    return next((one for one in ("failed", "unknown") if one in verdicts), PASSED)
+
+
+def objections(outcomes: Sequence[ControlOutcome]) -> list[str]:
+    """Unexpected results: a broken promise, no verdict, or no stale read anywhere."""
+    found = [
+        f"{outcome.server} under `{outcome.fault}`: {checker} {verdict}: {text} "
+        f"(kept: {outcome.kept})"
+        for outcome in outcomes
+        for checker, (verdict, text) in outcome.findings.items()
+        if verdict != PASSED
+    ]
+    for server in dict.fromkeys(outcome.server for outcome in outcomes):
+        if not any(outcome.stale_keys for outcome in outcomes if outcome.server == server):
+            found.append(f"{server}: no stale read was found, although they must be there")
+    return found

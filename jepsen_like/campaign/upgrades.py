@@ -1,0 +1,172 @@
+"""`python -m jepsen_like upgrades`: from each released package to each of today, under load.
+
+Three members of an old package get a new one as the manual says: followers first, the leader last,
+each only after the one before is healthy. Clients write all the time, and go on at the next member
+when theirs is away. Nothing that was acknowledged may be lost, and no client may wait for longer
+than one change of leader takes. What that takes alone is measured in the same run: the leader is
+asked to stop before the upgrade, when all members are old, and after it.
+
+The packages are built out of the commits and kept. `now` is the last commit; its package for
+Debian is tried if it is in `dist`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import random
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from jepsen_like.campaign.report.result import FAILED, PASSED, STATUSES, UNKNOWN, Stage
+from jepsen_like.campaign.runner import Bar
+from jepsen_like.campaign.stages import place_of, run_stage
+from jepsen_like.campaign.trial import ELECTION_MS, Job, Trial
+from jepsen_like.cluster import packages
+from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.packages import RELEASED, TODAY, NotBuiltError, Package
+from jepsen_like.faults import steps
+from jepsen_like.faults.fault import Fault
+from jepsen_like.faults.versions import stop
+from jepsen_like.options import NO_VERDICT, add_seed, explain, folder
+from jepsen_like.workloads.load import Load, always
+from jepsen_like.workloads.steady import Steady
+from jepsen_like.workloads.workload import Context
+
+MEMBERS: Final = 3
+WORKLOADS: Final = ("keys", "register", "watch")
+SECONDS: Final = 20.0  # that a run takes, for the progress
+HEALTHY_S: Final = 30.0
+ASK_S: Final = 2.0
+# A change of leader takes no longer than the others wait before they replace one that has died.
+LONGEST_S: Final = ELECTION_MS / 1000
+UPGRADE: Final = "the upgrade"
+ALONE: Final = ("leader stops, all old", "leader stops, all new")
+ROW: Final = "{:<17} {:<13} {:>6} {:>5} {:>14} {:>21} {:>21}"
+
+Program = tuple[str, ...]
+
+
+class Upgrade(Trial):
+    def __init__(self, job: Job, directory: Path, old: Program, new: Program) -> None:
+        super().__init__(job, directory)
+        self._new = new
+        for number in self.cluster.numbers():
+            self.cluster.install(number, old)
+        rng = random.Random(job.seed)
+        context = Context(self.cluster, self.recorder, rng, b"/c/steady", always)
+        self.steady = Steady(context, LONGEST_S)
+        assert isinstance(self.load, Load)
+        self.load.workloads[Steady.name] = self.steady
+
+    async def strikes(self) -> None:
+        await self.steady.during(ALONE[0], self._hand_over())
+        await self.steady.during(UPGRADE, self._upgrade())
+        await self.steady.during(ALONE[1], self._hand_over())
+
+    async def _hand_over(self) -> None:
+        """The leader stops, and returns after the others have taken writes without it."""
+        leader = await steps.a_leader(self.arena)
+        await stop(self.arena, leader)
+        await self.steady.all_write()
+        await self._start(leader)
+
+    async def _upgrade(self) -> None:
+        """Followers first, the leader last."""
+        old = set(self.cluster.numbers())
+        while old:
+            leader = await steps.a_leader(self.arena)
+            number = min(old, key=lambda one: one == leader)
+            old.remove(number)
+            await stop(self.arena, number)
+            self.cluster.install(number, self._new)
+            await self._start(number)
+
+    async def _start(self, number: int) -> None:
+        """Start a member, and wait until it says that it is healthy. Raises Violation."""
+        self.cluster.start([number])
+        deadline = Deadline(HEALTHY_S)
+        while True:
+            self.cluster.check_alive()
+            with contextlib.suppress(NotSentError, BrokenError, ValueError):
+                answer = await once(self.cluster.address(number), "/health", ASK_S)
+                if answer.document().get("health") == "true":
+                    return
+            await deadline.wait(lambda: f"not healthy:\n{self.cluster.member(number).log_tail()}")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    examples = {
+        "upgrades --from 1cd5379-plain --to now-plain": "one of them",
+        "upgrades --to now-compiled": "from every released package to one",
+    }
+    explain(parser, __doc__ or "", examples)
+    for flag, every in (("--from", RELEASED), ("--to", TODAY)):
+        names = [str(package) for package in every]
+        text = f"{', '.join(names)} (all of them)"
+        parser.add_argument(
+            flag, nargs="+", choices=names, default=names, metavar="PACKAGE", help=text
+        )
+    add_seed(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    old, new = vars(options)["from"], options.to
+    try:
+        programs = installed([one for one in (*RELEASED, *TODAY) if str(one) in (*old, *new)])
+    except NotBuiltError as error:
+        print(error, file=sys.stderr)
+        return NO_VERDICT
+    pairs = [pair for pair in itertools.product(old, new) if programs.keys() >= {*pair}]
+    print(f"seed {options.seed}")
+    print(ROW.format("from", "to", "writes", "lost", "longest pause", *ALONE), flush=True)
+    found = set() if pairs else {UNKNOWN}
+    with folder("kvraft-upgrades-") as place:
+        for number, pair in enumerate(pairs):
+            fault = Fault(f"upgrade from {pair[0]} to {pair[1]}", 28, steps.heal, MEMBERS)
+            job = Job(fault, MEMBERS, options.seed, SECONDS, workloads=WORKLOADS)
+            with Bar(number, len(pairs), job, sys.stderr):
+                stage, figures = upgraded(job, place, [programs[name] for name in pair])
+            print(ROW.format(*pair, *figures), flush=True)
+            if stage.verdict != PASSED:
+                print(f"    {stage.verdict}: {stage.reason}\n    kept: {stage.kept}", flush=True)
+            found.add(stage.verdict)
+    return STATUSES[next(worst for worst in (FAILED, UNKNOWN, PASSED) if worst in found)]
+
+
+def upgraded(job: Job, place: Path, programs: Sequence[Program]) -> tuple[Stage, list[str]]:
+    """One upgrade: its verdict, and the figures of its row."""
+    trials: list[Upgrade] = []
+
+    def make(job: Job, directory: Path) -> Trial:
+        trials.append(Upgrade(job, directory, *programs))
+        return trials[0]
+
+    stage = run_stage(job, place_of(job, place), make=make)
+    if not trials:
+        return stage, ["-"] * 5
+    steady = trials[0].steady
+    lost = "-" if trials[0].shown is None else str(len(steady.lost()))
+    pauses = [steady.pauses_s.get(name) for name in (UPGRADE, *ALONE)]
+    told = ["-" if pause_s is None else f"{pause_s * 1000:.0f} ms" for pause_s in pauses]
+    return stage, [str(trials[0].recorder.acknowledged), lost, *told]
+
+
+def installed(wanted: Sequence[Package]) -> dict[str, Program]:
+    """Their command lines, by name. Says why a package is left out."""
+    programs = {}
+    for package in wanted:
+        reason = packages.missing(package)
+        if reason:
+            print(f"{package} is left out: {reason}", flush=True)
+            continue
+        if sys.stderr.isatty():
+            print(f"\r\x1b[Kinstalling {package}", end="", file=sys.stderr, flush=True)
+        programs[str(package)] = packages.install(package)
+    if sys.stderr.isatty():
+        print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+    return programs

@@ -1,0 +1,130 @@
+"""Adds and removes members of a running cluster, as an operator does it.
+
+A change whose answer was lost is looked up before it is asked for again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable
+from typing import Any, Final
+
+from jepsen_like.base import Violation
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.members import Member, call
+from jepsen_like.cluster.processcluster import ProcessCluster
+
+STEP_S: Final = 60.0  # until a change has to be made, a member has to have joined or ended
+ANSWER_S: Final = 9.0  # longer than a member takes to say that it does not know
+RETRY_S: Final = 0.1
+ASK_AGAIN: Final = (404, 409, 410, 500, 503)  # not now, or it is done already
+
+
+class Changes:
+    def __init__(self, cluster: ProcessCluster, rng: random.Random) -> None:
+        self._cluster = cluster
+        self._rng = rng
+
+    async def added(self) -> int:
+        """Add a further member, which the caller has to start; its number."""
+        number = self._cluster.add()
+        await self.add_to(number)
+        return number
+
+    async def add_to(self, number: int) -> None:
+        """The same for one that the cluster knows already."""
+        cluster = self._cluster
+        member = cluster.member(number)
+
+        def there(members: list[dict[str, Any]]) -> bool:
+            return any(one["peerURLs"] == [member.peer_url] for one in members)
+
+        await self.change("POST", "", {"peerURLs": [member.peer_url]}, there)
+        member.initial_cluster = cluster.initial_cluster(number)
+        cluster.present.append(number)
+        cluster.joining.add(number)
+
+    async def removed(self, number: int) -> None:
+        """Remove a member; its process, if it runs, ends by itself."""
+        target = await self.id_of(number)
+        self._cluster.leaving.add(number)
+        self._cluster.present.remove(number)
+        self._cluster.joining.discard(number)
+        await self.forgotten(target)
+
+    async def forgotten(self, target: str) -> None:
+        """Remove the member with this id."""
+
+        def away(members: list[dict[str, Any]]) -> bool:
+            return all(one["id"] != target for one in members)
+
+        await self.change("DELETE", "/" + target, None, away)
+
+    async def id_of(self, number: int) -> str:
+        """Its id, as the API writes it."""
+        url = self._cluster.member(number).peer_url
+        for one in await self.members():
+            if one["peerURLs"] == [url]:
+                return str(one["id"])
+        raise Violation(f"the member at {url} is not listed")
+
+    async def members(self) -> list[dict[str, Any]]:
+        """The members as the leader has them, behind a linearizable read."""
+        deadline = Deadline(STEP_S, RETRY_S)
+        while True:
+            for number in self._able():
+                member = self._cluster.member(number)
+                with contextlib.suppress(OSError):
+                    read = await asyncio.to_thread(
+                        member.call, "GET", "/v2/keys/?quorum=true", None, 3.0
+                    )
+                    if read.status != 200:
+                        continue
+                    answer = await asyncio.to_thread(member.call, "GET", "/v2/members", None, 3.0)
+                    if answer.status == 200:
+                        found: list[dict[str, Any]] = answer.body["members"]
+                        return found
+            await deadline.wait("nobody lists the members")
+
+    async def change(
+        self,
+        method: str,
+        rest: str,
+        body: dict[str, Any] | None,
+        made: Callable[[list[dict[str, Any]]], bool],
+    ) -> None:
+        """Ask until it is made; what came of a lost answer is looked up first."""
+        deadline = Deadline(STEP_S, RETRY_S)
+        last: Any = None
+        while True:
+            able = self._able()
+            if able:
+                via = self._cluster.member(self._rng.choice(able))
+                try:
+                    last = await asyncio.to_thread(ask, via, method, rest, body)
+                except OSError as error:
+                    last = error
+                else:
+                    status = last[0]
+                    if status in (200, 201, 204):
+                        if not made(await self.members()):
+                            raise Violation(f"{method} {rest}: {last}, but it is not there")
+                        return
+                    if status not in ASK_AGAIN:
+                        raise Violation(f"{method} {rest}: {last}")
+                if made(await self.members()):
+                    return
+            await deadline.wait(f"{method} {rest}: not made; last: {last!r}")
+
+    def _able(self) -> list[int]:
+        cluster = self._cluster
+        return [n for n in cluster.running() if n in cluster.present and n not in cluster.paused]
+
+
+def ask(via: Member, method: str, rest: str, document: object) -> tuple[int, Any]:
+    """One request about members. Raises OSError when there is no answer."""
+    path = "/v2/members" + rest
+    answer = call(via.client_url, method, path, timeout_s=ANSWER_S, document=document)
+    return answer.status, answer.body

@@ -1,0 +1,124 @@
+"""A process that works with the store, which faults strike, too: a daemon of fleet, a client.
+
+One that ends by itself is a finding, as with members.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from jepsen_like.base import Violation
+from jepsen_like.cluster.members import LOG_TAIL_LINES, launch
+
+END_S: Final = 90.0  # systemd gives a service as long
+
+
+class Daemon:
+    def __init__(
+        self,
+        kind: str,
+        name: str,
+        command: Sequence[str],
+        log_file: Path,
+        environment: Mapping[str, str] | None = None,
+        *,
+        switch_off: Callable[[], None] | None = None,
+    ) -> None:
+        """`kind` is the workload that it belongs to.
+
+        `switch_off` ends all that a killed daemon leaves on its machine; None if it has none.
+        """
+        self.kind = kind
+        self.name = name
+        self.command = tuple(command)
+        self.log_file = log_file
+        self.at_work = False
+        """Set by its workload, as soon as there is something that a fault could break."""
+        self.paused = False
+        self.leaving = False
+        """From when it was asked to end until it has ended."""
+        self.troubles = 0
+        """How often it was struck so far."""
+        self.switch_off = switch_off
+        self._environment = dict(environment or {})
+        self._process: subprocess.Popen[bytes] | None = None
+        self._log_begin = 0  # where the output of its present process begins
+
+    @property
+    def running(self) -> bool:
+        """Whether it has a process, paused or not."""
+        return self._process is not None
+
+    @property
+    def pid(self) -> int:
+        assert self._process is not None, f"{self.name} is not running"
+        return self._process.pid
+
+    def start(self) -> None:
+        assert self._process is None, f"{self.name} is running"
+        own = ("FLEET", "FLANNEL", "CONFD", "ETCD")  # settings of the caller's shell
+        environment = {name: text for name, text in os.environ.items() if not name.startswith(own)}
+        with self.log_file.open("ab") as log:
+            self._log_begin = log.tell()
+            self._process = launch(self.command, log, environment | self._environment)
+
+    def pause(self) -> None:
+        os.kill(self.pid, signal.SIGSTOP)
+        self.paused = True
+        self.troubles += 1
+
+    def resume(self) -> None:
+        if self.paused:
+            os.kill(self.pid, signal.SIGCONT)
+            self.paused = False
+
+    def kill(self) -> None:
+        """End it by SIGKILL; what it has started runs on."""
+        process, self._process, self.paused = self._process, None, False
+        self.troubles += 1
+        if process is not None:
+            process.kill()
+            process.wait()
+
+    def power_off(self) -> None:
+        """End it with all that it has started, as when its machine loses its power."""
+        self.kill()
+        if self.switch_off is not None:
+            self.switch_off()
+
+    async def stop(self) -> None:
+        """Ask it to end. Raises Violation if it does not, or not in order.
+
+        While its interpreter starts, the signal ends it as it ends any process.
+        """
+        process, self._process = self._process, None
+        assert process is not None, f"{self.name} is not running"
+        self.leaving = True
+        process.terminate()
+        try:
+            status = await asyncio.to_thread(process.wait, END_S)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            raise Violation(f"{self.name} does not end within {END_S:.0f} s of SIGTERM") from None
+        finally:
+            self.leaving = False
+            self.troubles += 1
+        has_begun = self.log_file.stat().st_size > self._log_begin
+        if status != 0 and (has_begun or status != -signal.SIGTERM):
+            raise Violation(f"{self.name} ended with {status} on SIGTERM:\n{self.log_tail()}")
+
+    def check_alive(self) -> None:
+        """Raises Violation if it has ended by itself."""
+        if self._process is not None and (status := self._process.poll()) is not None:
+            self._process = None
+            raise Violation(f"{self.name} ended by itself, status {status}:\n{self.log_tail()}")
+
+    def log_tail(self) -> str:
+        lines = self.log_file.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
+        return "".join(f"    {self.name}| {line}\n" for line in lines)

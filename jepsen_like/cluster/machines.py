@@ -1,0 +1,184 @@
+"""Machines with a systemd of their own on this host, by namespaces; for the tests of fleet.
+
+Such a machine sees the host's disk, where it can write to its own folder; /run and /tmp are its
+own, and so are its processes and control groups. The network is the host's. It boots what a fleet
+needs and nothing else, the journal and the bus, within a second. When it ends, or the process that
+started it, nothing is left of it.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+from typing import Final, Self
+
+from jepsen_like.cluster.members import wait_until
+
+SYSTEMD: Final = Path("/usr/lib/systemd/systemd")
+_UNITS: Final = SYSTEMD.parent / "system"
+_BOOT: Final = Path(__file__).with_name("boot.sh")
+_START_S: Final = 120.0  # on a machine that has others to do
+NAMESPACES: Final = (
+    "setpriv --pdeathsig KILL unshare --mount --uts --ipc --pid --cgroup --fork --kill-child"
+).split()
+_TAKEN: Final = (
+    "systemd-journald.service",
+    "systemd-journald.socket",
+    "dbus.service",
+    "dbus.socket",
+)
+_EMPTY: Final = "[Unit]\nDefaultDependencies=no\n"
+_TARGETS: Final = {
+    **dict.fromkeys(("sysinit", "basic", "sockets", "shutdown", "multi-user"), _EMPTY),
+    "default": "[Unit]\nWants=systemd-journald.service dbus.service\n",
+}
+_JOURNALD: Final = "[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=\n"
+
+
+@cache
+def missing() -> str:
+    """Why there can be no such machine here; empty if there can."""
+    if os.geteuid() != 0:
+        return "this user is not root"
+    for program, package in (("unshare", "util-linux"), ("dbus-daemon", "dbus")):
+        if shutil.which(program) is None:
+            return f"there is no {program} here (Debian: apt-get install {package})"
+    if not SYSTEMD.exists():
+        return "there is no systemd here (Debian: apt-get install systemd)"
+    groups = _groups()
+    if groups is None or not os.access(groups, os.W_OK):
+        return "there are no control groups of version 2 here that may be written to"
+    probe = [*NAMESPACES, "mount", "-t", "cgroup2", "none", "/mnt"]
+    tried = subprocess.run(probe, capture_output=True, text=True, check=False)
+    return f"this user may not make a machine: {tried.stderr.strip()}" if tried.returncode else ""
+
+
+def _groups() -> Path | None:
+    """The control group of this process."""
+    own = next(
+        (line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line[0] == "0"),
+        None,
+    )
+    for line in Path("/proc/self/mounts").read_text().splitlines():
+        _, place, kind, *_ = line.split()
+        if kind == "cgroup2" and own is not None:
+            return Path(place + own)
+    return None
+
+
+def _remove(group: Path) -> bool:
+    for folder, _, _ in os.walk(group, topdown=False):
+        os.rmdir(folder)  # fails as long as there are processes
+    return True
+
+
+def _remove_stale(groups: Path) -> None:
+    """Remove what is left of machines whose tests were killed: nothing but their empty groups."""
+    for group in groups.glob("kvraft-*-*"):
+        if not Path("/proc", group.name.split("-")[1]).exists():
+            _remove(group)
+
+
+class Machine:
+    """A machine that boots when entered. Its folder has to be empty."""
+
+    def __init__(self, folder: Path, machine_id: str, units: Mapping[str, str] = {}) -> None:
+        self.id = machine_id
+        self.folder = folder
+        groups = _groups()
+        assert groups is not None
+        self._group = groups / f"kvraft-{os.getpid()}-{machine_id}"
+        self._init = 0
+        (folder / "machine-id").write_text(f"{machine_id}\n")
+        (folder / "etc" / "system").mkdir(parents=True)
+        (folder / "etc" / "journald.conf").write_text(_JOURNALD)
+        for name, text in units.items():
+            (folder / "etc" / "system" / name).write_text(text)
+        (folder / "lib").mkdir()
+        for name in _TAKEN:
+            shutil.copy(_UNITS / name, folder / "lib")
+        for name, text in _TARGETS.items():
+            (folder / "lib" / f"{name}.target").write_text(text)
+
+    @property
+    def root(self) -> Path:
+        """The machine's disk as it sees it."""
+        return Path(f"/proc/{self._init}/root")
+
+    @property
+    def bus(self) -> str:
+        """The address of its bus, from outside."""
+        return f"unix:path={self.root}/run/dbus/system_bus_socket"
+
+    def boot(self) -> None:
+        """Switch it on; returns when systemd has started everything."""
+        _remove_stale(self._group.parent)
+        self._group.mkdir()
+        join = 'echo $$ >"$0/cgroup.procs"; exec "$@"'
+        command = ["sh", "-c", join, self._group, *self._boot_command()]
+        with open(self.folder / "console", "wb") as console:
+            self._process = subprocess.Popen(command, stdout=console, stderr=subprocess.STDOUT)
+        try:
+            wait_until(f"{self.folder} has booted", self._is_up, _START_S)
+        except TimeoutError as error:
+            self.kill()
+            said = (self.folder / "console").read_text(errors="replace")
+            raise TimeoutError(f"{error}\n{said}") from error
+
+    def _boot_command(self) -> list[str | Path]:
+        """The words that make the machine's namespaces, and boot it there."""
+        return [*NAMESPACES, "sh", _BOOT, self.folder]
+
+    def _is_up(self) -> bool:
+        self._init = int((self.folder / "init").read_text() or 0)
+        manager = "org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1"
+        question = ["busctl", f"--address={self.bus}", "get-property"]
+        question += [*f"{manager}.Manager".split(), "SystemState"]
+        return subprocess.run(question, capture_output=True, check=False).stdout == b's "running"\n'
+
+    def kill(self) -> None:
+        """Cut the power; what ran there is gone when this returns."""
+        self._process.kill()  # and with it the machine's first process
+        self._process.wait()
+        (self.folder / "init").unlink(missing_ok=True)
+        wait_until(f"{self._group} is empty", lambda: _remove(self._group))
+
+    def command(self, *words: str) -> list[str]:
+        """The words that run a command inside. It ends with the process that runs them."""
+        enter = ["nsenter", "-t", str(self._init), *"-m -u -i -p -C --".split()]
+        return [*enter, "setpriv", "--pdeathsig", "KILL", *words]
+
+    def beside(self, *words: str) -> tuple[str, ...]:
+        """The words that run a command with the machine's disk and bus, but not as its process."""
+        return ("nsenter", "-t", str(self._init), "-m", "--", *words)
+
+    def systemctl(self, *words: str) -> str:
+        """The output of systemctl inside, also if it fails."""
+        command = self.command("/usr/bin/systemctl", *words)
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    def journal(self, unit: str) -> str:
+        command = self.command("/usr/bin/journalctl", "--no-pager", "--output=cat", "--unit", unit)
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    def programs(self, *names: str) -> Path:
+        """A folder of programs which run those of the machine."""
+        folder = self.folder / "bin"
+        folder.mkdir(exist_ok=True)
+        for name in names:
+            words = shlex.join(self.command(f"/usr/bin/{name}"))
+            (folder / name).write_text(f'#!/bin/sh\nexec {words} "$@"\n')
+            (folder / name).chmod(0o755)
+        return folder
+
+    def __enter__(self) -> Self:
+        self.boot()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.kill()

@@ -1,0 +1,235 @@
+"""A file that follows keys, under faults.
+
+The keys change, the store is away or refuses, commands fail, and the program is killed and
+restarts. Readers always find a complete file, never an older one than before. Soon after the last
+fault the file agrees with the keys, and its service was reloaded.
+
+The updater blocks as a thread does, so time passes here whenever it asks for something.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, cast
+
+from jepsen_like.base import Violation
+from jepsen_like.sim.layers.layerrun import LayerRun
+from kvraft.client.errors import ReadFailed
+from kvraft.layers.confd.backends.listing import Change, Closed, Listing, NextChange, Read
+from kvraft.layers.confd.commands import CommandError, Commands
+from kvraft.layers.confd.resource import Resource
+from kvraft.layers.confd.update import RunSettings, Updater
+from kvraft.layers.confd.watcher import GroupWatcher
+from kvraft.testing.virtual import VirtualLoop, now
+
+TEMPLATE: Final = '{{range gets "/app/*"}}{{.Key}}={{.Value}}\n{{end}}end\n'
+MEMORY: Final = "/dev/shm"  # syncing to a disk would take most of the time
+FOLDERS: Final = MEMORY if os.path.isdir(MEMORY) else None
+KEYS: Final = 5
+EVENTS: Final = 60
+BETWEEN_S: Final = 2.0
+READ_S: Final = 0.01
+PATIENCE_S: Final = 1.0  # timeout of a read
+LONGEST_S: Final = 20.0  # outage
+COMMAND_S: Final = 0.3  # that a check or a reload takes, at most
+RETRY_S: Final = 2.0  # `reload_retry` of the resource
+CURRENT_S: Final = 5.0  # after the last fault, until the file agrees with its keys
+
+
+class Killed(BaseException):
+    """The program was killed."""
+
+
+class ConfdTrial:
+    """The store, the clock and the commands of the program, and the faults."""
+
+    def __init__(self, run: LayerRun, dest: Path) -> None:
+        self.calls: list[str] = []
+        self.wrong: list[str] = []
+        self.values = {"/app/k0": "first"}
+        self.index = 1
+        self.faulty = True
+        self._run = run
+        self._dest = dest
+        self._away_until_s = 0.0
+        self._shown = 0  # the index whose content the file had when it was last looked at
+        self._told = ""  # what the service has been reloaded with
+        self._indexes = defaultdict(list, {text_of(self.values): [1]})
+        self._events = self._plan()
+        self._end_s = self._events[-1][0] + CURRENT_S
+
+    def _plan(self) -> list[tuple[float, Callable[[], None]]]:
+        rng, time_s = self._run.rng, now()
+        events: list[tuple[float, Callable[[], None]]] = []
+        for _ in range(EVENTS):
+            time_s += rng.expovariate(1 / BETWEEN_S)
+            kinds = (self._change, self._change, self._change, self._go_away, self._die)
+            events.append((time_s, rng.choice(kinds)))
+        return [*events, (time_s, self._end_faults)]
+
+    # --- what happens ---------------------------------------------------------------------------
+
+    def _change(self) -> None:
+        rng = self._run.rng
+        key = f"/app/k{rng.randrange(KEYS)}"
+        self.index += 1
+        if key in self.values and key != "/app/k0" and rng.random() < 0.3:
+            del self.values[key]
+        else:
+            self.values[key] = f"v{self.index}"
+        self._indexes[text_of(self.values)].append(self.index)
+        self._run.tell(f"{key} is {self.values.get(key, 'gone')}")
+
+    def _go_away(self) -> None:
+        seconds = self._run.rng.uniform(0, LONGEST_S)
+        self._away_until_s = now() + seconds
+        self._run.tell(f"the store is away for {seconds:.1f} s")
+
+    def _die(self) -> None:
+        self._run.tell("the program dies")
+        raise Killed
+
+    def _end_faults(self) -> None:
+        self.faulty = False
+        self._away_until_s = 0.0
+        self._run.tell("all is well")
+
+    def pass_time(self, seconds: float) -> None:
+        """Let time pass, with the events that are due. Raises Killed, and Closed in the end."""
+        end_s = now() + seconds
+        while self._events and self._events[0][0] <= end_s:
+            time_s, happen = self._events.pop(0)
+            self._set_clock(time_s)
+            self.look()
+            happen()
+        self._set_clock(end_s)
+        self.look()
+        if now() >= self._end_s:
+            raise Closed
+
+    def _set_clock(self, time_s: float) -> None:
+        loop = cast(VirtualLoop, asyncio.get_running_loop())
+        loop.now_s = max(loop.now_s, time_s)
+
+    def look(self) -> None:
+        """Read the file, as any program may at any time."""
+        if not self._dest.exists():
+            return
+        text = self._dest.read_text()
+        if text not in self._indexes:
+            self.wrong.append(f"the file is no whole one: {text!r}")
+        elif newer := [index for index in self._indexes[text] if index >= self._shown]:
+            self._shown = newer[0]
+        else:
+            self.wrong.append(f"the file is older than before: {text!r}")
+
+    def judge(self) -> None:
+        """Raises Violation if the file is wrong although all has been well for a while."""
+        if self.wrong:
+            raise Violation(self.wrong[0])
+        wanted = text_of(self.values)
+        if self._dest.read_text() != wanted:
+            raise Violation(f"the file says {self._dest.read_text()!r}, the keys {wanted!r}")
+        if self._told != wanted:
+            raise Violation(f"the service was last reloaded with {self._told!r}, not {wanted!r}")
+
+    # --- the store, as a `Backend` --------------------------------------------------------------
+
+    def read(self, wanted: Sequence[str]) -> Listing:
+        self.calls.append(f"read {now():.3f}")
+        self.pass_time(READ_S)
+        if now() < self._away_until_s or (self.faulty and self._run.rng.random() < 0.1):
+            self.pass_time(PATIENCE_S)
+            raise ReadFailed("no answer")
+        return Listing(dict(self.values), self.index)
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        listing = self.read(wanted)
+        return lambda _: listing
+
+    @contextmanager
+    def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
+        seen = index
+
+        def changed(wait_s: float | None) -> Change | None:
+            nonlocal seen
+            end_s = self._end_s if wait_s is None else now() + wait_s
+            while now() < self._away_until_s or self.index <= seen:
+                if now() >= end_s:
+                    return None
+                self.pass_time(min(0.1, end_s - now()))
+            seen = self.index
+            return Change(seen)
+
+        yield changed
+
+    def close(self) -> None:
+        """Nothing is open."""
+
+    # --- the commands of the resource -----------------------------------------------------------
+
+    def check(self, text: str, src: str, dest: str, timeout_s: float | None, name: str) -> None:
+        self._command("check")
+        if Path(src).read_text() not in self._indexes:
+            self.wrong.append("a file that is no whole one was to be checked")
+
+    def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
+        self._command("reload")
+        self._told = self._dest.read_text()
+
+    def _command(self, what: str) -> None:
+        self.calls.append(f"{what} {now():.3f}")
+        self.pass_time(self._run.rng.uniform(0, COMMAND_S))
+        if self.faulty and self._run.rng.random() < 0.1:
+            self._run.tell(f"the {what} fails")
+            raise CommandError("exit status 1")
+
+
+class NeverStopped(threading.Event):
+    """The program's stop event, which is never set. Waiting for it lets virtual time pass."""
+
+    def __init__(self, trial: ConfdTrial) -> None:
+        super().__init__()
+        self._trial = trial
+
+    def wait(self, timeout: float | None = None) -> bool:
+        self._trial.pass_time(timeout or 0.0)
+        return False
+
+
+def text_of(values: Mapping[str, str]) -> str:
+    """The output of the template for these keys."""
+    return "".join(f"{key}={value}\n" for key, value in sorted(values.items())) + "end\n"
+
+
+async def execute(run: LayerRun) -> list[str]:
+    with tempfile.TemporaryDirectory(prefix="kvraft-fates-", dir=FOLDERS) as name:
+        folder = Path(name)
+        template = folder / "a.tmpl"
+        template.write_text(TEMPLATE)
+        trial = ConfdTrial(run, folder / "out")
+        resource = Resource(
+            "a.toml", str(template), str(folder / "out"), "/", ("/app",),
+            check_cmd="check", reload_cmd="reload", reload_retry_s=RETRY_S,
+        )  # fmt: skip
+        while not _run_program(trial, resource):
+            run.tell("the program begins anew")
+        trial.judge()
+    return trial.calls
+
+
+def _run_program(trial: ConfdTrial, resource: Resource) -> bool:
+    """Run the program; False if it was killed."""
+    updater = Updater(trial, None, cast(Commands, trial), RunSettings())
+    try:
+        GroupWatcher(trial, updater, (resource,), NeverStopped(trial), now).run()
+    except Killed:
+        return False
+    return True

@@ -1,0 +1,196 @@
+"""The hosts of a network for containers, under faults.
+
+Daemons are killed and begin again, hosts are cut off, the store is away, loses requests and all
+leases, and routes are removed. No daemon ever removes the route to a host that is there, and routes
+that others have removed are back soon, whether or not there is a store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, cast
+
+from jepsen_like.base import Violation
+from jepsen_like.sim.layers.hosts import Link
+from jepsen_like.sim.layers.kernel import FakeKernel
+from jepsen_like.sim.layers.layerrun import LayerRun, wait_until_right
+from kvraft.client.errors import ClientError
+from kvraft.layers.flannel import limits, settings, subnetfile
+from kvraft.layers.flannel.daemon import Daemon
+from kvraft.layers.flannel.kernel import Kernel
+from kvraft.layers.flannel.leases import read_listing
+from kvraft.layers.flannel.routes import Entry, Forwarding, Neighbour, Route
+from kvraft.layers.flannel.settings import FlannelSettings
+from kvraft.testing.fakekeys import FakeKeys
+from kvraft.testing.virtual import now
+
+PREFIX: Final = "/coreos.com/network"
+CONFIG: Final = '{"Network": "10.5.0.0/16", "SubnetMax": "10.5.9.0", "Backend": {"Type": "%s"}}'
+EVENTS: Final = 20
+BETWEEN_S: Final = 8.0
+REPAIRED_S: Final = 11.0  # until a removed route is back
+COMPLETE_S: Final = 75.0  # until all hosts have a lease: one that was refused waits for a minute
+SHORT_S: Final = 20  # that leases live which end while the store is away
+
+
+class Host:
+    """One host; its kernel outlives its daemons."""
+
+    def __init__(self, trial: FlannelTrial, number: int) -> None:
+        self.address = f"192.168.77.{number}"
+        self.link = Link(trial.store)
+        self.kernel = FakeKernel(number)
+        self.kernel.on_remove = partial(trial.removed, self)
+        self._file = trial.folder / f"{number}.env"
+        parsed = settings.parse(["-subnet-file", str(self._file), "-keep-subnet"], {})
+        assert isinstance(parsed, FlannelSettings)
+        self._options = parsed
+        self._rng = trial.run.rng
+        self.start()
+
+    def start(self) -> None:
+        kernel = cast(Kernel, self.kernel)
+        daemon = Daemon(
+            self._options, self.link, kernel, self._rng, keep_rules=_no_rules, clock=now
+        )
+        self.work = asyncio.create_task(daemon.run())
+
+    async def kill(self) -> None:
+        """End the daemon; the network stays as it is."""
+        self.work.cancel()
+        await asyncio.wait((self.work,))
+
+    @property
+    def subnet(self) -> str:
+        """The host's subnet, as containers have it; "" before the first one."""
+        known = subnetfile.read(str(self._file))
+        return "" if known is None else str(known.subnet)
+
+    def reachable(self) -> set[str]:
+        """The hosts and subnets that this host has a working route to."""
+        entries = self.kernel.there
+        macs = {str(each.address): each.mac for each in entries if isinstance(each, Neighbour)}
+        hosts = {each.mac: str(each.host) for each in entries if isinstance(each, Forwarding)}
+        found = set()
+        for route in entries:
+            if isinstance(route, Route):
+                gateway = str(route.gateway)
+                host = hosts.get(macs.get(gateway, "")) if route.onlink else gateway
+                found.add(f"{route.subnet} at {host}")
+        return found
+
+
+async def _no_rules(*_: object) -> None:
+    """iptables is not simulated."""
+    await asyncio.Event().wait()
+
+
+class FlannelTrial:
+    def __init__(self, run: LayerRun, folder: Path) -> None:
+        self.run = run
+        self.folder = folder
+        self.store = FakeKeys()
+        self.wrong: list[str] = []
+        self.hosts: list[Host] = []
+        self._known: dict[str, str] = {}  # subnets with their hosts, since all were complete
+
+    def removed(self, host: Host, entry: Entry) -> None:
+        """A daemon has removed something from its kernel."""
+        if isinstance(entry, Route) and str(entry.subnet) in self._known:
+            self.wrong.append(f"{host.address} removed {entry} at {now():.1f}")
+
+    async def incomplete(self) -> list[str]:
+        """Hosts without a way to another one, or without a lease."""
+        subnets = {host.subnet: host.address for host in self.hosts}
+        found = [f"{host.address} has ended" for host in self.hosts if host.work.done()]
+        if len(subnets) < len(self.hosts) or "" in subnets:
+            return [*found, f"subnets: {subnets}"]
+        for host in self.hosts:
+            others = {f"{net} at {at}" for net, at in subnets.items() if at != host.address}
+            if missing := others - host.reachable():
+                found.append(f"{host.address} has no way to {sorted(missing)}")
+        return found
+
+    async def unleased(self) -> list[str]:
+        """Subnets that are in use without a lease."""
+        nodes = (self.store.tree(key) for key in self.store.keys(f"{PREFIX}/subnets"))
+        listing = read_listing(nodes)
+        there = {str(each.subnet): str(each.attributes.public_ip) for each in listing.leases}
+        wanted = {host.subnet: host.address for host in self.hosts}
+        return [] if there == wanted else [f"leases {there}, hosts {wanted}"]
+
+    async def complete(self, limit_s: float) -> None:
+        """Wait for a complete network; from then on no way may go. Raises Violation."""
+        await wait_until_right(limit_s, self.incomplete)
+        self._known = {host.subnet: host.address for host in self.hosts}
+
+    async def outage(self, seconds: float, hosts: list[Host]) -> None:
+        """Some hosts are without the store for a while."""
+        self.run.tell(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
+        for host in hosts:
+            host.link.cut = True
+        await asyncio.sleep(seconds)
+        for host in hosts:
+            host.link.cut = False
+
+    async def lose_leases(self) -> None:
+        """End all leases while no host can renew them."""
+        self.run.tell("all leases end while the store is away")
+        for key in self.store.keys(f"{PREFIX}/subnets"):
+            with suppress(ClientError):  # that one lives on
+                await self.store.refresh(key, SHORT_S)
+        await self.outage(SHORT_S * 2, self.hosts)
+        await wait_until_right(limits.HOLD_S, self.unleased)
+
+
+async def execute(run: LayerRun) -> list[str]:
+    with tempfile.TemporaryDirectory(prefix="kvraft-fates-") as folder:
+        trial = FlannelTrial(run, Path(folder))
+        try:
+            await _execute(trial)
+        finally:
+            for host in trial.hosts:
+                await host.kill()
+    return trial.store.calls
+
+
+async def _execute(trial: FlannelTrial) -> None:
+    rng = trial.run.rng
+    kind = rng.choice(("host-gw", "vxlan"))
+    trial.hosts = [Host(trial, number) for number in range(1, rng.randint(3, 7))]
+    trial.run.tell(f"{len(trial.hosts)} hosts, {kind}")
+    await trial.store.set(f"{PREFIX}/config", CONFIG % kind)
+    await trial.complete(COMPLETE_S)
+    trial.store.faults = trial.run.request_faults(20, 50_000)
+    for _ in range(EVENTS):
+        await trial.run.pause(BETWEEN_S)
+        await _strike(trial, rng.choice(trial.hosts))
+    trial.store.faults = {}
+    trial.run.tell("all are well")
+    await wait_until_right(COMPLETE_S, trial.unleased)
+    await wait_until_right(REPAIRED_S, trial.incomplete)
+    if trial.wrong:
+        raise Violation("; ".join(trial.wrong))
+
+
+async def _strike(trial: FlannelTrial, host: Host) -> None:
+    rng = trial.run.rng
+    fault = rng.choice(("kill", "kill", "cut", "away", "routes", "leases"))
+    if fault == "kill":
+        trial.run.tell(f"{host.address}: the daemon dies")
+        await host.kill()
+        await trial.run.pause(BETWEEN_S / 2)
+        host.start()
+    elif fault == "cut":
+        await trial.outage(rng.uniform(1, 60), [host])
+    elif fault == "away":
+        await trial.outage(rng.uniform(1, 60), trial.hosts)
+    elif fault == "leases":
+        await trial.lose_leases()
+    else:
+        trial.run.tell(f"somebody removes all routes of {host.address}")
+        host.kernel.there.clear()

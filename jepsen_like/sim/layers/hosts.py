@@ -1,0 +1,294 @@
+"""Fakes around fleetd, for `fleet.py` and its tests: the backend, the link to the store, hosts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from typing import Any
+
+from kvraft.client.errors import DidNotHappen
+from kvraft.client.model import Resync, WatchEvent
+from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.daemon import Daemon
+from kvraft.layers.fleet.origin import Origin
+from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.requirements import expand
+from kvraft.layers.fleet.settings import FleetSettings
+from kvraft.layers.fleet.settings import parse as parse_options
+from kvraft.layers.fleet.unitfile import UnitFile, parse
+from kvraft.testing.fakekeys import PATIENCE_S, FakeKeys, FakeWatch
+from kvraft.testing.virtual import now
+
+DEAD = RunState("loaded", "inactive", "dead")
+RUNNING = RunState("loaded", "active", "running")
+FAILED = RunState("loaded", "failed", "failed")
+STOPPING = RunState("loaded", "deactivating", "stop")
+
+
+def unit(text: str = "") -> UnitFile:
+    """A unit with these options in [X-Fleet], one a line."""
+    return parse(f"[Service]\nExecStart=/bin/sleep 1000\n[X-Fleet]\n{text}\n")
+
+
+class FakeBackend:
+    """Behaves as `kvraft.layers.fleet.backend` says. It outlives agents, as systemd does.
+
+    `refused` are names, or actions on names (`start web.service`), that fail with a reason;
+    `slow_s` tells how long these take to end; `on_begin` is told of each unit that begins.
+    """
+
+    def __init__(self) -> None:
+        self.on_begin: Callable[[str], None] = lambda name: None
+        self.files: dict[str, UnitFile] = {}
+        self.run_states: dict[str, RunState] = {}
+        self.changed_s: dict[str, float] = {}
+        self.calls: list[str] = []
+        self.refused: dict[str, str] = {}
+        self.slow_s: dict[str, float] = {}
+        self.lines: dict[str, list[str]] = {}
+        self._ends: list[asyncio.TimerHandle] = []  # of units that take a while to end
+
+    @property
+    def running(self) -> list[str]:
+        return sorted(name for name, state in self.run_states.items() if state == RUNNING)
+
+    @property
+    def alive(self) -> list[str]:
+        """Those that run, and those that have not ended yet."""
+        alive = (RUNNING, STOPPING)
+        return sorted(name for name, state in self.run_states.items() if state in alive)
+
+    def fail(self, name: str) -> None:
+        self.run_states[name] = FAILED
+
+    def reboot(self) -> None:
+        """Start the machine anew, with nothing of what it had."""
+        for end in self._ends:
+            end.cancel()
+        self._ends.clear()
+        self.files.clear()
+        self.run_states.clear()
+
+    async def units(self) -> Mapping[str, str]:
+        await asyncio.sleep(0)
+        return {name: file.hash for name, file in self.files.items()}
+
+    async def load(self, name: str, file: UnitFile) -> None:
+        await self._call("load", name)
+        self.files[name] = file
+        self.run_states[name] = DEAD
+
+    async def unload(self, name: str) -> None:
+        await self._call("unload", name)
+        self.files.pop(name, None)
+        self._end(name)
+
+    async def reload(self) -> None:
+        self.calls.append("reload")
+
+    async def start(self, name: str) -> None:
+        await self._call("start", name)
+        self._check(name)
+        self._begin(name)
+
+    def _begin(self, name: str) -> None:
+        if self.run_states.get(name) != RUNNING:
+            self.run_states[name] = RUNNING
+            self.changed_s[name] = now()
+            self.on_begin(name)
+
+    def crash(self, name: str) -> None:
+        """A unit ends by itself, and what runs it starts it again at once."""
+        self.lose(name)
+        self._begin(name)
+
+    def crash_all(self) -> None:
+        """Each unit that runs crashes; one that is ending with another one goes on ending."""
+        for name in self.running:
+            if self.run_states[name] == RUNNING:
+                self.crash(name)
+
+    def lose(self, name: str) -> None:
+        self._ended(name)
+        self.run_states[name] = DEAD
+
+    async def stop(self, name: str) -> None:
+        await self._call("stop", name)
+        self._check(name)
+        self._end(name)
+
+    def _end(self, name: str) -> None:
+        """At once, or after the time that the unit takes."""
+        if self.run_states.get(name) == RUNNING and name in self.slow_s:
+            self.run_states[name] = STOPPING
+            loop = asyncio.get_running_loop()
+            self._ends.append(loop.call_later(self.slow_s[name], self._ended, name))
+        elif self.run_states.get(name) != STOPPING:
+            self._ended(name)
+
+    def _ended(self, name: str) -> None:
+        """With those that are bound to it, as systemd does it."""
+        if name in self.alive:
+            self.changed_s[name] = now()
+        if name in self.files:
+            self.run_states[name] = DEAD
+        else:
+            self.run_states.pop(name, None)
+        for other in self.alive:
+            file = self.files.get(other)
+            bound = " ".join(file.values("Unit", "BindsTo")) if file else ""
+            if name in expand(bound, other).split():
+                self._end(other)
+
+    async def states(self, names: Iterable[str]) -> Mapping[str, RunState]:
+        if "states" in self.refused:
+            raise BackendError(self.refused["states"])
+        return {name: self.run_states.get(name, NOT_FOUND) for name in names}
+
+    async def unchanged_for_s(self, name: str) -> float:
+        return now() - self.changed_s.get(name, 0.0)
+
+    async def status(self, name: str) -> tuple[str, int]:
+        state = self.run_states.get(name, NOT_FOUND)
+        return f"{name}: {state.active} ({state.sub})\n", 0 if state.active == "active" else 3
+
+    async def journal(
+        self, name: str, lines: int, *, follow: bool = False, output: str = "short"
+    ) -> AsyncIterator[str]:
+        for line in self.lines.get(name, [])[-lines:]:
+            yield line
+
+    async def close(self) -> None:
+        self.calls.append("close")
+
+    async def _call(self, action: str, name: str) -> None:
+        self.calls.append(f"{action} {name}")
+        await asyncio.sleep(0)
+        for what in (name, f"{action} {name}"):
+            if what in self.refused:
+                raise BackendError(self.refused[what])
+
+    def _check(self, name: str) -> None:
+        if name not in self.files:
+            raise BackendError(f"Unit {name} not found.")
+
+
+class Link:
+    """One machine's link to a store that it shares with others. While it is `cut`, requests fail
+    and watches are silent; what they have missed comes afterwards."""
+
+    def __init__(self, store: FakeKeys) -> None:
+        self.store = store
+        self.whole = asyncio.Event()
+        self.whole.set()
+
+    @property
+    def cut(self) -> bool:
+        return not self.whole.is_set()
+
+    @cut.setter
+    def cut(self, cut: bool) -> None:
+        (self.whole.clear if cut else self.whole.set)()
+
+    def __getattr__(self, name: str) -> Any:
+        async def request(*args: object, **more: object) -> object:
+            if self.cut:
+                await asyncio.sleep(PATIENCE_S)
+                raise DidNotHappen("the link is cut")
+            return await getattr(self.store, name)(*args, **more)
+
+        return request
+
+    def watch(
+        self,
+        key: str,
+        *,
+        recursive: bool = False,
+        after_index: int | None = None,
+        initial: bool = False,
+    ) -> FakeWatch:
+        return _LinkedWatch(self, key, recursive, after_index, initial)
+
+
+class _LinkedWatch(FakeWatch):
+    def __init__(
+        self,
+        link: Link,
+        key: str,
+        recursive: bool = False,
+        after_index: int | None = None,
+        initial: bool = False,
+    ) -> None:
+        super().__init__(link.store, key, recursive, after_index, initial)
+        self._link = link
+        self._held: WatchEvent | Resync | None = None
+
+    async def __anext__(self) -> WatchEvent | Resync:
+        self._held = self._held or await super().__anext__()
+        await self._link.whole.wait()
+        held, self._held = self._held, None
+        return held
+
+
+class Host:
+    """A machine with a fleetd, in virtual time: its units run on when that ends."""
+
+    def __init__(self, store: FakeKeys, name: str, *words: str) -> None:
+        self.name = name
+        self.link = Link(store)
+        self.backend = FakeBackend()
+        options = parse_options(["--public-ip", "10.0.0.1", *words], {}, _no_file)
+        assert isinstance(options, FleetSettings)
+        self._options = options
+        self._origin = Origin("", Keys().replaces)
+        self._work: asyncio.Task[None] | None = None
+        self.is_lost = False  # its fleetd was killed, and no other was started
+
+    def start(self) -> None:
+        self.is_lost = False
+        if self._work is None:
+            self.daemon = Daemon(
+                self._options,
+                self.name,
+                self.link,
+                self.backend,
+                origin=self._origin,
+                clock=now,
+            )
+            self._work = asyncio.create_task(self.daemon.run())
+
+    @property
+    def failure(self) -> str:
+        """Why its fleetd has ended by itself; "" if it has not."""
+        if self._work is None or not self._work.done() or self._work.cancelled():
+            return ""
+        return repr(self._work.exception())
+
+    async def kill(self) -> None:
+        self.is_lost = True
+        if await self._end():
+            await self.daemon.close()
+
+    async def stop(self) -> None:
+        """Take it out of the fleet, with its units."""
+        if await self._end():
+            await self.daemon.leave()
+
+    async def _end(self) -> bool:
+        """Whether there was a fleetd."""
+        work, self._work = self._work, None
+        if work is not None:
+            work.cancel()
+            await asyncio.wait((work,))
+        return work is not None
+
+
+def _no_file(path: str) -> bytes:
+    raise FileNotFoundError(path)
+
+
+async def until(reached: Callable[[], object], within_s: float = 20.0) -> None:
+    """Let time pass until `reached` returns something true."""
+    async with asyncio.timeout(within_s):
+        while not reached():  # noqa: ASYNC110 - what is waited for is whatever the test asks
+            await asyncio.sleep(0.1)

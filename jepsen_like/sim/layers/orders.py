@@ -1,0 +1,126 @@
+"""An operator's orders about the units of a fleet, and which states of the registry they explain.
+
+An order that was answered is done, and stays done until the next one. One that certainly did not
+happen has changed nothing. One without an answer was perhaps done, whole or in part, and may still
+be done for some seconds; but it never undoes what was written for an order after it. The most that
+it can do then is to make a unit known again that was destroyed, without starting it. Two such
+orders can also start it: one brings back the content, the other one the wanted state. Of orders
+that were given at the same time either may have been the last.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import permutations
+from typing import Final, NamedTuple
+
+from kvraft.client.errors import ClientError, DidNotHappen
+from kvraft.layers.fleet.model import Unit, Wanted
+from kvraft.layers.fleet.registry import Overtaken, Registry, UnknownUnit
+from kvraft.layers.fleet.unitfile import UnitFile
+
+DONE: Final = "done"
+AT_ONCE: Final = 2  # orders about one unit: more could explain nearly any state
+
+
+class Known(NamedTuple):
+    file_hash: str
+    wanted: Wanted | None
+
+
+Outcomes = Callable[[Known | None], set[Known | None]]
+"""The states that an order may have brought a unit into."""
+
+
+class OperatorOrders:
+    """Gives orders, and knows for each unit which states they may have led to."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        self._possible: dict[str, set[Known | None]] = defaultdict(lambda: {None})
+        self._late: dict[str, list[Known]] = defaultdict(list)  # orders without an answer
+        self._open: dict[str, int] = defaultdict(int)
+        self._done: dict[str, list[Outcomes]] = defaultdict(list)
+
+    def may_order(self, name: str) -> bool:
+        """Whether another order about a unit can be judged."""
+        return self._open[name] + len(self._done[name]) < AT_ONCE
+
+    async def submit(self, name: str, file: UnitFile, wanted: Wanted) -> str:
+        """Give a unit a content; returns how that went."""
+        new = Known(file.hash, wanted)
+
+        def partly(old: Known | None) -> set[Known | None]:
+            if old is not None:
+                return {old, new, Known(file.hash, old.wanted)}
+            if new not in self._late[name]:
+                self._late[name].append(new)
+            return {None, new, new._replace(wanted=Wanted.INACTIVE)}
+
+        return await self._order(
+            name, self._registry.submit(name, file, wanted), lambda _: {new}, partly
+        )
+
+    async def want(self, name: str, wanted: Wanted) -> str:
+        """Change the state that a unit is wanted in."""
+
+        def done(old: Known | None) -> set[Known | None]:
+            return {None if old is None else old._replace(wanted=wanted)}
+
+        return await self._order(
+            name, self._registry.want(name, wanted), done, lambda old: {old} | done(old)
+        )
+
+    async def destroy(self, name: str) -> str:
+        return await self._order(
+            name, self._registry.destroy(name), lambda _: {None}, lambda old: {old, None}
+        )
+
+    async def _order(
+        self, name: str, order: Awaitable[int], done: Outcomes, perhaps: Outcomes
+    ) -> str:
+        self._open[name] += 1
+        outcomes, said = done, DONE
+        try:
+            await order
+        except UnknownUnit:
+            outcomes, said = lambda _: {None}, DONE
+        except DidNotHappen:
+            outcomes, said = lambda old: {old}, "did not happen"
+        except (ClientError, Overtaken) as error:
+            outcomes, said = perhaps, f"perhaps: {type(error).__name__}"
+        self._open[name] -= 1
+        self._done[name].append(outcomes)
+        if not self._open[name]:
+            self._possible[name] = _in_any_order(self._may_be(name), self._done.pop(name))
+        return said
+
+    def _may_be(self, name: str) -> set[Known | None]:
+        known, late = self._possible[name], self._late[name]
+        if None not in known:
+            return known
+        return (
+            known
+            | {one._replace(wanted=Wanted.INACTIVE) for one in late}
+            | {Known(one.file_hash, other.wanted) for one, other in permutations(late, 2)}
+        )
+
+    def wrong(self, units: Iterable[Unit]) -> list[str]:
+        """Units whose state in the registry no order explains."""
+        there = {unit.name: Known(unit.file.hash, unit.wanted) for unit in units}
+        return [
+            f"the registry has {there.get(name)} of {name}, and was told {sorted(map(str, known))}"
+            for name in sorted(self._possible)
+            if there.get(name) not in (known := self._may_be(name))
+        ]
+
+
+def _in_any_order(start: set[Known | None], orders: list[Outcomes]) -> set[Known | None]:
+    found: set[Known | None] = set()
+    for each in permutations(orders):
+        possible = start
+        for order in each:
+            possible = {new for old in possible for new in order(old)}
+        found |= possible
+    return found

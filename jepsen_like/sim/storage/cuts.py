@@ -1,0 +1,194 @@
+"""Every moment at which the power can go in a short life, with everything that may survive it.
+
+At each disk call the power goes, and takes any part of what was not synced, in blocks of 512 bytes
+and of 4096 (see `remains`). A start must then find what was acknowledged before the cut, with or
+without the step that it struck; it may not refuse.
+
+The power also goes after other mishaps: soon after the disk was full, at any call, and had space
+again; and when a process that was killed at any call has just been started once more. What that
+start has found must stay, for the member may have acted on it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from jepsen_like.sim.disk import Disk, DiskFiles, PowerCut
+from jepsen_like.sim.storage.history import (
+    DATA,
+    FOUNDED,
+    LIVES,
+    TORN,
+    Model,
+    Step,
+    StepRunner,
+    reopen,
+)
+from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict, difference, exists, judge
+from jepsen_like.sim.storage.remains import RecordingDisk
+from kvraft.errors import Corrupt, StorageError
+
+SEGMENT_BYTES: Final = 420
+LARGE_SEGMENT_BYTES: Final = 1 << 20
+_LARGE_BLOCK: Final = 4096
+_MOST_AFTERWARDS: Final = 8  # outcomes of a power cut that follows another mishap
+_SOON: Final = 6  # disk calls
+
+
+class PowerCutCase(NamedTuple):
+    """A disk after a power cut, and what may be found on it."""
+
+    kind: str
+    name: str
+    disk: Disk
+    segment_bytes: int
+    states: list[Model]
+    earlier: int
+    created: bool
+    """Whether there has to be a member."""
+
+
+class Life(NamedTuple):
+    """The steps of a member until the power goes."""
+
+    name: str
+    steps: list[Step]
+    segment_bytes: int
+
+
+def cuts(most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+    """All of them; at one moment at most about `most`."""
+    lives = [Life(name, steps, SEGMENT_BYTES) for name, steps in LIVES.items()]
+    lives.append(Life("torn", TORN, LARGE_SEGMENT_BYTES))
+    afterwards = min(most, _MOST_AFTERWARDS)
+    for life in lives:
+        yield from _cuts_of(life, most, rng)
+        yield from after_a_full_disk(life, afterwards, rng)
+        yield from after_a_kill(life, afterwards, rng)
+
+
+def _cuts_of(life: Life, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+    for call, disk, runner in ended_at_each_call(life.steps, life.segment_bytes):
+        for kind, left in _left(disk, life, most, rng):
+            yield _struck(kind, f"call {call}", left, life, runner)
+
+
+def ended_at_each_call(
+    steps: Iterable[Step], segment_bytes: int
+) -> Iterator[tuple[int, RecordingDisk, StepRunner]]:
+    """This life once for each of its disk calls, which is the last one; then the whole of it."""
+    for call in itertools.count(1):
+        disk, runner = run_until_call(steps, segment_bytes, call)
+        yield call, disk, runner
+        if runner.pending is None:
+            return
+
+
+def run_until_call(
+    steps: Iterable[Step], segment_bytes: int, cut_at: int
+) -> tuple[RecordingDisk, StepRunner]:
+    """This life up to a disk call, or to its end if that comes first."""
+    disk = RecordingDisk(random.Random(cut_at))
+    disk.make_data_dir(DATA)
+    runner = StepRunner(DiskFiles(disk), segment_bytes)
+    disk.cut_after_calls = cut_at
+    with contextlib.suppress(PowerCut):
+        runner.live(steps, FOUNDED)
+    disk.cut_after_calls = 0
+    return disk, runner
+
+
+def _struck(kind: str, where: str, left: Disk, life: Life, runner: StepRunner) -> PowerCutCase:
+    """The power has gone in a step of this life, or behind its last one."""
+    states = runner.states + ([runner.pending] if runner.pending is not None else [])
+    earlier = 1 if runner.pending is not None and runner.states else 0
+    name = f"{life.name}, {where}"
+    return PowerCutCase(kind, name, left, life.segment_bytes, states, earlier, bool(runner.states))
+
+
+class _FillingDisk(RecordingDisk):
+    """Has no space left from one call on."""
+
+    def __init__(self, rng: random.Random, full_at: int) -> None:
+        super().__init__(rng)
+        self._full_at = full_at
+
+    def call(self) -> None:
+        super().call()
+        self.full = self.full or self.calls == self._full_at
+
+
+def after_a_full_disk(life: Life, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+    """The disk is full at any call; once it has space again, the power goes soon."""
+    for call in itertools.count(1):
+        disk = _FillingDisk(random.Random(call), call)
+        disk.make_data_dir(DATA)
+
+        def make_room(disk: Disk = disk) -> None:
+            disk.full = False
+            disk.cut_after_calls = rng.randint(1, _SOON)
+
+        runner = StepRunner(DiskFiles(disk), life.segment_bytes, make_room)
+        with contextlib.suppress(PowerCut):
+            runner.live(life.steps, FOUNDED)
+        if disk.calls < call:
+            return
+        for _, left in _left(disk, life, most, rng):
+            where = f"full at call {call}"
+            yield _struck("full disk, then power cut", where, left, life, runner)
+
+
+def after_a_kill(life: Life, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+    """The process is killed at any call and started again; then the power goes."""
+    for call, disk, runner in ended_at_each_call(life.steps, life.segment_bytes):
+        state = _start_again(disk, life.segment_bytes, runner)
+        for _, left in _left(disk, life, most, rng):
+            name = f"{life.name}, killed at call {call}"
+            yield PowerCutCase(
+                "kill, then power cut", name, left, life.segment_bytes, [state], 0, True
+            )
+
+
+def _start_again(disk: Disk, segment_bytes: int, killed: StepRunner) -> Model:
+    """Start the next process, which makes a member if there is none yet."""
+    files = DiskFiles(disk)
+    if not exists(files):
+        StepRunner(files, segment_bytes).live([], FOUNDED)
+        return FOUNDED
+    states = killed.states[-1:] + ([killed.pending] if killed.pending is not None else [])
+    with contextlib.suppress(StorageError):  # what is wrong with it the verdict will say
+        storage, found = reopen(files, segment_bytes)
+        states.sort(key=lambda state: bool(difference(storage, found, state)))
+    return states[0]
+
+
+def _left(
+    disk: RecordingDisk, life: Life, most: int, rng: random.Random
+) -> Iterator[tuple[str, Disk]]:
+    for left in disk.remains(most, rng):
+        yield "power cut, blocks of 512", left
+    if life.segment_bytes > _LARGE_BLOCK:  # else it has no file with two of them
+        for left in disk.remains(most, rng, _LARGE_BLOCK):
+            yield "power cut, of 4096", left
+
+
+def verdict(cut: PowerCutCase) -> StartVerdict:
+    files = DiskFiles(cut.disk)
+    try:
+        there = exists(files)
+    except Corrupt as error:
+        return StartVerdict(StartOutcome.WRONG, f"neither a member nor none: {error}")
+    if not there:
+        return (
+            StartVerdict(StartOutcome.WRONG, "the member is gone")
+            if cut.created
+            else StartVerdict(StartOutcome.NONE)
+        )
+    found = judge(files, cut.segment_bytes, cut.states, cut.earlier)
+    if found.outcome is StartOutcome.REFUSED:
+        return StartVerdict(StartOutcome.WRONG, f"refused: {found.reason}")
+    return found

@@ -1,0 +1,145 @@
+"""Every single damage to the files of a member that stopped, in order or not.
+
+Flipped bits and lost or shortened files must be refused, or make no difference: everything that
+was saved had been acknowledged. A snapshot in particular must make none while another one is left,
+with the log from there on. One thing cannot be told apart from a write that never arrived: the
+end of the log being missing. What is found then must be the state after an earlier record.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from jepsen_like.sim.storage.history import FOUNDED, LIVES, Model, StepRunner
+from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict, judge
+from kvraft.core.storage.memory import MemoryFiles
+from kvraft.errors import Corrupt
+from kvraft.lib.files import parent
+
+SEGMENT_BYTES: Final = 420
+_DIRECTORIES: Final = ("/data", "/data/member", "/data/member/wal", "/data/member/snap")
+_BITS: Final = 8
+_ROOM_BYTES: Final = 700  # behind the log of a member that was killed
+
+
+class Stored(NamedTuple):
+    """The files of a stopped member, and what they must be found to hold."""
+
+    life: str
+    files: dict[str, bytes]
+    states: list[Model]
+
+    def can_spare(self, path: str) -> bool:
+        """Whether a start must do without this file: a snapshot, but not the only one."""
+        last = self.states[-1]
+        usable = [meta for meta, _ in last.snapshots if meta.index >= last.floor]
+        return path.endswith(".snap") and len(usable) > 1
+
+    def newest_segment(self) -> str:
+        return max(path for path in self.files if path.endswith(".wal"))
+
+
+class DamageCase(NamedTuple):
+    kind: str
+    name: str
+    files: dict[str, bytes]
+    earlier: int
+    """How many states before the last one may be found as well."""
+    spared: bool = False
+    """Whether what was damaged must not be missed."""
+
+
+def lives() -> Iterator[Stored]:
+    for number, (name, steps) in enumerate(LIVES.items()):
+        files = MemoryFiles()
+        for directory in _DIRECTORIES:
+            files.make_dir(directory)
+        runner = StepRunner(files, SEGMENT_BYTES)
+        runner.live(steps, FOUNDED)
+        runner.storage.close()
+        names = [(d, n) for d in _DIRECTORIES for n in files.list_dir(d)]
+        paths = [f"{d}/{n}" for d, n in names if n.endswith((".wal", ".snap"))]
+        stored = Stored(name, {path: files.read(path) for path in paths}, runner.states)
+        if number % 2:
+            stored.files[stored.newest_segment()] += bytes(_ROOM_BYTES)
+        yield stored
+
+
+def places(data: bytes, everywhere: bool) -> Iterator[int]:
+    """Where to damage a file: `everywhere`, or not again amid what it holds more than once.
+
+    Entries and snapshots are long repetitions here, and what is lost or changed in the middle of
+    one comes to the same at each place. Lengths, checksums and the ends of records all remain.
+    """
+    seen = set()
+    for offset in range(len(data)):
+        around = data[max(offset - 1, 0) : offset + 2]
+        if everywhere or around not in seen:
+            seen.add(around)
+            yield offset
+
+
+def cases(stored: Stored, bits: int, rng: random.Random) -> Iterator[DamageCase]:
+    """The damages of the files of one life: all with 8 `bits`, else so many bits of each byte that
+    `places` tells apart."""
+    everywhere = bits == _BITS
+    yield DamageCase("untouched", "", stored.files, 0)
+    for path, data in stored.files.items():
+        spared = stored.can_spare(path)
+        for offset in places(data, everywhere):
+            for bit in range(_BITS) if everywhere else rng.sample(range(_BITS), bits):
+                changed = bytearray(data)
+                changed[offset] ^= 1 << bit
+                name = f"{path} byte {offset} bit {bit}"
+                yield DamageCase(
+                    "bit flipped", name, {**stored.files, path: bytes(changed)}, 0, spared
+                )
+    newest = stored.newest_segment()
+    for path, data in stored.files.items():
+        earlier = len(stored.states) - 1 if path == newest else 0
+        spared = stored.can_spare(path)
+        for size in places(data, everywhere):
+            name = f"{path} cut at {size}"
+            yield DamageCase(
+                "file cut off", name, {**stored.files, path: data[:size]}, earlier, spared
+            )
+        rest = {other: kept for other, kept in stored.files.items() if other != path}
+        yield DamageCase("file gone", path, rest, earlier, spared)
+
+
+def expected(case: DamageCase) -> tuple[StartOutcome, ...]:
+    if case.kind == "untouched" or case.spared:
+        return (StartOutcome.WHOLE,)
+    if case.earlier:
+        return (StartOutcome.WHOLE, StartOutcome.SHORTER, StartOutcome.REFUSED)
+    return (StartOutcome.WHOLE, StartOutcome.REFUSED)
+
+
+def verdict(stored: Stored, case: DamageCase) -> StartVerdict:
+    """Start a member on the damaged files. A refusal must not have changed them."""
+    files = _written(case.files)
+    try:
+        found = judge(files, SEGMENT_BYTES, stored.states, case.earlier)
+    except Corrupt as error:  # found out only after the start
+        return StartVerdict(StartOutcome.WRONG, f"started, yet cannot go on: {error}")
+    if found.outcome is StartOutcome.REFUSED:
+        for path, data in case.files.items():
+            if not files.exists(path) or files.read(path) != data:
+                return StartVerdict(StartOutcome.WRONG, f"refused, but {path} was changed")
+    if found.outcome not in expected(case):
+        return StartVerdict(StartOutcome.WRONG, found.reason or found.outcome)
+    return found
+
+
+def _written(contents: dict[str, bytes]) -> MemoryFiles:
+    files = MemoryFiles()
+    for directory in _DIRECTORIES:
+        files.make_dir(directory)
+    for path, data in contents.items():
+        assert files.exists(parent(path))
+        handle = files.create(path)
+        files.write(handle, data)
+        files.close(handle)
+    return files

@@ -1,0 +1,148 @@
+"""`python -m jepsen_like observing`: watchers by the ten thousand, on observers that are struck.
+
+Three members and twelve observers in a tree are killed, frozen and cut off at random, while some
+changes a second go on. The watchers hold on to the observers only. One whose connection ends, or
+brings no answer, goes on elsewhere by `waitIndex`, as any client does, and in the end each has to
+have been told every change of its directory, once and in order.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from jepsen_like.campaign.plan import SIZES
+from jepsen_like.campaign.report.result import STATUSES, Stage
+from jepsen_like.campaign.runner import Bar
+from jepsen_like.campaign.stages import run_stage
+from jepsen_like.campaign.trial import Job, Trial
+from jepsen_like.cluster.connection import Connection, NotSentError
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.members import raise_file_limit
+from jepsen_like.faults import observers
+from jepsen_like.faults.fault import Fault
+from jepsen_like.faults.mix import Mix
+from jepsen_like.options import NO_VERDICT, add_seed, explain, folder, natural, positive
+from jepsen_like.workloads.fanout.watcherload import CrowdWork
+
+MINUTES: Final = 10.0
+WATCHERS: Final = 20_000
+OBSERVERS: Final = 12
+START_S: Final = 120.0  # for processes to load, and watchers to return
+BACK: Final = 0.9  # of all watchers, before the next strike
+ROOM: Final = 2  # observers at each process: half of twelve find no place at three members
+
+
+class Run(Trial):
+    """A trial whose clients are the watchers."""
+
+    def __init__(self, job: Job, directory: Path, watchers: int) -> None:
+        super().__init__(job, directory)
+        self.crowd = CrowdWork(self.cluster, self.recorder, str(job.seed), watchers, self.watchers)
+        self.load = self.crowd
+
+    async def execute(self) -> None:
+        try:
+            await super().execute()
+        finally:
+            await self.crowd.close()
+
+    async def strikes(self) -> None:
+        """See `Trial.strikes`; their time begins when all watchers are there."""
+        await self.crowd.opened.wait()
+        self.began_ns = time.monotonic_ns()
+        self.arena.begin(self.job.seconds)
+        await super().strikes()
+
+    async def strike(self) -> None:
+        """See `Trial.strike`; it ends when all members listen, and most watchers are back.
+
+        So the machine sets the pace: a kill sends thousands of watchers to other observers, and the
+        next one must not find them still on their way.
+        """
+        await super().strike()
+        deadline = Deadline(START_S)
+        for number in self.cluster.numbers():
+            while not await self._listens(number):
+                await deadline.wait(f"member {number + 1} does not listen")
+        heard = self.crowd.reports + 2  # the first one may have been written before the strike
+        while self.crowd.reports < heard or self.crowd.open < BACK * self.crowd.watchers:
+            await deadline.wait(f"only {self.crowd.open} watchers are being answered")
+
+    async def _listens(self, number: int) -> bool:
+        try:
+            connection = await Connection.open(self.cluster.address(number))
+        except NotSentError:
+            return False
+        connection.close()
+        return True
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    examples = {"observing --minutes 1 --watchers 2000 --observers 4": "a short one, to try it out"}
+    explain(parser, __doc__ or "", examples)
+    add = parser.add_argument
+    add("--minutes", type=positive, default=MINUTES, help="of faults (10)")
+    add("--members", type=int, choices=SIZES[1:], default=3, help="of the cluster (3)")
+    add("--observers", type=natural, default=OBSERVERS, help=f"that follow them ({OBSERVERS})")
+    add("--watchers", type=natural, default=WATCHERS, help=f"at all observers ({WATCHERS})")
+    add_seed(parser)
+    add("--keep", action="store_true", help="keep data, logs and history")
+
+
+def run(options: argparse.Namespace) -> int:
+    raise_file_limit()
+    faults = crowded(observers.FAULTS, options.observers)
+    if reason := faults[0].missing():
+        print(f"this machine cannot do it: {reason}", file=sys.stderr)
+        return NO_VERDICT
+    print(
+        f"seed {options.seed}: {options.watchers} watchers at {options.observers} observers of "
+        f"{options.members} members, {options.minutes:g} minutes of faults",
+        flush=True,
+    )
+    runs: list[Run] = []
+
+    def make(job: Job, directory: Path) -> Trial:
+        runs.append(Run(job, directory, options.watchers))
+        return runs[0]
+
+    def more() -> str:
+        crowd = runs[0].crowd if runs else None
+        return f", {crowd.open} watching, {crowd.events} events" if crowd else ""
+
+    mix = Mix("members and observers struck", observers.ROW, faults)
+    job = Job(mix, options.members, options.seed, options.minutes * 60)
+    with folder("kvraft-observing-") as place, Bar(0, 1, job, sys.stderr, more):
+        stage = run_stage(job, place / "run", keep=options.keep, make=make)
+    for text in told(stage, runs[0].crowd.figures if runs else []):
+        print(text)
+    return STATUSES[stage.verdict]
+
+
+def crowded(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
+    """The same faults, in a cluster with so many observers."""
+    return tuple(
+        replace(
+            fault,
+            setting=fault.setting._replace(observers=count, flags=(f"--max-observers={ROOM}",)),
+        )
+        for fault in faults
+    )
+
+
+def told(stage: Stage, figures: list[str]) -> list[str]:
+    strikes = stage.counts.get("strikes", 0)
+    return [
+        *(f"{verdict.checker}: {verdict.verdict}: {verdict.text}" for verdict in stage.verdicts),
+        *([f"data, logs and history: {stage.kept}"] if stage.kept else []),
+        "",
+        *figures,
+        f"{strikes} strikes, {stage.longest_gap_s:.1f} s without a write at most",
+        f"verdict: {stage.verdict}",
+    ]

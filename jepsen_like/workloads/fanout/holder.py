@@ -1,0 +1,331 @@
+"""A process that holds very many watchers open; its one argument is its settings.
+
+Started by `watcherload.py`. A watcher whose connection ends reconnects, perhaps to another server,
+and asks for what follows the last change that it was told. Every second the process prints its
+`CrowdStatus` as a line of JSON. A line on its stdin has the index of the last change. Once all have
+been told that, or after `LAST_LIMIT_S`, the process prints its findings and exits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import random
+import signal
+import sys
+from typing import Final, NamedTuple, cast
+
+from jepsen_like.base import Violation
+from jepsen_like.cluster.deadline import Deadline, end_tasks
+from kvraft.lib.http.blocking import notice_loss
+from kvraft.lib.program.process import runner
+
+OPENING: Final = 200  # connections opened at once: less than any backlog
+CONNECT_S: Final = 5.0
+# A server that has fallen silent accepts some connections only as far as its kernel can. Of these
+# the client hears nothing for two minutes.
+ANSWER_S: Final = 10.0
+AVOID_S: Final = 1.0
+RETRY_S: Final = (0.1, 1.0)  # a thousand watchers must not return in one moment
+REPORT_S: Final = 1.0
+LAST_LIMIT_S: Final = 60.0  # after all faults, until all watchers have been told everything
+MAX_PROBLEMS: Final = 10
+HEAD_END: Final = b"\r\n\r\n"
+LAST_CHUNK: Final = b"0\r\n"
+ACCEPTED: Final = b"HTTP/1.1 200"
+REFUSED: Final = b"HTTP/1.1 4"  # the request is wrong, or the history lacks what it asks for
+MAX_STEPS: Final = 4096  # remembered: after a change, nearly all watchers take the same one
+EVENT: Final = b"{"  # begins its line; those between them are the lengths of chunks
+
+
+class Directory(NamedTuple):
+    path: str
+    watchers: int
+
+
+class HolderSettings(NamedTuple):
+    addresses: list[tuple[str, int]]
+    """The servers that watchers may ask."""
+    directories: list[Directory]
+    begin: int
+    """All changes after this index are to be told."""
+    seed: str
+
+
+class CrowdStatus(NamedTuple):
+    open: int
+    """Watchers that are being answered."""
+    events: int
+    breaks: int
+    problems: list[str]
+    behind: int = 0
+    """Watchers that were not told the last change."""
+    changes: dict[str, list[int]] | None = None
+    """In the findings: directory -> the indexes of its changes, as its watchers were told them."""
+
+
+class DirectoryWatcher(asyncio.Protocol):
+    """Follows a directory, over one connection after the other."""
+
+    __slots__ = (
+        "_answered",
+        "_crowd",
+        "_server",
+        "_lost_at_s",
+        "_loop",
+        "_path",
+        "_rest",
+        "_sequence",
+        "_told_at_s",
+        "_transport",
+        "begun",
+        "closed",
+        "position",
+    )
+
+    def __init__(self, crowd: Crowd, path: str, sequence: ChangeSequence, begin: int) -> None:
+        self.position = begin
+        self.begun = asyncio.Event()  # it is being answered, or is closed
+        self.closed = asyncio.Event()
+        self._crowd = crowd
+        self._path = path
+        self._sequence = sequence
+        self._rest = b""
+        self._answered = False
+        self._transport: asyncio.Transport
+        self._loop = asyncio.get_running_loop()
+        self._told_at_s = self._lost_at_s = self._loop.time()
+        self._server = ""  # that has answered last
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Ask for all changes since the last one."""
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
+        notice_loss(transport.get_extra_info("socket"))
+        self._rest, self._answered = b"", False
+        self.begun.clear()
+        self.closed.clear()
+        query = f"wait=true&recursive=true&stream=true&waitIndex={self.position + 1}"
+        request = f"GET /v2/keys{self._path}?{query} HTTP/1.1\r\nHost: observer\r\n\r\n"
+        self._transport.write(request.encode())
+
+    def data_received(self, data: bytes) -> None:
+        if self._rest:
+            data = self._rest + data
+        if not self._answered and not self._read_head(data):
+            return
+        end = data.rfind(b"\n") + 1
+        if end == len(data):
+            self._rest = b""
+        else:
+            data, self._rest = data[:end], data[end:]
+        try:
+            self.position, events = self._sequence.tell(self.position, data)
+        except Violation as violation:
+            self._crowd.note(f"{self._path}: {violation}")
+            self._transport.abort()
+            return
+        self._crowd.events += events
+        if events:
+            self._told_at_s = self._loop.time()
+        if data.startswith(LAST_CHUNK) or b"\n" + LAST_CHUNK in data:
+            self._transport.abort()  # it was too slow: the rest has to be asked for
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._answered:
+            self._crowd.open -= 1
+            self._crowd.breaks += 1
+            self._lost_at_s = self._loop.time()
+        self.begun.set()
+        self.closed.set()
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    def _read_head(self, data: bytes) -> bool:
+        """Read the head of the response; whether events follow."""
+        if HEAD_END not in data:
+            self._rest = data
+            return False
+        if data.startswith(ACCEPTED):
+            self._answered = True
+            self._server = self._transport.get_extra_info("peername")
+            self.begun.set()
+            self._crowd.open += 1
+            return True
+        if data.startswith(REFUSED):
+            now_s = self._loop.time()
+            self._crowd.note(
+                f"{self._path} after {self.position}, told {now_s - self._told_at_s:.0f} s ago, by "
+                f"{self._server} until {now_s - self._lost_at_s:.0f} s ago: {data.decode()}"
+            )
+        self._transport.abort()
+        return False
+
+
+class Crowd:
+    def __init__(self, settings: HolderSettings) -> None:
+        self.open = 0
+        self.events = 0
+        self.breaks = 0
+        self._now_s = asyncio.get_running_loop().time
+        # No watcher asks a server that has just failed one: thousands who try on their own would
+        # leave no time for anything else.
+        self._avoid_until_s = dict.fromkeys(settings.addresses, 0.0)
+        self._rng = random.Random(settings.seed)
+        self._problems: list[str] = []
+        self._sequences = {path: ChangeSequence(settings.begin) for path, _ in settings.directories}
+        self._watchers = [
+            DirectoryWatcher(self, path, self._sequences[path], settings.begin)
+            for path, count in settings.directories
+            for _ in range(count)
+        ]
+        self._opening = asyncio.Semaphore(OPENING)
+
+    def note(self, problem: str) -> None:
+        if len(self._problems) < MAX_PROBLEMS:
+            self._problems.append(problem)
+
+    def status(self, last: int = 0) -> CrowdStatus:
+        """See `CrowdStatus`; `last` is the index of the last change."""
+        behind = sum(watcher.position < last for watcher in self._watchers)
+        return CrowdStatus(self.open, self.events, self.breaks, self._problems, behind)
+
+    def findings(self, last: int) -> CrowdStatus:
+        changes = {path: sequence.indexes() for path, sequence in self._sequences.items()}
+        return self.status(last)._replace(changes=changes)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for watcher in self._watchers:
+                group.create_task(self._follow(watcher))
+
+    async def _follow(self, watcher: DirectoryWatcher) -> None:
+        while True:
+            now_s = self._now_s()
+            if usable := [one for one, until_s in self._avoid_until_s.items() if until_s < now_s]:
+                address = self._rng.choice(usable)
+                try:
+                    await self._ask(watcher, address)
+                except (OSError, TimeoutError):
+                    self._avoid_until_s[address] = self._now_s() + AVOID_S
+            await asyncio.sleep(self._rng.uniform(*RETRY_S))
+
+    async def _ask(self, watcher: DirectoryWatcher, address: tuple[str, int]) -> None:
+        """One connection. Raises OSError or TimeoutError if no server answers."""
+        loop = asyncio.get_running_loop()
+        async with self._opening, asyncio.timeout(CONNECT_S):
+            await loop.create_connection(lambda: watcher, *address)
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                await watcher.begun.wait()  # at once, whether there are events or not
+        except TimeoutError:
+            watcher.abort()
+            raise
+        await watcher.closed.wait()
+
+
+async def hold(settings: HolderSettings) -> None:
+    loop = asyncio.get_running_loop()
+    stdin = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
+    crowd = Crowd(settings)
+    running = asyncio.create_task(crowd.run())
+    reading = asyncio.create_task(stdin.readline())
+    while not reading.done():
+        say(crowd.status())
+        await asyncio.wait([reading, running], timeout=REPORT_S, return_when="FIRST_COMPLETED")
+        if running.done():
+            await running  # which has failed
+    if line := await reading:  # else the findings are not wanted
+        last = int(line)
+        deadline = Deadline(LAST_LIMIT_S, REPORT_S)
+        with contextlib.suppress(Violation):  # the findings say how many are behind
+            while crowd.status(last).behind:
+                await deadline.wait("watchers are behind")
+        say(crowd.findings(last))
+    await end_tasks([running])
+
+
+def say(status: CrowdStatus) -> None:
+    """Print a line for the process that has started this one."""
+    print(json.dumps(status), flush=True)
+
+
+def settings_from(text: str) -> HolderSettings:
+    addresses, directories, begin, seed = json.loads(text)
+    return HolderSettings(
+        [(host, port) for host, port in addresses],
+        [Directory(path, count) for path, count in directories],
+        begin,
+        seed,
+    )
+
+
+class ToldChanges(NamedTuple):
+    position: int
+    """The index of the last change that it knows now."""
+    events: int
+
+
+class ChangeSequence:
+    """The changes of one directory: all its watchers are told the same, in one order, each once.
+
+    The order is not known beforehand. What the first watcher is told after a change is remembered,
+    and all others have to be told the same after it.
+
+    After a change, nearly all watchers get the same bytes. So these are parsed once, and looked up
+    for all others: judging an event costs no more than counting it.
+    """
+
+    def __init__(self, begin: int) -> None:
+        """All changes after the index `begin` are told."""
+        self._begin = begin
+        self._next: dict[int, int] = {}
+        self._events: dict[int, bytes] = {}
+        self._steps: dict[tuple[int, bytes], ToldChanges] = {}
+
+    def tell(self, position: int, lines: bytes) -> ToldChanges:
+        """A watcher that knows all changes up to `position` is told more, in whole lines.
+
+        Raises Violation if that is not what others were told.
+        """
+        known = self._steps.get((position, lines))
+        if known is None:
+            if len(self._steps) >= MAX_STEPS:
+                self._steps.clear()
+            known = self._steps[position, lines] = self._read(position, lines)
+        return known
+
+    def indexes(self) -> list[int]:
+        """Of the changes told so far, in their order."""
+        found = []
+        index = self._begin
+        while (following := self._next.get(index)) is not None:
+            index = following
+            found.append(index)
+        return found
+
+    def _read(self, position: int, lines: bytes) -> ToldChanges:
+        events = 0
+        for line in lines.split(b"\n"):
+            if line.startswith(EVENT):
+                position = self._take(position, line)
+                events += 1
+        return ToldChanges(position, events)
+
+    def _take(self, position: int, event: bytes) -> int:
+        index: int = json.loads(event)["node"]["modifiedIndex"]
+        if index <= position:
+            raise Violation(f"a watcher that knew {position} was told {index} again")
+        expected = self._next.setdefault(position, index)
+        if index != expected:
+            raise Violation(f"after {position} one watcher was told {expected}, another {index}")
+        if self._events.setdefault(index, event) != event:
+            raise Violation(f"index {index} was told as {self._events[index]!r} and as {event!r}")
+        return index
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent gets it, too, and stops this one
+    runner()(hold(settings_from(sys.argv[1])))

@@ -1,0 +1,235 @@
+"""The load of a trial with very many watchers: a few changes a second, and who is told them.
+
+Used by `command.py`, in place of the workloads of a campaign. The directories are nested. Few
+watchers follow the outermost, which shows them all changes, and most the innermost. So a change
+reaches some hundreds of watchers or all of them, depending on where it is made; the more it
+reaches, the rarer it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import sys
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from jepsen_like.base import SECOND_NS
+from jepsen_like.check.coverage import Session, below, merge
+from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.workloads.clients import ROOT, Client, Recorder
+from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, CrowdStatus, Directory, HolderSettings
+from jepsen_like.workloads.pace import clients_of, work
+from jepsen_like.workloads.watchers import ServerWatcher
+from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from kvraft.core.store.request import Op, Request
+
+REACHED: Final = (1 / 40, 1 / 20, 1 / 8, 1 / 4, 1 / 2, 1.0)
+"""Which part of all watchers a change in each directory reaches, the outermost first."""
+RATE_PER_S: Final = 6.0  # a server remembers 1000 changes: more than are made during any fault
+EACH_HOLDS: Final = 10_000  # watchers of one process, which may open 20 000 files on small systems
+OPEN_LIMIT_S: Final = 120.0
+FINDINGS_BYTES: Final = 64 << 20  # of one line: the indexes of all changes, for each directory
+SLACK_S: Final = 30.0
+
+
+def paths() -> list[bytes]:
+    """The directories, the outermost first."""
+    return [b"%b/crowd%b" % (ROOT, b"/in" * depth) for depth in range(len(REACHED))]
+
+
+def spread(watchers: int) -> list[Directory]:
+    upto = [round(watchers * share) for share in REACHED]
+    return [
+        Directory(path.decode(), most - less)
+        for path, less, most in zip(paths(), [0, *upto], upto, strict=False)
+    ]
+
+
+class Holder:
+    """A process that holds watchers, see `crowd.holder`."""
+
+    def __init__(self) -> None:
+        self.status = CrowdStatus(0, 0, 0, [])
+        self.reports = 0
+        self._process: asyncio.subprocess.Process
+
+    async def start(self, settings: HolderSettings) -> None:
+        self._process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "jepsen_like.workloads.fanout.holder", json.dumps(settings)),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            limit=FINDINGS_BYTES,
+        )
+
+    async def listen(self) -> None:
+        """Read the reports until the findings have come."""
+        assert self._process.stdout is not None
+        while self.status.changes is None:
+            line = await self._process.stdout.readline()
+            if not line:
+                raise ChildProcessError("a process that held watchers has ended")
+            self.status = CrowdStatus(*json.loads(line))
+            self.reports += 1
+
+    def tell_last(self, index: int) -> None:
+        """Ask for the findings, once all watchers know the change at `index`."""
+        assert self._process.stdin is not None
+        self._process.stdin.write(b"%d\n" % index)
+
+    async def close(self) -> None:
+        if self._process.returncode is None:
+            self._process.kill()
+        await self._process.wait()
+
+
+class CrowdWork:
+    """See the module's description, and `campaign.trial.Work`."""
+
+    def __init__(
+        self,
+        cluster: ProcessCluster,
+        recorder: Recorder,
+        seed: str,
+        watchers: int,
+        server_watchers: Sequence[ServerWatcher],
+    ) -> None:
+        """`server_watchers`: the trial's own watchers, which see all changes at each server."""
+        self.holders: list[Holder] = []
+        self.opened = asyncio.Event()
+        """Set once each watcher is being answered."""
+        self.figures: list[str] = []
+        """What happened, in numbers; after `check`."""
+        self._cluster = cluster
+        self._seed = seed
+        self.watchers = watchers
+        self._server_watchers = server_watchers
+        self._rng = random.Random(f"{seed}/crowd")
+        self._begin = 0
+        self._last = 0
+        self._listening: list[asyncio.Task[None]] = []
+        context = Context(cluster, recorder, self._rng, paths()[0], lambda: True, RATE_PER_S)
+        self._context = context._replace(timeout_s=1.0)
+        self._clients = clients_of(self._context, self._context.clients)
+
+    async def run(self, stopped: asyncio.Event) -> None:
+        """Open all watchers, and make changes until `stopped` is set."""
+        innermost = partial(self._change, len(REACHED) - 1)
+        first = await self._clients[0].last_write(lambda: innermost(self._clients[0]))
+        self._begin = first.index
+        await self._open()
+        self.opened.set()
+        await work(self._context, [partial(self._act, one) for one in self._clients], stopped)
+
+    async def finish(self) -> None:
+        """Make a last change that reaches all watchers, and wait for the findings."""
+        client = self._clients[0]
+        last = await client.last_write(lambda: self._change(len(REACHED) - 1, client))
+        self._last = last.index
+        for holder in self.holders:
+            holder.tell_last(last.index)
+        async with asyncio.timeout(LAST_LIMIT_S + SLACK_S):
+            await asyncio.gather(*self._listening)
+
+    async def close(self) -> None:
+        for task in self._listening:
+            task.cancel()
+        for holder in self.holders:
+            await holder.close()
+
+    def check(self) -> dict[str, WorkloadVerdict]:
+        """Compare what the watchers were told with what the trial's own have seen."""
+        sessions = [session for one in self._server_watchers for session in one.sessions]
+        seen = merge(sessions).events
+        expected = {
+            path.decode(): [
+                index
+                for index in sorted(seen)
+                if self._begin < index <= self._last and below(path, seen[index].key)
+            ]
+            for path in paths()
+        }
+        total = len(expected[paths()[0].decode()])
+        self.figures = [
+            f"{self.watchers} watchers at {len(self._cluster.observers)} observers",
+            f"{total} changes, told {self.events} times",
+            f"{self.breaks} times a watcher went on after a break",
+            f"an observer was behind for {behind_s(sessions):.1f} s at most, faults included",
+        ]
+        return {"crowd": judged(self._problems(expected), "; ".join(self.figures), self.events)}
+
+    # --- figures --------------------------------------------------------------------------
+
+    @property
+    def open(self) -> int:
+        """How many watchers are being answered."""
+        return sum(holder.status.open for holder in self.holders)
+
+    @property
+    def reports(self) -> int:
+        """How many reports each process has sent."""
+        return min(holder.reports for holder in self.holders)
+
+    @property
+    def events(self) -> int:
+        return sum(holder.status.events for holder in self.holders)
+
+    @property
+    def breaks(self) -> int:
+        """How often one of them had to reconnect."""
+        return sum(holder.status.breaks for holder in self.holders)
+
+    def _problems(self, expected: Mapping[str, list[int]]) -> list[str]:
+        problems = []
+        for holder in self.holders:
+            status = holder.status
+            problems += status.problems
+            if status.behind:
+                problems.append(f"{status.behind} watchers were not told of {self._last}")
+            for path, told in (status.changes or {}).items():
+                if told != expected[path]:
+                    wrong = sorted(set(told).symmetric_difference(expected[path]))
+                    problems.append(f"watchers of {path} were told other changes: {wrong[:10]}")
+        return problems
+
+    # --- steps ----------------------------------------------------------------------------
+
+    async def _open(self) -> None:
+        """Start the processes, and wait until each watcher is being answered."""
+        addresses = [self._cluster.address(number) for number in self._cluster.observers]
+        count = -(-self.watchers // EACH_HOLDS)
+        for number in range(count):
+            share = (self.watchers + number) // count
+            holder = Holder()
+            await holder.start(
+                HolderSettings(addresses, spread(share), self._begin, f"{self._seed}/{number}")
+            )
+            self.holders.append(holder)
+            self._listening.append(asyncio.create_task(holder.listen()))
+        deadline = Deadline(OPEN_LIMIT_S)
+        while self.open < self.watchers:
+            for task in self._listening:
+                if task.done():
+                    task.result()
+            await deadline.wait(lambda: f"{self.open} of {self.watchers} watchers are open")
+
+    async def _act(self, client: Client) -> None:
+        weights = [1 / share for share in REACHED]
+        (depth,) = self._rng.choices(range(len(REACHED)), weights)
+        await client.write(self._change(depth, client))
+
+    def _change(self, depth: int, client: Client) -> Request:
+        return Request(Op.SET, paths()[depth] + b"/key", client.value())
+
+
+def behind_s(sessions: Sequence[Session]) -> float:
+    """The longest time from a change being seen anywhere to its being seen at each server."""
+    first: dict[int, int] = {}
+    sights = [seen for session in sessions for seen in session.events]
+    for seen in sights:
+        first[seen.change_index] = min(first.get(seen.change_index, seen.at_ns), seen.at_ns)
+    longest_ns = max((seen.at_ns - first[seen.change_index] for seen in sights), default=0)
+    return longest_ns / SECOND_NS

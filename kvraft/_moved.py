@@ -1,0 +1,154 @@
+"""Keeps modules importable under the paths that earlier releases used.
+
+An old path yields the same module object as the new one, and also works with `python -m`. The rows
+of `MOVED` apply one component at a time: `kvraft.auth.store` first becomes
+`kvraft.core.auth.store`, which has a row of its own.
+
+Every program loads this module, so it imports nothing that Python has not loaded already.
+"""
+
+from __future__ import annotations
+
+import sys
+
+TYPE_CHECKING = False  # importing `typing` would take longer than all of `import kvraft`
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import CodeType, ModuleType
+    from typing import Any
+
+MOVED = {
+    "jepsen_like.cluster.clients": "jepsen_like.workloads.clients",
+    "jepsen_like.cluster.migrate": "jepsen_like.campaign.migrate",
+    "jepsen_like.cluster.upgrades": "jepsen_like.campaign.upgrades",
+    "jepsen_like.cluster.watchers": "jepsen_like.workloads.watchers",
+    "jepsen_like.control": "jepsen_like.campaign.control",
+    "jepsen_like.crowd": "jepsen_like.workloads.fanout",
+    "jepsen_like.fates": "jepsen_like.sim.layers",
+    "jepsen_like.faults.clocks": "jepsen_like.cluster.clocks",
+    "jepsen_like.faults.namespaces": "jepsen_like.cluster.namespaces",
+    "jepsen_like.faults.probes": "jepsen_like.cluster.probes",
+    "jepsen_like.faults.proxies": "jepsen_like.cluster.proxies",
+    "jepsen_like.faults.proxy": "jepsen_like.cluster.proxy",
+    "jepsen_like.faults.wire": "jepsen_like.cluster.wire",
+    "jepsen_like.fuzz": "jepsen_like.sim.storage",
+    "jepsen_like.procs": "jepsen_like.cluster",
+    "jepsen_like.report": "jepsen_like.campaign.report",
+    "kvraft.api": "kvraft.server.api",
+    "kvraft.atomicfile": "kvraft.lib.atomicfile",
+    "kvraft.auth": "kvraft.core.auth",
+    "kvraft.clock": "kvraft.lib.clock",
+    "kvraft.cloudinit": "kvraft.layers.cloudinit",
+    "kvraft.confd": "kvraft.layers.confd",
+    "kvraft.core.auth.password": "kvraft.server.api.password",
+    "kvraft.core.auth.store": "kvraft.server.api.auth_store",
+    "kvraft.dev": "kvraft.tools.dev",
+    "kvraft.dialling": "kvraft.lib.net",
+    "kvraft.discovery": "kvraft.server.discovery",
+    "kvraft.durations": "kvraft.lib.go.durations",
+    "kvraft.files": "kvraft.lib.files",
+    "kvraft.flannel": "kvraft.layers.flannel",
+    "kvraft.fleet": "kvraft.layers.fleet",
+    "kvraft.globs": "kvraft.lib.go.globs",
+    "kvraft.gojson": "kvraft.lib.go.gojson",
+    "kvraft.goyaml": "kvraft.lib.go.goyaml",
+    "kvraft.histogram": "kvraft.core.histogram",
+    "kvraft.http": "kvraft.lib.http",
+    "kvraft.ids": "kvraft.core.ids",
+    "kvraft.lab": "kvraft.tools.lab",
+    "kvraft.layers.confd.template": "kvraft.lib.go.template",
+    "kvraft.lib.program.store": "kvraft.client.from_settings",
+    "kvraft.limits": "kvraft.lib.limits",
+    "kvraft.observe": "kvraft.server.observer",
+    "kvraft.outputfile": "kvraft.lib.outputfile",
+    "kvraft.page": "kvraft.server.webui",
+    "kvraft.program": "kvraft.lib.program",
+    "kvraft.proxy": "kvraft.server.proxy",
+    "kvraft.quoting": "kvraft.lib.go.quoting",
+    "kvraft.raft": "kvraft.core.raft",
+    "kvraft.replica": "kvraft.core.replica",
+    "kvraft.server.main": "kvraft.main",
+    "kvraft.server.proxy.observer": "kvraft.server.observer",
+    "kvraft.start": "kvraft.server.bootstrap",
+    "kvraft.storage": "kvraft.core.storage",
+    "kvraft.store": "kvraft.core.store",
+    "kvraft.tls": "kvraft.lib.net.tls",
+    "kvraft.tools.backup": "kvraft.server.backup",
+    "kvraft.tools.check": "kvraft.tools.admin.check",
+    "kvraft.tools.checkdisk": "kvraft.tools.admin.checkdisk",
+    "kvraft.tools.commands": "kvraft.tools.admin.commands",
+    "kvraft.tools.download": "kvraft.tools.admin.download",
+    "kvraft.tools.findings": "kvraft.tools.admin.findings",
+    "kvraft.tools.limits": "kvraft.tools.admin.limits",
+    "kvraft.tools.newcluster": "kvraft.tools.admin.newcluster",
+    "kvraft.transport": "kvraft.server.transport",
+    "kvraft.urls": "kvraft.lib.go.urls",
+    "kvraft.versions": "kvraft.lib.versions",
+    "kvraft_cli.endpoints": "kvraft.lib.cli.endpoints",
+    "kvraft_cli.errors": "kvraft.lib.cli.errors",
+    "kvraft_cli.exitcodes": "kvraft.lib.cli.exitcodes",
+    "kvraft_cli.flags": "kvraft.lib.cli.flags",
+    "kvraft_cli.http": "kvraft.lib.cli.http",
+    "kvraft_cli.process": "kvraft.lib.cli.process",
+    "kvraft_cli.sanitize": "kvraft.lib.cli.sanitize",
+    "kvraft_cli.tls": "kvraft.lib.cli.tls",
+}
+
+# The build also writes a real file for each of these (see setup.py), because type checkers do not
+# run import hooks.
+AS_FILES = (
+    "kvraft.clock",
+    "kvraft.cloudinit.main",
+    "kvraft.confd.main",
+    "kvraft.confd.template",
+    "kvraft.discovery.main",
+    "kvraft.flannel.main",
+    "kvraft.fleet.ctl.main",
+    "kvraft.fleet.main",
+    "kvraft.raft",
+    "kvraft.server.main",
+    "kvraft.storage",
+    "kvraft.store.machine",
+)
+
+
+def current_name(name: str) -> str:
+    """Return the path that a module has today."""
+    parent, _, leaf = name.rpartition(".")
+    if parent:
+        name = f"{current_name(parent)}.{leaf}"
+    return MOVED.get(name, name)
+
+
+class MovedModuleImporter:
+    """Finder and loader for the old paths."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if not name.startswith(("kvraft", "jepsen_like")) or current_name(name) == name:
+            return None
+        from importlib.util import find_spec, spec_from_loader
+
+        found = find_spec(current_name(name))
+        if found is None:
+            return None
+        is_package = found.submodule_search_locations is not None
+        loader: Any = self  # deriving from `importlib.abc.Loader` would slow down every start
+        return spec_from_loader(name, loader, origin=found.origin, is_package=is_package)
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create a placeholder, which `exec_module` replaces."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        from importlib import import_module
+
+        sys.modules[module.__name__] = import_module(current_name(module.__name__))
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the code that `python -m` runs."""
+        run = f"run_module({current_name(name)!r}, run_name='__main__', alter_sys=True)"
+        return compile(f"from runpy import run_module; {run}", name, "exec")
+
+
+def install() -> None:
+    """Go first: the default finder would load a second copy of a module in a moved package."""
+    sys.meta_path.insert(0, MovedModuleImporter())

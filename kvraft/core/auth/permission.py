@@ -1,0 +1,98 @@
+"""Permissions on keys: decisions without any state of their own.
+
+A pattern that ends in a star matches every path that begins with the text before the star;
+any other pattern is the path itself, and a star elsewhere is a plain character. A path may end in a
+slash where a directory is meant: `/a/*` matches `/a/` and not `/a`. (etcd-2.3.8.md, section 22.6.)
+
+Invariant: without a matching pattern the answer is no.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from kvraft.core.auth.model import ROOT, Names, Role
+
+
+class Patterns(NamedTuple):
+    """The patterns of one role for one kind of access, ready to be matched."""
+
+    exact: frozenset[bytes]
+    prefixes: tuple[bytes, ...]
+
+    def match(self, path: bytes, recursive: bool) -> bool:
+        """Whether one of them covers the path; and, if recursive, all that may lie below it."""
+        return path.startswith(self.prefixes) or (not recursive and path in self.exact)
+
+
+class Rules(NamedTuple):
+    """The permissions of one role."""
+
+    read: Patterns
+    write: Patterns
+
+    def allow(self, path: bytes, write: bool, recursive: bool) -> bool:
+        return (self.write if write else self.read).match(path, recursive)
+
+
+class PermissionVerdict(NamedTuple):
+    """A decision, and how many of the roles that it rests on exist, or do not."""
+
+    allowed: bool
+    found: int
+    missing: int
+
+
+def compile_patterns(patterns: Names | None) -> Patterns:
+    """Prepare patterns; an empty one, which only a foreign backup may hold, matches nothing."""
+    encoded = [pattern.encode("utf-8", "surrogateescape") for pattern in patterns or ()]
+    return Patterns(
+        frozenset(pattern for pattern in encoded if pattern and not pattern.endswith(b"*")),
+        tuple(pattern[:-1] for pattern in encoded if pattern.endswith(b"*")),
+    )
+
+
+def compile_role(role: Role) -> Rules:
+    access = role.permissions
+    return Rules(compile_patterns(access.read), compile_patterns(access.write))
+
+
+def decide_user(
+    roles: Iterable[str],
+    rules_of: Callable[[str], Rules | None],
+    path: bytes,
+    write: bool,
+    recursive: bool,
+) -> PermissionVerdict:
+    """Judge a request of a user with these roles, which are asked in their order."""
+    found = missing = 0
+    for name in roles:
+        if name == ROOT:
+            return PermissionVerdict(True, found, missing)
+        rules = rules_of(name)
+        if rules is None:
+            missing += 1
+            continue
+        found += 1
+        if rules.allow(path, write, recursive):
+            return PermissionVerdict(True, found, missing)
+    return PermissionVerdict(False, found, missing)
+
+
+def below(path: bytes) -> bytes:
+    """The beginning of all paths below a directory."""
+    return path if path.endswith(b"/") else path + b"/"
+
+
+def decide_guest(
+    rules: Rules | None, path: bytes, write: bool, tree: bool = False
+) -> PermissionVerdict:
+    """Judge a request without credentials by the rules of the role guest.
+
+    A recursive read is judged like any other: an exact permission on a directory opens its tree.
+    `tree` asks for a pattern that covers all paths that begin with `path`.
+    """
+    if rules is None:
+        return PermissionVerdict(False, 0, 1)
+    return PermissionVerdict(rules.allow(path, write, tree), 1, 0)

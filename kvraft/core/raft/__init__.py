@@ -1,0 +1,72 @@
+"""Consensus: one member's Raft state machine, pure and synchronous.
+
+This module has the names that a driver needs; the modules beneath may be imported as well. Nothing
+in this package knows time, disks, networks or the meaning of entries.
+
+Paper: D. Ongaro, J. Ousterhout, In Search of an Understandable Consensus Algorithm (extended).
+Thesis: D. Ongaro, Consensus: Bridging Theory and Practice.
+"""
+
+from __future__ import annotations
+
+from kvraft.core.raft.core import RaftCore, Randomness
+from kvraft.core.raft.entry import (
+    ConfChange,
+    ConfChangeKind,
+    CorruptEntry,
+    Entry,
+    EntryKind,
+    HardState,
+    Membership,
+    SnapshotMeta,
+    decode_conf_change,
+    encode_conf_change,
+)
+from kvraft.core.raft.errors import (
+    ConfChangePending,
+    NoOwnTermCommit,
+    NotCaughtUp,
+    NotLeader,
+    ProposalRefused,
+    Refused,
+    TransferInProgress,
+    UncommittedFull,
+)
+from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, Message, from_wire
+from kvraft.core.raft.ready import Persist, ReadState, Ready, Role
+from kvraft.core.raft.settings import RaftSettings
+
+RaftConfig = RaftSettings  # its name in 0.1.0 and 0.2.0
+
+__all__ = [
+    "MESSAGE_KINDS",
+    "ConfChange",
+    "ConfChangeKind",
+    "ConfChangePending",
+    "CorruptEntry",
+    "Entry",
+    "EntryKind",
+    "HardState",
+    "MalformedMessage",
+    "Membership",
+    "Message",
+    "NoOwnTermCommit",
+    "NotCaughtUp",
+    "NotLeader",
+    "Persist",
+    "ProposalRefused",
+    "RaftConfig",
+    "RaftCore",
+    "RaftSettings",
+    "Randomness",
+    "ReadState",
+    "Ready",
+    "Refused",
+    "Role",
+    "SnapshotMeta",
+    "TransferInProgress",
+    "UncommittedFull",
+    "decode_conf_change",
+    "encode_conf_change",
+    "from_wire",
+]

@@ -1,0 +1,475 @@
+"""Changes of the membership on their way from a client to the log, each at most once.
+
+The member that a client asked keeps the change (`PendingChanges`). It gives its changes to the
+leader, one at a time and tagged with the leader's term, and repeats a frame that goes unanswered.
+The leader (`LeaderChanges`) takes each number of a member once per term, waits until the change
+before is applied, looks for objections, and appends it or refuses it. A client is answered when its
+change is applied where it asked; a refusal is definite. Changes that got lost with a leader are
+settled like writes: once an entry of a higher term has been applied, nothing that was given to an
+older leader can follow.
+
+An objection that rests on the records is only told after a round of heartbeats has confirmed that
+the leader's records are not out of date. A leader that is to be removed hands over first, and lets
+its successor do it. Learners are promoted here, too, between the clients' changes.
+
+No I/O: time comes with the calls, frames are handed out.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import IntEnum
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from kvraft.core import ids
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.entry import MAX_ID, ConfChange, ConfChangeKind
+from kvraft.core.raft.errors import NotCaughtUp, ProposalRefused, Refused
+from kvraft.core.replica import limits, membership
+from kvraft.core.replica.authchecks import UNJUDGED, AuthJudgement, Judged
+from kvraft.core.replica.membership import ChangeContext, MembershipStatus
+from kvraft.core.replica.outcomes import (
+    ChangeDone,
+    ChangeKind,
+    ChangeOutcome,
+    ChangeRefusal,
+    MemberChange,
+    MemberChangeError,
+    MemberInfo,
+    Unavailable,
+)
+from kvraft.lib.go.urls import UrlError, parse_urls
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kvraft.core.raft.core import RaftCore
+    from kvraft.core.replica.authchecks import AuthChanges
+    from kvraft.core.replica.reads import Barrier
+
+NOT_SENT = 0
+"""The term of a change that no leader has been given, or that is certainly lost."""
+RESEND_TICKS = 3
+PATIENCE_TICKS = 3
+"""How long a change waits until it is safe: connected members have answered the leader by then."""
+
+_KINDS = {
+    ChangeKind.ADD: ConfChangeKind.ADD_LEARNER,
+    ChangeKind.UPDATE: ConfChangeKind.UPDATE,
+    ChangeKind.REMOVE: ConfChangeKind.REMOVE,
+}
+
+
+class ChangeRequest(NamedTuple):
+    """A follower asks the leader of `term` for a change; numbers of one sender only rise."""
+
+    to: int
+    sender: int
+    term: int
+    number: int
+    kind: int
+    member: int
+    context: bytes
+    judged_at: int = 0
+    judged_by: int = 0
+    """Its judgement (see `authchecks`), which the first release does not know."""
+
+
+class ChangeReply(NamedTuple):
+    """`verdict` 0: the change is in the log. Otherwise the ChangeRefusal, or LATER: not now."""
+
+    to: int
+    sender: int
+    term: int
+    number: int
+    verdict: int
+    text: bytes
+
+
+class ChangeVerdict(IntEnum):
+    """Values of `ChangeReply.verdict` that are no ChangeRefusal."""
+
+    APPENDED = 0
+    OUTDATED = 253
+    """The judgement is out of date; the text is the index up to which a new one has to know the
+    log."""
+    TIMED_OUT = 254
+    OVERLOADED = 255
+
+
+CHANGE_VERDICTS = frozenset((*ChangeVerdict, *(reason.value for reason in ChangeRefusal)))
+
+
+class ChangeView(Protocol):
+    """The replica, as the changes need it."""
+
+    members: dict[int, MemberInfo]
+    disk_full: bool
+    auth_changes: AuthChanges
+
+    def is_removed(self, member_id: int) -> bool:
+        """Whether a member has been removed for good."""
+
+    def read_barrier(self, done: Barrier) -> None:
+        """Confirm that the applied entries are not out of date."""
+
+
+class WaitingChange(Judged):
+    """A change whose client waits for the answer; `request` is the number in its context."""
+
+    __slots__ = ("change", "created_ns", "done", "held", "request", "term")
+
+    def __init__(self, request: int, change: ConfChange, done: ChangeDone, created_ns: int) -> None:
+        self.request = request
+        self.change = change
+        self.done = done
+        self.created_ns = created_ns
+        self.term = NOT_SENT
+        self.held = False  # until it may be judged again
+        self.judge = None
+        self.judged_at, self.judged_by = UNJUDGED
+
+
+def prepare(
+    change: MemberChange, request: int, unix_seconds: int
+) -> ConfChange | MemberChangeError:
+    """The entry for a client's wish, with the id of a new member."""
+    urls: tuple[str, ...] = ()
+    if change.kind is not ChangeKind.REMOVE:
+        try:
+            urls = parse_urls(change.peer_urls)
+        except UrlError as error:
+            return MemberChangeError(ChangeRefusal.BAD_URLS, str(error))
+    member = change.member_id
+    if change.kind is ChangeKind.ADD:
+        member = ids.member_id(urls, "", unix_seconds)
+    if type(member) is not int or not 0 < member <= MAX_ID:
+        return MemberChangeError(ChangeRefusal.UNKNOWN_MEMBER)
+    context = membership.encode_context(ChangeContext(urls, "", request))
+    return ConfChange(int(_KINDS[change.kind]), member, context)
+
+
+class PendingChanges:
+    """The changes that this member's clients wait for."""
+
+    def __init__(self, member_id: int, incarnation: int) -> None:
+        self._member_id = member_id
+        self.waiting: dict[int, WaitingChange] = {}
+        self._sent: WaitingChange | None = None  # the leader has it, and has not answered yet
+        self._number = incarnation << 20
+        self._quiet_ticks = 0
+
+    def is_full(self) -> bool:
+        """Whether further changes have to be refused."""
+        return len(self.waiting) >= limits.MAX_WAITING_CHANGES
+
+    def add(self, waiting: WaitingChange) -> None:
+        """Take in a new change, or one that was withdrawn."""
+        waiting.held = False
+        self.waiting[waiting.request] = waiting
+
+    def withdraw(self, waiting: WaitingChange) -> bool:
+        """Forget a change that is certainly not in any log; False if it has been answered."""
+        return self.waiting.pop(waiting.request, None) is not None
+
+    def has_next(self) -> bool:
+        """Whether there is a change that may be given to a leader now."""
+        if self._sent is not None or not self.waiting:
+            return False
+        return any(map(_is_next, self.waiting.values()))
+
+    def next(self, leader: int, term: int) -> ChangeRequest:
+        """The next change for this leader; only when `has_next`."""
+        waiting = next(filter(_is_next, self.waiting.values()))
+        waiting.term = term
+        self._sent = waiting
+        self._number += 1
+        self._quiet_ticks = 0
+        return self._frame(waiting, leader)
+
+    def tick(self, leader: int, term: int) -> list[ChangeRequest]:
+        """Repeat a request that has gone unanswered for a few heartbeats."""
+        given = self._sent
+        if given is None or given.term != term or leader == 0:
+            return []
+        self._quiet_ticks += 1
+        if self._quiet_ticks % RESEND_TICKS:
+            return []
+        return [self._frame(given, leader)]
+
+    def answer(self, reply: ChangeReply) -> WaitingChange | None:
+        """Take the leader's answer to the change that it was given last.
+
+        Returns the change if it has to be judged again; it is held until then.
+        """
+        given = self._sent
+        if given is None or reply.number != self._number or reply.term != given.term:
+            return None
+        self._sent = None
+        if reply.verdict == ChangeVerdict.OUTDATED:
+            given.term = NOT_SENT
+            given.held = True
+            return given
+        if reply.verdict == ChangeVerdict.APPENDED:
+            return None
+        if reply.verdict == ChangeVerdict.TIMED_OUT:
+            self._end(given, Unavailable("etcdserver: request timed out", definite=True))
+        elif reply.verdict == ChangeVerdict.OVERLOADED:
+            self._end(given, Unavailable("etcdserver: too many requests", definite=True))
+        else:
+            text = reply.text.decode("utf-8", "replace")
+            self._end(given, MemberChangeError(ChangeRefusal(reply.verdict), text))
+        return None
+
+    def applied(self, request: int, change: ConfChange, outcome: ChangeOutcome) -> None:
+        """An entry has been applied: answer its client if it is one of ours."""
+        waiting = self.waiting.get(request)
+        if waiting is not None and waiting.change == change:
+            self._end(waiting, outcome)
+
+    def requeue_lost(self, applied_term: int) -> None:
+        """An entry of `applied_term` was applied: nothing tagged lower can follow any more."""
+        for waiting in self.waiting.values():
+            if NOT_SENT < waiting.term < applied_term:
+                waiting.term = NOT_SENT
+                if self._sent is waiting:
+                    self._sent = None
+
+    def after_snapshot(self, term: int, view: ChangeView, unknown: Unavailable) -> None:
+        """A snapshot replaced entries unseen. Its members may show that a change is done."""
+        for waiting in list(self.waiting.values()):
+            if not NOT_SENT < waiting.term <= term:
+                continue
+            member, kind = waiting.change.member, waiting.change.kind
+            if kind == ConfChangeKind.ADD_LEARNER and member in view.members:
+                self._end(waiting, view.members[member])
+            elif kind == ConfChangeKind.REMOVE and view.is_removed(member):
+                self._end(waiting, None)
+            else:
+                self._end(waiting, unknown)
+
+    def give_up(self, created_before_ns: int, outcome: Callable[[int, bool], Unavailable]) -> None:
+        """Answer the changes that are older than this."""
+        for waiting in list(self.waiting.values()):
+            if waiting.created_ns <= created_before_ns:
+                self._end(waiting, outcome(waiting.created_ns, waiting.term == NOT_SENT))
+
+    def fail_all(self, outcome: Unavailable) -> None:
+        """Answer everything that still waits, as the member stops."""
+        for waiting in list(self.waiting.values()):
+            self._end(waiting, outcome)
+
+    def _end(self, waiting: WaitingChange, outcome: ChangeOutcome) -> None:
+        del self.waiting[waiting.request]
+        if self._sent is waiting:
+            self._sent = None
+        waiting.done(outcome)
+
+    def _frame(self, waiting: WaitingChange, leader: int) -> ChangeRequest:
+        return ChangeRequest(
+            leader,
+            self._member_id,
+            waiting.term,
+            self._number,
+            *waiting.change,
+            waiting.judged_at,
+            waiting.judged_by,
+        )
+
+
+def _is_next(waiting: WaitingChange) -> bool:
+    return waiting.term == NOT_SENT and not waiting.held
+
+
+class _QueuedChange:
+    __slots__ = (
+        "asking",
+        "change",
+        "confirmed",
+        "context",
+        "frame",
+        "held",
+        "patience",
+        "since_ns",
+        "transferred",
+    )
+
+    def __init__(
+        self, frame: ChangeRequest, change: ConfChange, context: ChangeContext, since_ns: int
+    ) -> None:
+        self.frame = frame
+        self.change = change
+        self.context = context
+        self.since_ns = since_ns
+        self.asking = False  # a round of heartbeats is under way
+        self.confirmed = False  # that round has ended
+        self.held = False  # until the next tick
+        self.patience = PATIENCE_TICKS
+        self.transferred = False  # the leader that it removes has tried to hand over
+
+
+class LeaderChanges:
+    """The leader's side: the changes that members have given to it in its term."""
+
+    def __init__(self, core: RaftCore, view: ChangeView, *, strict: bool) -> None:
+        self._core = core
+        self._view = view
+        self._strict = strict
+        self._term = 0
+        self._handled: dict[int, tuple[int, ChangeReply | None]] = {}
+        self.queue: deque[_QueuedChange] = deque()
+        self.replies: list[ChangeReply] = []
+
+    def take(self, frame: ChangeRequest, now_ns: int) -> None:
+        """A change from a member, maybe not for the first time; its answer may come later."""
+        core = self._core
+        if core.role is not Role.LEADER or core.term != frame.term:
+            return  # the log will tell its sender that this leader is gone
+        if self._term != frame.term:
+            self._begin(frame.term)
+        number, reply = self._handled.get(frame.sender, (0, None))
+        if frame.number <= number:
+            if frame.number == number and reply is not None:
+                self.replies.append(reply)
+            return
+        change = ConfChange(frame.kind, frame.member, frame.context)
+        context = membership.decode_context(frame.context)
+        queued = _QueuedChange(frame, change, context or ChangeContext(), now_ns)
+        self._handled[frame.sender] = (frame.number, None)
+        if context is None or len(self.queue) >= limits.MAX_QUEUED_CHANGES:
+            self._settle(queued, ChangeVerdict.OVERLOADED)
+        else:
+            self.queue.append(queued)
+
+    def tick(self, given_up_ns: int) -> None:
+        """Time out old changes, and promote learners that have caught up."""
+        if self._core.role is not Role.LEADER:
+            self.queue.clear()
+            return
+        while self.queue and self.queue[0].since_ns <= given_up_ns:
+            self._settle(self.queue.popleft(), ChangeVerdict.TIMED_OUT)
+        if not self.queue:
+            self._promote()
+        elif self.queue[0].held:
+            self._promote()  # retries of an unsafe change can keep the queue occupied indefinitely
+            self.queue[0].held = False
+            self.queue[0].patience -= 1
+
+    def has_work(self) -> bool:
+        """Whether `work` would come further."""
+        return bool(self.replies) or (bool(self.queue) and self._may_go_on())
+
+    def work(self) -> list[ChangeReply]:
+        """Append or refuse changes as far as possible. Returns the answers."""
+        while self._may_go_on():
+            self._handle(self.queue[0])
+        replies, self.replies = self.replies, []
+        return replies
+
+    def _begin(self, term: int) -> None:
+        self._term = term
+        self._handled.clear()
+        self.queue.clear()
+
+    def _may_go_on(self) -> bool:
+        core = self._core
+        return (
+            bool(self.queue)
+            and core.role == Role.LEADER
+            and core.term == self._term
+            and not core.log.configs
+            and core.commit >= core.own_first
+            and not core.transferee
+            and not self._view.disk_full
+            and not self.queue[0].asking
+            and not self.queue[0].held
+        )
+
+    def _handle(self, head: _QueuedChange) -> None:
+        change, core, frame = head.change, self._core, head.frame
+        changed_at = self._view.auth_changes.since(AuthJudgement(frame.judged_at, frame.judged_by))
+        if changed_at:
+            self.queue.popleft()
+            self._settle(head, ChangeVerdict.OUTDATED, b"%d" % changed_at)
+            return
+        refusal = membership.objection(
+            self._view.members, self._view.is_removed, change, head.context
+        )
+        if refusal is not None:
+            if head.confirmed:
+                self._refuse(head, refusal)
+            else:
+                self._confirm(head)
+            return
+        if self._strict:
+            status = MembershipStatus(self._view.members, core.membership.voters, core.is_active)
+            reason = membership.danger(status, change)
+            if reason is not None:
+                if head.patience:
+                    head.held = True
+                else:
+                    self._refuse(head, MemberChangeError(ChangeRefusal.NOT_SAFE, reason))
+                return
+        if change.kind == ConfChangeKind.REMOVE and change.member == core.member_id:
+            if self._try_to_hand_over(head):
+                return
+        try:
+            core.propose_conf_change(change)
+        except Refused as error:
+            self._refuse(head, MemberChangeError(ChangeRefusal.NOT_SAFE, str(error)))
+            return
+        self.queue.popleft()
+        self._settle(head, ChangeVerdict.APPENDED)
+
+    def _confirm(self, head: _QueuedChange) -> None:
+        """Ask whether this is still the leader, and its records thus not out of date."""
+
+        def done(failure: Unavailable | None) -> None:
+            head.asking = False
+            head.confirmed = True
+            if failure is not None and self.queue and self.queue[0] is head:
+                self.queue.popleft()
+                self._settle(head, ChangeVerdict.TIMED_OUT)
+
+        head.asking = True
+        self._view.read_barrier(done)
+
+    def _try_to_hand_over(self, head: _QueuedChange) -> bool:
+        """Try once to let another voter lead, and remove this one. Returns whether it is asked."""
+        if head.transferred:
+            return False
+        head.transferred = True
+        try:
+            self._core.transfer_leadership()
+        except ProposalRefused:
+            return False
+        return True
+
+    def _refuse(self, head: _QueuedChange, refusal: MemberChangeError) -> None:
+        self.queue.popleft()
+        self._settle(head, refusal.reason.value, refusal.text.encode())
+
+    def _settle(self, queued: _QueuedChange, verdict: int, text: bytes = b"") -> None:
+        frame = queued.frame
+        reply = ChangeReply(
+            frame.sender, self._core.member_id, frame.term, frame.number, int(verdict), text
+        )
+        # If the client gave this change up, its member may have sent a later one, which waits here:
+        # forgetting that it has been seen would let its repetition in as a change of its own.
+        if self._handled[frame.sender][0] == frame.number:
+            self._handled[frame.sender] = (frame.number, reply)
+        self.replies.append(reply)
+
+    def _promote(self) -> None:
+        """Let a learner vote that could keep up with the others."""
+        core = self._core
+        if core.log.configs or self._view.disk_full:
+            return
+        for learner in core.membership.learners:
+            try:
+                core.propose_conf_change(ConfChange(int(ConfChangeKind.PROMOTE), learner, b""))
+            except NotCaughtUp:
+                continue
+            except ProposalRefused:
+                return
+            return

@@ -1,0 +1,129 @@
+"""Log time: the clock by which keys expire, agreed on through the log.
+
+The leader stamps time into the log; every member expires keys when it applies a stamp, so all
+expire the same keys at the same index. Between stamps a member estimates log time by its own
+monotonic clock, which never jumps: a wall clock set forward expires nothing early.
+
+A leader's own estimate is the right one, and its heartbeats tell it. Voters tell theirs to a
+candidate, so that a new leader continues where the last one ended. If none of them knew the time,
+the new leader may have begun too early, and TTLs count from there: a jump to the time that another
+member still knows would end them early. So that member goes back to the leader's time. The leader
+only makes up for a clock that is slow, a fiftieth faster at most.
+
+Only a member that has heard no time since it started (the whole cluster was down) consults the wall
+clock, so that downtime counts against a TTL. If that clock was wrong, log time is ahead once it has
+been set right. It cannot go back, so it then goes a fiftieth slower on every member that sees this,
+until they agree. On slow links log time may fall behind instead. Each stamp says by how much, and
+the wall clock is believed less that: a jump to the present would end TTLs early.
+
+Invariant: `now_ns` never falls below a stamp that this member has applied.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kvraft.core.replica import limits
+
+if TYPE_CHECKING:
+    from kvraft.lib.clock import Clock
+
+_WRONG_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
+_SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
+_MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
+_MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
+_PACE = 50  # it goes at most a fiftieth slower or faster than the clock: no TTL is off by 3 %
+
+
+class LogTime:
+    """One member's estimate of log time, in nanoseconds since 1970."""
+
+    def __init__(self, clock: Clock, last_stamp_ns: int, lag_ns: int = 0) -> None:
+        """`lag_ns`: how far the wall clock was ahead at the last stamp, as `lag_ns()` told."""
+        self._clock = clock
+        self._monotonic_ns = clock.monotonic_ns()
+        self._stamp_ns = last_stamp_ns
+        known_lag_ns = lag_ns if _MIN_LAG_NS < lag_ns <= _MAX_LAG_NS else 0
+        self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
+        self._term = 0  # whose leader's time this is; 0: it rests on the wall clock
+        self._slow = False
+        self._behind_ns = 0  # by how much a follower was ahead of this leader since the last tick
+        self._ticked_ns = self._monotonic_ns
+        self._wall_since_ns = clock.wall_ns() - self._monotonic_ns
+        self._wall_set_ns = 0  # by how much the wall clock was set meanwhile
+
+    def now_ns(self) -> int:
+        """The time to stamp into the log, and to compute remaining TTLs with."""
+        elapsed_ns = self._clock.monotonic_ns() - self._monotonic_ns
+        if self._slow:
+            elapsed_ns -= elapsed_ns // _PACE
+        return self._log_ns + elapsed_ns
+
+    def tick(self) -> None:
+        """Make up for a slow clock, and choose how fast to go until the next tick."""
+        ticked_ns, self._ticked_ns = self._ticked_ns, self._clock.monotonic_ns()
+        gain_ns = min(self._behind_ns, (self._ticked_ns - ticked_ns) // _PACE)
+        self._set(self.now_ns() + gain_ns)
+        self._behind_ns = 0
+        self._watch_wall()
+        self._slow = self.ahead_ns() > _WRONG_NS
+
+    def ahead_ns(self) -> int:
+        """Log time minus wall clock; 0 until a leader has told the time."""
+        return self.now_ns() - self._clock.wall_ns() if self._term else 0
+
+    def lag_ns(self) -> int:
+        """By how much log time is behind the wall clock; 0 if it is not.
+
+        If that clock was set meanwhile, it may be right now, or it was right before. The longer lag
+        of the two ends no TTL early. A lag of hours means a wrong clock.
+        """
+        self._watch_wall()
+        lag_ns = self._clock.wall_ns() - self.now_ns()
+        either_ns = lag_ns, lag_ns - self._wall_set_ns
+        return max((each for each in either_ns if 0 < each <= _MAX_LAG_NS), default=0)
+
+    def known_ns(self, term: int = 0) -> int:
+        """As `now_ns`, if it is that of a leader, and of none before `term`; else 0."""
+        return self.now_ns() if self._term and self._term >= term else 0
+
+    def lead(self, term: int) -> int:
+        """As `now_ns`, for the leader of `term`: from here on its own time is the right one."""
+        self._term = term
+        return self.now_ns()
+
+    def observe(self, stamp_ns: int) -> None:
+        """Note a stamp that was applied now. It may be any age, so it moves time forward only."""
+        self._stamp_ns = max(stamp_ns, self._stamp_ns)
+        if stamp_ns > self.now_ns():
+            self._set(stamp_ns)
+
+    def follow(self, told_ns: int, term: int) -> None:
+        """Note the time under the leader of `term`, as it told, or one of its followers.
+
+        Each message is late by its time in the network, so as a rule only times ahead of the own
+        estimate move it. The first one of a term replaces what an earlier leader or the wall clock
+        suggested, if that is further ahead than a slow network explains: else log time would lag by
+        its delay from then on.
+        """
+        if term < self._term:
+            return
+        ahead_ns = self.now_ns() - told_ns
+        if ahead_ns < 0 or (term > self._term and ahead_ns > _SKEW_NS):
+            self._set(max(told_ns, self._stamp_ns))
+        self._term = term
+
+    def hurry(self, told_ns: int) -> None:
+        """Note the time of a follower of this leader: if it is ahead, the own clock is slow."""
+        self._behind_ns = max(self._behind_ns, told_ns - self.now_ns())
+
+    def _watch_wall(self) -> None:
+        """Notice when the wall clock is set: clocks of different speeds drift apart slowly."""
+        since_ns = self._clock.wall_ns() - self._clock.monotonic_ns()
+        if abs(since_ns - self._wall_since_ns) > _SKEW_NS:
+            self._wall_set_ns += since_ns - self._wall_since_ns
+        self._wall_since_ns = since_ns
+
+    def _set(self, log_ns: int) -> None:
+        self._monotonic_ns = self._clock.monotonic_ns()
+        self._log_ns = log_ns

@@ -1,0 +1,92 @@
+"""The outcomes of requests to a member, and the judges of these requests.
+
+Small values that the replica and `api` exchange. Invariant: a callback is called exactly once,
+unless a judge has answered instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from kvraft.core.store.request import Request
+
+
+class Unavailable(NamedTuple):
+    """The cluster could not take part; the cause is shown to the client (error 300).
+
+    `definite` says that the write certainly did not happen and will not; otherwise the outcome
+    is unknown.
+    """
+
+    cause: str
+    definite: bool = False
+
+
+class MemberInfo(NamedTuple):
+    """One member as it is shown to clients."""
+
+    id: int
+    name: str
+    peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...]
+
+
+class ChangeKind(Enum):
+    ADD = "add"
+    UPDATE = "update"
+    REMOVE = "remove"
+
+
+class MemberChange(NamedTuple):
+    """A change of one member. `member_id` is 0 for ADD, where the service makes the id;
+    `peer_urls` are unchecked, and empty for REMOVE."""
+
+    kind: ChangeKind
+    member_id: int
+    peer_urls: tuple[str, ...] = ()
+
+
+class ChangeRefusal(Enum):
+    """Why a change of the membership was certainly not made."""
+
+    BAD_URLS = 1
+    ID_EXISTS = 2
+    URL_EXISTS = 3
+    UNKNOWN_MEMBER = 4
+    REMOVED_MEMBER = 5
+    NOT_SAFE = 6
+    """The cluster could lose its quorum by it."""
+
+
+class MemberChangeError(NamedTuple):
+    """A refused change; the text is for clients where it concerns the URLs, else for operators."""
+
+    reason: ChangeRefusal
+    text: str = ""
+
+
+ChangeOutcome = MemberInfo | MemberChangeError | Unavailable | None
+"""The member as it is now, None for one that was removed, or why it was not done."""
+
+ChangeDone = Callable[[ChangeOutcome], None]
+
+
+class Judge(Protocol):
+    """Has allowed a write, by the users and roles that this member knew then.
+
+    The log may have changed these already. Then the write is not made, and the judge is asked again
+    once this member has applied the change.
+    """
+
+    @property
+    def judged_by(self) -> int:
+        """The records that the judgement rests on (see `auth.authversion`), never none."""
+
+    def judge_again(self, request: Request | None, go_on: Callable[[], None]) -> None:
+        """Judge anew: call `go_on` in the turn of the judgement, or answer with a refusal.
+
+        `request` is a change of keys; None stands for a change that only administrators may make.
+        """

@@ -1,0 +1,184 @@
+"""The writes of this member's clients that have not been answered yet.
+
+A proposal waits in the queue until a leader is known, is then given to it and tagged with its term,
+and is answered when its entry is applied here. It goes back to the queue only when it is certain
+that no entry of it exists. Every proposal is answered exactly once, or by its judge.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.replica import limits
+from kvraft.core.replica.authchecks import UNJUDGED, AuthJudgement, Judged
+from kvraft.core.replica.batchsize import BatchSize
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.event import Event
+from kvraft.core.store.machine import Applied
+from kvraft.core.store.request import Request, decode_request
+
+Outcome = Event | StoreError | Applied | Unavailable
+Done = Callable[[Event | StoreError | Unavailable], None]
+CommandDone = Callable[[Applied | Unavailable], None]
+
+DURATION_BOUNDS_S = doubling(0.001, 14)
+
+NOT_SENT = 0
+"""The term of a proposal that no leader has been given, or that is certainly lost."""
+
+
+class PendingWrite(Judged):
+    __slots__ = ("answered", "created_ns", "done", "payload", "term", "timed", "writes_record")
+
+    def __init__(
+        self,
+        payload: bytes,
+        timed: bool,
+        done: Done | CommandDone,
+        created_ns: int,
+        writes_record: bool = False,
+    ) -> None:
+        self.payload = payload
+        self.timed = timed
+        # A command's outcome is Applied, a write's is an event or an error.
+        self.done: Callable[[Any], None] = done
+        self.created_ns = created_ns
+        self.term = NOT_SENT
+        self.answered = False
+        self.writes_record = writes_record  # and so may change the judgement of others
+        self.judge = None
+        self.judged_at, self.judged_by = UNJUDGED
+
+
+def judgement_of(batch: Iterable[PendingWrite]) -> AuthJudgement:
+    """The judgement of a batch: the oldest one, and the records that any of them rests on."""
+    oldest = rests_on = 0
+    for pending in batch:
+        basis = pending.judged_by
+        if basis:
+            if not rests_on or pending.judged_at < oldest:
+                oldest = pending.judged_at
+            rests_on |= basis
+    return AuthJudgement(oldest, rests_on)
+
+
+class ProposalTable:
+    """All unanswered writes by request id, and the queue of those to be proposed next."""
+
+    def __init__(self) -> None:
+        self._pending: dict[int, PendingWrite] = {}
+        self._bytes = 0
+        self.queue: deque[PendingWrite] = deque()
+        self.batching = BatchSize()
+        self.durations = Histogram(DURATION_BOUNDS_S)  # of those that were applied
+        self.failed = 0  # answered without having been seen in the log
+        self._now_ns = 0  # of the batch being applied: precise enough, and read once
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    def is_full(self) -> bool:
+        """Whether further writes have to be refused."""
+        return (
+            len(self._pending) >= limits.MAX_PENDING_PROPOSALS
+            or self._bytes >= limits.MAX_PENDING_BYTES
+        )
+
+    def add(self, request_id: int, pending: PendingWrite) -> None:
+        """Take in a new write, or one that was withdrawn."""
+        pending.answered = False
+        self._pending[request_id] = pending
+        self._bytes += len(pending.payload)
+        self.queue.append(pending)
+
+    def take_batch(self, max_entries: int, max_bytes: int) -> tuple[list[PendingWrite], bool]:
+        """The next writes to propose together, and whether one of them has a TTL.
+
+        One that changes a record is the last of its batch, as later writes are judged by it.
+        """
+        batch: list[PendingWrite] = []
+        size = 0
+        timed = False
+        queue = self.queue
+        while queue and len(batch) < max_entries and size < max_bytes:
+            pending = queue.popleft()
+            if pending.answered:
+                continue
+            batch.append(pending)
+            size += len(pending.payload)
+            timed = timed or pending.timed
+            if pending.writes_record:
+                break
+        return batch, timed
+
+    def put_back(self, batch: list[PendingWrite]) -> None:
+        """Return writes that were certainly not appended to the head of the queue."""
+        for pending in reversed(batch):
+            if not pending.answered:
+                pending.term = NOT_SENT
+                self.queue.appendleft(pending)
+
+    def withdraw(self, pending: PendingWrite) -> tuple[int, Request]:
+        """Forget a write that is certainly not in any log; returns its number and request."""
+        request_id, request = decode_request(pending.payload)
+        del self._pending[request_id]
+        pending.answered = True
+        self._bytes -= len(pending.payload)
+        return request_id, request
+
+    def begin_answering(self, now_ns: int) -> None:
+        """Several writes are about to be answered."""
+        self._now_ns = now_ns
+        self.batching.answering(len(self._pending))
+
+    def answer(self, request_id: int, outcome: Outcome, entry: bytes | None = None) -> None:
+        """Answer a write if it is one of ours that still waits.
+
+        `entry` is what was applied under this id, if anything was. If it differs from our request,
+        another member has proposed it, and it says nothing about ours.
+        """
+        pending = self._pending.get(request_id)
+        if pending is not None and (entry is None or entry == pending.payload):
+            del self._pending[request_id]
+            pending.answered = True
+            self._bytes -= len(pending.payload)
+            if type(outcome) is Unavailable:
+                self.failed += 1
+            else:
+                took_s = (self._now_ns - pending.created_ns) / 1e9
+                durations = self.durations  # as its `observe`, without the call
+                durations.counts[bisect_left(DURATION_BOUNDS_S, took_s)] += 1
+                durations.total += took_s
+            pending.done(outcome)
+
+    def requeue_lost(self, applied_term: int) -> None:
+        """An entry of `applied_term` was applied: nothing tagged lower can follow any more."""
+        lost = [p for p in self._pending.values() if NOT_SENT < p.term < applied_term]
+        self.put_back(lost)
+
+    def fail_uncertain(self, snapshot_term: int, outcome: Unavailable) -> None:
+        """A snapshot replaced entries unseen: writes that a leader was given may be among them."""
+        uncertain = [i for i, p in self._pending.items() if NOT_SENT < p.term <= snapshot_term]
+        for request_id in uncertain:
+            self.answer(request_id, outcome)
+
+    def overdue(self, created_before_ns: int) -> Iterator[tuple[int, PendingWrite]]:
+        """Writes older than this."""
+        for request_id, pending in list(self._pending.items()):
+            if pending.created_ns <= created_before_ns:  # not in order: some were judged anew
+                yield request_id, pending
+
+    def give_up(self, cause: str) -> None:
+        """Answer all waiting writes. Those that no leader was given have certainly no effect."""
+        for request_id, pending in list(self._pending.items()):
+            self.answer(request_id, Unavailable(cause, definite=pending.term == NOT_SENT))
+
+    def fail_all(self, outcome: Unavailable) -> None:
+        """Answer everything that still waits, as the member stops."""
+        for request_id in list(self._pending):
+            self.answer(request_id, outcome)

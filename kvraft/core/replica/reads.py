@@ -1,0 +1,110 @@
+"""Linearizable reads: callers wait here until the local store is fresh enough for them.
+
+One ReadIndex round is under way at a time; callers that arrive meanwhile share the next one, so
+batches form by themselves under load. A failed round is repeated: asking twice is harmless.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol
+
+from kvraft.core.replica import limits
+from kvraft.core.replica.batchsize import BatchSize
+from kvraft.core.replica.outcomes import Unavailable
+
+Barrier = Callable[[Unavailable | None], None]
+_Waiting = list[tuple[int, Barrier]]
+
+
+class Leadership(Protocol):
+    """The consensus core, as the queue needs it."""
+
+    def read_index(self, ctx: int) -> None:
+        """Tell later, under this number, at which index a read that begins now is up to date."""
+
+
+class ReadQueue:
+    """Quorum reads of this member's clients."""
+
+    def __init__(self) -> None:
+        self.waiting: _Waiting = []
+        self.batching = BatchSize()
+        self._round: _Waiting = []
+        self._round_ctx = 0
+        self._next_ctx = 1
+        self._hold = False
+        self._confirmed: deque[tuple[int, _Waiting]] = deque()
+
+    def add(self, now_ns: int, done: Barrier) -> None:
+        """Call `done` once everything committed before now is applied here."""
+        if len(self.waiting) >= limits.MAX_PENDING_READS:
+            done(Unavailable("etcdserver: too many requests", definite=True))
+            return
+        self.waiting.append((now_ns, done))
+
+    def wants_round(self) -> bool:
+        """Whether a round should be started now."""
+        if not self.waiting or self._round or self._hold:
+            return False
+        return not self.batching.holds(len(self.waiting))
+
+    def start_round(self, core: Leadership) -> None:
+        """Ask the core to confirm the leadership for everyone waiting."""
+        self._round, self.waiting = self.waiting, []
+        self._round_ctx = self._next_ctx
+        self._next_ctx += 1
+        core.read_index(self._round_ctx)
+
+    def confirmed(self, ctx: int, index: int) -> None:
+        """The round's answer: readable once `index` is applied."""
+        if ctx == self._round_ctx and self._round:
+            self._confirmed.append((index, self._round))
+            self._round = []
+
+    def failed(self, ctx: int) -> None:
+        """The leader was lost during the round: try again after the next tick."""
+        if ctx == self._round_ctx and self._round:
+            self.waiting[:0] = self._round
+            self._round = []
+            self._hold = True
+
+    def release(self, applied: int) -> None:
+        """Answer those whose index has been applied."""
+        while self._confirmed and self._confirmed[0][0] <= applied:
+            released = self._confirmed.popleft()[1]
+            self.batching.answering(len(released) + len(self.waiting))
+            for _, done in released:
+                done(None)
+
+    def tick(self, created_before_ns: int, outcome: Unavailable) -> None:
+        """Allow another round, and give up on reads older than this."""
+        self._hold = False
+        self.waiting = _drop_overdue(self.waiting, created_before_ns, outcome)
+        self._round = _drop_overdue(self._round, created_before_ns, outcome)
+        while self._confirmed:
+            group = self._confirmed[0][1]
+            if group and group[-1][0] > created_before_ns:
+                break
+            self._confirmed.popleft()
+            for _, done in group:
+                done(outcome)
+
+    def fail_all(self, outcome: Unavailable) -> None:
+        """Answer everything that still waits, as the member stops."""
+        groups = [self.waiting, self._round, *(group for _, group in self._confirmed)]
+        self.waiting, self._round = [], []
+        self._confirmed.clear()
+        for group in groups:
+            for _, done in group:
+                done(outcome)
+
+
+def _drop_overdue(waiting: _Waiting, created_before_ns: int, outcome: Unavailable) -> _Waiting:
+    if not waiting or waiting[0][0] > created_before_ns:
+        return waiting
+    for created_ns, done in waiting:
+        if created_ns <= created_before_ns:
+            done(outcome)
+    return [item for item in waiting if item[0] > created_before_ns]

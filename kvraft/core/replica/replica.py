@@ -1,0 +1,924 @@
+"""One member without I/O: consensus core, store, and the clients' requests between them.
+
+Inputs are method calls (a tick, a frame from a peer, a client's request). `rounds` takes the output
+with `take_work` and handles it in this order, which makes an acknowledgement mean something:
+
+1. `send` leaves at once;
+2. `persist` is made durable, then reported with `persisted`, whose frames leave after that;
+3. `committed` is passed to `apply`, which changes the store and answers the clients.
+
+Invariants: a write is answered when its entry is applied here, and the core hands out only
+entries that are durable here and committed. A write is proposed a second time only if no entry of
+the first time can exist (see `forwarder.py`). Time is read from the injected clock alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvraft.core import ids
+from kvraft.core.raft import confchange
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.entry import (
+    ConfChangeKind,
+    Entry,
+    EntryKind,
+    SnapshotMeta,
+    decode_conf_change,
+)
+from kvraft.core.raft.errors import ProposalRefused
+from kvraft.core.raft.message import (
+    Heartbeat,
+    HeartbeatReply,
+    InstallSnapshot,
+    Message,
+    PreVote,
+    PreVoteReply,
+    Vote,
+    VoteReply,
+)
+from kvraft.core.raft.ready import Persist
+from kvraft.core.replica import changes, limits, membership
+from kvraft.core.replica.authchecks import RECORD_OPS, AuthChanges, AuthJudgement
+from kvraft.core.replica.changes import ChangeReply, ChangeRequest
+from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
+from kvraft.core.replica.forwarder import (
+    Forward,
+    ForwardInbox,
+    ForwardOutbox,
+    ForwardReply,
+    ForwardVerdict,
+)
+from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.outcomes import (
+    ChangeDone,
+    ChangeOutcome,
+    ChangeRefusal,
+    Judge,
+    MemberChange,
+    MemberChangeError,
+    MemberInfo,
+    Unavailable,
+)
+from kvraft.core.replica.proposals import (
+    NOT_SENT,
+    CommandDone,
+    Done,
+    PendingWrite,
+    ProposalTable,
+    judgement_of,
+)
+from kvraft.core.replica.reads import Barrier, ReadQueue
+from kvraft.core.replica.removals import Removals
+from kvraft.core.store import limits as store_limits
+from kvraft.core.store.errors import MalformedCommand, StoreError
+from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
+
+if TYPE_CHECKING:
+    from kvraft.core.raft.core import RaftCore
+    from kvraft.core.raft.entry import ConfChange
+    from kvraft.core.store.machine import Machine
+    from kvraft.core.store.store import Store
+    from kvraft.lib.clock import Clock
+
+_ReplicaFrame = Forward | ForwardReply | ChangeRequest | ChangeReply | CheckFrame
+Frame = Message | _ReplicaFrame
+_REPLICA_FRAMES = (Forward, ForwardReply, ChangeRequest, ChangeReply, *CHECK_FRAMES)
+
+TIMED_OUT = "etcdserver: request timed out"
+LEADER_FAILED = TIMED_OUT + ", possibly due to previous leader failure"
+CONNECTION_LOST = TIMED_OUT + ", possibly due to connection lost"
+STOPPED = "etcdserver: server stopped"
+OVERLOADED = "etcdserver: too many requests"
+DISK_FULL = "etcdserver: no space left on the device of the data directory"
+
+_WITH_LOG_TIME = (Heartbeat, HeartbeatReply, PreVoteReply, VoteReply)
+_VOTE_REQUESTS = (PreVote, Vote)
+_NANOS_PER_MS = 1_000_000
+_MAX_UINT64 = 2**64 - 1
+
+
+class ReplicaSettings(NamedTuple):
+    """The settings of a replica, beyond those of the consensus core."""
+
+    name: str
+    client_urls: tuple[str, ...]
+    tick_ms: int
+    election_ticks: int
+    request_timeout_ms: int
+    snapshot_count: int
+    snapshot_keep_entries: int
+    cluster_version: str
+    strict_reconfig: bool = True
+
+
+class Work(NamedTuple):
+    """The next work of the driver, in the order of the fields."""
+
+    send: list[Frame]
+    persist: Persist | None
+    committed: list[Entry]
+
+
+class SnapshotJob(NamedTuple):
+    """A snapshot to be written: its place in the log, and its content piece by piece."""
+
+    meta: SnapshotMeta
+    chunks: Iterator[bytes]
+
+
+class Replica:
+    """See the module's description."""
+
+    def __init__(
+        self,
+        settings: ReplicaSettings,
+        core: RaftCore,
+        store: Store,
+        clock: Clock,
+        incarnation: int,
+        machine: Machine | None = None,
+        log_clock: Clock | None = None,
+    ) -> None:
+        """`machine`: the program's own state machine. Raises MachineMissing or MachineFailed if the
+        store comes from a snapshot that needs one, or another one.
+
+        `log_clock`: the clock for log time, if not `clock`. It may be set forward, which
+        lets keys expire and shortens no deadline of a request.
+        """
+        self.settings = settings
+        self.core = core
+        self.store = store
+        self._machine = machine
+        store.attach(machine)
+        self.applied_index = core.applied
+        self.applied_term = core.log.term_at(core.applied) if core.applied else 0
+        time = clock if log_clock is None else log_clock
+        lag_ns = _lag_at_last_stamp(core, store, time.wall_ns())
+        self.log_time = LogTime(time, store.now_ns, lag_ns)
+        self.members = membership.members_from_records(store.records())
+        self.disk_full = False
+        self.checks: CheckListener | None = None  # without one, checks pass unnoticed
+        self.wake: Callable[[], None] = _nothing  # called when a judge has made work
+        self.skipped_command: tuple[int, str] | None = None
+        """The index of the last MalformedCommand in the log, and what is wrong with it."""
+        self.clock = clock
+        self.proposals = ProposalTable()
+        self._reads = ReadQueue()
+        self._outbox = ForwardOutbox(core.member_id, incarnation)
+        self._inbox = ForwardInbox(core.member_id)
+        self._own_changes = changes.PendingChanges(core.member_id, incarnation)
+        self.auth_changes = AuthChanges(core)
+        self._leader_changes = changes.LeaderChanges(core, self, strict=settings.strict_reconfig)
+        election_ms = settings.election_ticks * settings.tick_ms
+        self.removals = Removals(
+            core.member_id, election_ms * _NANOS_PER_MS, settings.tick_ms * _NANOS_PER_MS
+        )
+        self._outdated: list[tuple[int, Callable[[], None]]] = []
+        self._send: list[Frame] = []
+        self._incoming: dict[SnapshotMeta, Store] = {}
+        # A wiped member can repeat its incarnation; observers identify a log by its request ids.
+        self._next_request_id = ids.first_request_id(core.member_id, incarnation + clock.wall_ns())
+        self._retired = False
+        self._started_ns = clock.monotonic_ns()
+        self.current_ns = self._started_ns
+        """The store contains all that was committed at this time; maintained for observers."""
+        self.snapshot_checksums: dict[int, int] = {}
+        """On an observer: the log checksum at its last snapshot, by index."""
+        if self.is_removed(core.member_id):
+            self.removals.own_removal_found(self._started_ns)
+        self._recovered_commit = core.commit
+        self._recovered_last = core.log.last
+        self.snapshot_index = core.applied  # the last entry of the newest snapshot
+        self._snapshot_running = False
+        self._stamped_ns = 0
+        self._published = False
+        self._leader_since_ns = 0
+        self._last_leader = 0
+        # The leader of this term has refused writes. They wait for the next tick or another leader:
+        # sent again at once, they would loop.
+        self._refused_term = 0
+        self._accepting = False
+        self._learning = False  # a read barrier is under way that will tell
+        self._may_judge = self._has_learnt = False
+
+    # --- inputs -------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """One heartbeat interval has passed."""
+        self.log_time.tick()
+        self._tell_time()
+        self.core.tick()
+        self._refused_term = 0
+        self._send += self._outbox.tick()
+        now_ns = self.clock.monotonic_ns()
+        limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
+        for request_id, pending in self.proposals.overdue(limit_ns):
+            definite = pending.term == 0
+            self.proposals.answer(request_id, self._timed_out(pending.created_ns, definite))
+        self._reads.tick(limit_ns, self._timed_out(limit_ns, definite=True))
+        self._tick_changes(limit_ns)
+        if not self._published and self.core.leader:
+            self._publish()
+        if self.core.role is Role.LEADER:
+            self._expire_keys(now_ns)
+
+    def receive(self, frame: Frame) -> None:
+        if isinstance(frame, _REPLICA_FRAMES):
+            self._receive_replica_frame(frame)
+            return
+        if isinstance(frame, _WITH_LOG_TIME):
+            self._hear_time(frame)
+        elif isinstance(frame, _VOTE_REQUESTS):
+            self.core.context = self.log_time.known_ns(frame.last_term)
+        self.core.step(frame)
+
+    def _receive_replica_frame(self, frame: _ReplicaFrame) -> None:
+        """A frame that the core knows nothing of."""
+        if isinstance(frame, Forward):
+            self._send.append(self._take_forwarded(frame))
+        elif isinstance(frame, ForwardReply):
+            lost = self._outbox.answer(frame)
+            if frame.verdict == ForwardVerdict.OUTDATED:
+                self._have_judged_again(lost, frame.changed_at)
+            else:
+                self.proposals.put_back(lost)
+                if frame.verdict != ForwardVerdict.ACCEPTED:
+                    self._refused_term = frame.term
+        elif isinstance(frame, ChangeRequest):
+            self._leader_changes.take(frame, self.clock.monotonic_ns())
+        elif isinstance(frame, ChangeReply):
+            self._answer_change(frame)
+        elif self.checks is not None:
+            self.checks.received(frame)
+
+    def _tell_time(self) -> None:
+        """Have heartbeats, and the answers to them, carry log time."""
+        core, log_time = self.core, self.log_time
+        leads = core.role is Role.LEADER
+        core.context = log_time.lead(core.term) if leads else log_time.known_ns()
+
+    def _hear_time(self, frame: Heartbeat | HeartbeatReply | PreVoteReply | VoteReply) -> None:
+        """Follow the log time of the leader; a candidate, that of those who vote.
+
+        It is but a message old; 0 if the sender knows none, or none as new as the candidate's log:
+        what was acknowledged since then had its TTLs counted by the time of a later leader.
+        """
+        core, log_time = self.core, self.log_time
+        if not frame.context or frame.term < core.term:
+            return
+        if isinstance(frame, Heartbeat):
+            log_time.follow(frame.context, frame.term)
+        elif core.role is Role.LEADER:
+            log_time.hurry(frame.context)
+        elif core.role is not Role.FOLLOWER:
+            log_time.follow(frame.context, core.log.last_term())
+
+    def propose(self, request: Request, done: Done, judge: Judge | None = None) -> None:
+        """Write `request` to the log; `done` is called exactly once with the outcome.
+
+        `judge` has allowed it by what is applied now. If users or roles turn out to have changed
+        before it could be appended, the judge is asked again, and may answer in place of `done`.
+        """
+        self._propose(request, done, judge)
+
+    def submit(self, command: bytes, done: CommandDone) -> None:
+        """Have the machines of all members carry out a command; `done` is called exactly once."""
+        self._propose(Request(Op.COMMAND, b"", command), done)
+
+    def _propose(
+        self, request: Request, done: Done | CommandDone, judge: Judge | None = None
+    ) -> None:
+        request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
+        pending = PendingWrite(
+            encode_request(request_id, request),
+            request.ttl_seconds is not None,
+            done,
+            self.clock.monotonic_ns(),
+            request.op in RECORD_OPS,
+        )
+        if judge is not None:
+            pending.judged(judge, self.applied_index)
+        self._take_in(request_id, pending)
+
+    def _take_in(self, request_id: int, pending: PendingWrite) -> None:
+        """Let a write wait for its leader, or refuse it."""
+        if self.disk_full or self._retired:
+            cause = STOPPED if self._retired else DISK_FULL
+        elif self.proposals.is_full():
+            cause = OVERLOADED
+        else:
+            self.proposals.add(request_id, pending)
+            return
+        self.proposals.failed += 1
+        pending.done(Unavailable(cause, definite=True))
+
+    def change_membership(
+        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+    ) -> None:
+        """Change the members; `done` is called exactly once, when the change is applied here.
+
+        `judge`: see `propose`.
+        """
+        if self._retired:
+            done(Unavailable(STOPPED, definite=True))
+            return
+        if self.disk_full or self._own_changes.is_full():
+            done(Unavailable(DISK_FULL if self.disk_full else OVERLOADED, definite=True))
+            return
+        request = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
+        prepared = changes.prepare(change, request, self.clock.wall_ns() // 10**9)
+        if isinstance(prepared, MemberChangeError):
+            done(prepared)
+            return
+        waiting = changes.WaitingChange(request, prepared, done, self.clock.monotonic_ns())
+        if judge is not None:
+            waiting.judged(judge, self.applied_index)
+        self._own_changes.add(waiting)
+
+    def read_barrier(self, done: Barrier) -> None:
+        """Call `done` once the store shows everything that was committed before this call."""
+        if self._retired:
+            done(Unavailable(STOPPED, definite=True))
+            return
+        self._reads.add(self.clock.monotonic_ns(), done)
+
+    def is_fresh(self) -> bool:
+        """Whether the store shows all that is committed, as no other member could commit more."""
+        core = self.core
+        return (
+            not self._retired
+            and core.role is Role.LEADER
+            and not core.voter_peers
+            and core.own_first <= core.commit == self.applied_index
+        )
+
+    def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
+        """A leader's snapshot has arrived whole and has been read into `store`."""
+        self._incoming = {m: s for m, s in self._incoming.items() if m.index > self.applied_index}
+        if len(self._incoming) < limits.MAX_INCOMING_SNAPSHOTS:
+            self._incoming[message.meta] = store
+            self.core.step(message)
+            if self.core.installing != message.meta:
+                self._incoming.pop(message.meta, None)  # of an old term, or not needed any more
+
+    def reload(self, meta: SnapshotMeta, store: Store) -> None:
+        """On an observer: replace the state by a snapshot at the applied index, which Raft would
+        ignore as redundant."""
+        self._incoming[meta] = store
+        self.core.log.reset(meta.index, meta.term)
+        self._install(meta)
+
+    def propose_check(self, number: int) -> bool:
+        """As the leader, have all members compare their data at one entry of the log."""
+        if self.core.role is not Role.LEADER:
+            return False
+        check = Request(Op.CHECK, b"", prev_index=number)
+        return self._append([encode_request(0, check)], timed=False)
+
+    def expire_now(self) -> bool:
+        """As the leader, let everything expire whose time has come, without waiting for a tick.
+
+        The keys are gone on a member once it has applied the log as it is after this call.
+        """
+        if self.core.role is not Role.LEADER:
+            return False
+        return self._append([self._stamp(self.clock.monotonic_ns())], timed=False)
+
+    def hand_over(self) -> None:
+        """As a leader, let another member lead, if there is one that can."""
+        if self.core.role is Role.LEADER:
+            with suppress(ProposalRefused):
+                self.core.transfer_leadership(0)
+
+    def post(self, frame: Frame) -> None:
+        """Send a frame with the next work."""
+        self._send.append(frame)
+
+    def stop(self) -> None:
+        """Answer all waiting requests. What judges allow afterwards is refused."""
+        self._retired = True
+        outcome = Unavailable(STOPPED, definite=False)
+        self.proposals.fail_all(outcome)
+        self._own_changes.fail_all(outcome)
+        self._reads.fail_all(outcome)
+
+    # --- outputs ------------------------------------------------------------------------
+
+    def begin_turn(self) -> None:
+        """Another turn of the loop has come."""
+        self.proposals.batching.begin_turn()
+        self._reads.batching.begin_turn()
+
+    def holds_back(self) -> bool:
+        """Whether something waits for another turn."""
+        return self.proposals.batching.holding or self._reads.batching.holding
+
+    def take_work(self) -> Work | None:
+        """Everything to be done now; None if there is nothing."""
+        # Requests that are refused here and judged anew come back into these queues. So the caller
+        # has to look again after each step, even if that has put nothing into the core.
+        moved = False
+        proposals = self.proposals
+        queue = proposals.queue
+        if queue and self._may_propose() and not proposals.batching.holds(len(queue)):
+            moved = True
+            self._propose_queued()
+        if self._own_changes.waiting or self._leader_changes.queue or self._leader_changes.replies:
+            moved |= self._work_on_changes()
+        if self._reads.wants_round():
+            self._reads.start_round(self.core)
+        if not moved and not self._send and not self.core.has_ready():
+            return None
+        ready = self.core.ready()
+        if ready.leader_changed:
+            self._leader_changed()
+        for state in ready.reads:
+            self._reads.confirmed(state.ctx, state.index)
+        for ctx in ready.reads_failed:
+            self._reads.failed(ctx)
+        if ready.reads:
+            self._reads.release(self.applied_index)
+        send: list[Frame] = [*self._send, *ready.messages] if self._send else list(ready.messages)
+        self._send = []
+        return Work(send, ready.persist, ready.committed)
+
+    def persisted(self, persist: Persist) -> list[Message]:
+        """`persist` is durable: returns the frames that may leave only now."""
+        if persist.snapshot is not None:
+            self._install(persist.snapshot)
+        self.core.persisted(persist)
+        if persist.sync and persist.hard_state is not None:
+            self.removals.commit_saved(persist.hard_state.commit)
+        return persist.after
+
+    def apply(self, committed: list[Entry]) -> None:
+        """Apply entries to the store, answer their writers, wake the watchers."""
+        store_apply = self.store.apply
+        answer = self.proposals.answer
+        self.proposals.begin_answering(self.clock.monotonic_ns())
+        for entry in committed:
+            assert entry.index == self.applied_index + 1, "hole in the applied entries"
+            if entry.term != self.applied_term:
+                self.applied_term = entry.term
+                self.proposals.requeue_lost(entry.term)
+                self._own_changes.requeue_lost(entry.term)
+                # Later entries that an older leader has seen may never come.
+                self._outdated = [(0, judge) for _, judge in self._outdated]
+            self.applied_index = entry.index
+            if entry.kind == EntryKind.CONFIG:
+                self._apply_conf_change(entry)
+                continue
+            if not entry.data:
+                continue
+            try:
+                request_id, request = decode_request(entry.data)
+            except MalformedCommand as misfit:
+                self.skipped_command = (entry.index, str(misfit))
+                continue
+            if request.op >= Op.SYNC:
+                self._apply_internal(request_id, request, entry.data)
+                continue
+            try:
+                outcome = store_apply(request)
+            except StoreError as error:
+                answer(request_id, error, entry.data)
+            else:
+                assert outcome is not None
+                answer(request_id, outcome, entry.data)
+        self.core.applied_to(self.applied_index)
+        self._reads.release(self.applied_index)
+        if self._outdated:
+            self._judge_outdated()
+        self._wake_watchers()
+
+    # --- snapshots ----------------------------------------------------------------------
+
+    def snapshot_due(self) -> bool:
+        """Whether enough has been applied since the last snapshot.
+
+        A snapshot holds all keys, so it waits until a tenth as many changes have come: each of them
+        then costs the writing of ten keys at most, however many there are. But the log between two
+        snapshots is kept in memory, so large values do not wait.
+        """
+        if self._snapshot_running:
+            return False
+        count = self.applied_index - self.snapshot_index
+        return self.bytes_since_snapshot() >= limits.SNAPSHOT_LOG_BYTES or (
+            count > self.settings.snapshot_count
+            and count * limits.SNAPSHOT_KEYS_PER_CHANGE >= self.store.count_nodes()
+        )
+
+    def bytes_since_snapshot(self) -> int:
+        """The size of the entries in memory that were applied after the last snapshot."""
+        log = self.core.log
+        if self.snapshot_index < log.first - 1:
+            return 0  # a received snapshot has replaced the log, and is not installed yet
+        return log.size_between(self.snapshot_index, self.applied_index)
+
+    def begin_snapshot(self) -> SnapshotJob:
+        """Freeze the store as it is now; the content may be taken later."""
+        self._snapshot_running = True
+        meta = SnapshotMeta(self.applied_index, self.applied_term, self.core.membership)
+        return SnapshotJob(meta, self.store.snapshot().chunks(store_limits.SNAPSHOT_CHUNK_NODES))
+
+    def snapshot_done(self, meta: SnapshotMeta) -> None:
+        """The snapshot is durable: the log before it is needed only for slow followers."""
+        self._snapshot_running = False
+        if meta.index <= self.snapshot_index:
+            return  # a newer one was received from the leader meanwhile
+        self.snapshot_index = meta.index
+        self.core.snapshot_taken(meta)
+        log = self.core.log
+        if meta.index >= log.first:
+            by_count = meta.index - self.settings.snapshot_keep_entries
+            self.core.compact(max(by_count, log.before_tail(meta.index, limits.KEPT_LOG_BYTES)))
+
+    def snapshot_failed(self) -> None:
+        """The snapshot could not be written; another one will be due at once."""
+        self._snapshot_running = False
+
+    # --- questions -------------------------------------------------------------------------
+
+    def accepting(self) -> bool:
+        """Whether clients may read: everything this member knew to be committed is applied.
+
+        A member that joins a cluster has to have come as far as its own addition.
+        After a restart the tail of the log after the recorded commit index may have been
+        committed, too. It is waited for as long as a leader may still turn up.
+        """
+        if not self._accepting:
+            self._accepting = (
+                self.core.member_id in self.members
+                and self.applied_index >= self._recovered_commit
+                and (self.applied_index >= self._recovered_last or self._has_waited())
+            )
+        return self._accepting
+
+    def _has_waited(self) -> bool:
+        """Whether a leader has had the time to turn up after a start."""
+        waited_ns = self.clock.monotonic_ns() - self._started_ns
+        return waited_ns >= 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
+
+    def may_judge(self) -> bool:
+        """Whether this member's users and roles are good enough for judging clients.
+
+        While it was away auth may have been switched on, or a right taken. So it first learns
+        what was committed before its start. If no leader turns up that could tell, clients read by
+        the records that it has. The leader that appends their writes checks these again.
+        """
+        if not self._may_judge:
+            self._may_judge = self.accepting() and (
+                self._has_learnt or (self.core.leader == 0 and self._has_waited())
+            )
+        return self._may_judge
+
+    def learn(self) -> None:
+        """Find out what was committed before this start; asked for at the start and each tick."""
+        if not (self._has_learnt or self._learning):
+            self._learning = True
+            self.read_barrier(self._learnt)
+
+    def _learnt(self, problem: Unavailable | None) -> None:
+        self._learning = False
+        self._has_learnt = problem is None
+
+    def is_removed(self, member_id: int) -> bool:
+        """Whether this member was removed from the cluster for good."""
+        return self.store.get_record(membership.removal_record(member_id)) is not None
+
+    def may_be_told_of_removal(self, member_id: int) -> bool:
+        """Whether this member was removed, and this one will know it after any crash."""
+        return (
+            member_id not in self.members
+            and self.is_removed(member_id)
+            and self.removals.may_be_told(member_id)
+        )
+
+    def told_of_removal(self, by: int) -> None:
+        """Another member says that this one has been removed."""
+        self.removals.refused_by(by, self.clock.monotonic_ns())
+        self._retire()
+
+    def may_leave(self) -> bool:
+        """Whether this member has been removed, and the others do without it."""
+        own_id = self.core.member_id
+        others = [voter for voter in self.core.membership.voters if voter != own_id]
+        return self.removals.may_leave(others, self.clock.monotonic_ns())
+
+    # --- proposing ------------------------------------------------------------------------
+
+    def _may_propose(self) -> bool:
+        if self.core.leader == 0 or self._refused_term == self.core.term:
+            return False
+        if self.core.role is Role.LEADER:
+            return True
+        self._outbox.follow_leader(self.core.leader, self.core.term)
+        return self._outbox.has_room()
+
+    def _propose_queued(self) -> None:
+        if self.core.role is not Role.LEADER:
+            while self._outbox.has_room():
+                batch, timed = self.proposals.take_batch(
+                    limits.PROPOSAL_BATCH_ENTRIES, limits.FORWARD_BATCH_BYTES
+                )
+                if not batch:
+                    return
+                self._send.append(self._outbox.send(batch, timed))
+            return
+        batch, timed = self.proposals.take_batch(
+            limits.PROPOSAL_BATCH_ENTRIES, limits.FORWARD_BATCH_BYTES
+        )
+        if not batch:
+            return
+        changed_at = self.auth_changes.since(judgement_of(batch))
+        if changed_at:
+            self._have_judged_again(batch, changed_at)
+        elif self._append([pending.payload for pending in batch], timed):
+            term = self.core.term
+            for pending in batch:
+                pending.term = term
+        else:
+            self.proposals.put_back(batch)
+            self._refused_term = self.core.term
+
+    def _take_forwarded(self, frame: Forward) -> ForwardReply:
+        core = self.core
+        if (
+            core.role is Role.LEADER
+            and core.term == frame.term
+            and self._inbox.expects(frame)  # first: it can refuse only seen batches for sure
+            and not self.disk_full
+        ):
+            changed_at = self.auth_changes.since(AuthJudgement(frame.judged_at, frame.judged_by))
+            if changed_at:
+                return self._inbox.refuse(frame, changed_at)
+            if self._append(list(frame.payloads), frame.timed):
+                return self._inbox.accept(frame)
+        return self._inbox.refuse(frame)
+
+    def _have_judged_again(self, refused: list[PendingWrite], changed_at: int) -> None:
+        """These writes are in no log, since the judgement of some of them is out of date."""
+        self.proposals.put_back([pending for pending in refused if pending.judge is None])
+        judged = [pending for pending in refused if pending.judge is not None]
+        for pending in judged:
+            pending.term = NOT_SENT
+        self._once_applied(changed_at, partial(self._judge_again, judged))
+
+    def _once_applied(self, index: int, judge: Callable[[], None]) -> None:
+        """Judge when the log is applied up to `index`, or has another entry there."""
+        self._outdated.append((index, judge))
+        self._judge_outdated()
+
+    def _judge_outdated(self) -> None:
+        outdated, self._outdated = self._outdated, []
+        for index, judge in outdated:
+            if index <= self.applied_index:
+                judge()
+            else:
+                self._outdated.append((index, judge))
+
+    def _judge_again(self, judged: list[PendingWrite]) -> None:
+        for pending in judged:
+            if pending.judge is not None and not pending.answered:
+                request_id, request = self.proposals.withdraw(pending)
+                asked = None if pending.writes_record else request
+                pending.judge.judge_again(asked, partial(self._propose_again, request_id, pending))
+
+    def _propose_again(self, request_id: int, pending: PendingWrite) -> None:
+        """Its judge has allowed a write once more: it keeps its number and its deadline."""
+        assert pending.judge is not None
+        pending.judged(pending.judge, self.applied_index)
+        self._take_in(request_id, pending)
+        self.wake()
+
+    def _append(self, payloads: list[bytes], timed: bool) -> bool:
+        """Append to the leader's log; False if it cannot take them now."""
+        if timed or self.store.has_ttls():
+            now_ns = self.clock.monotonic_ns()
+            if timed or now_ns - self._stamped_ns >= limits.STAMP_INTERVAL_MS * _NANOS_PER_MS:
+                payloads = [self._stamp(now_ns), *payloads]
+        try:
+            first = self.core.propose(payloads)
+        except ProposalRefused:
+            return False
+        self.auth_changes.appended(first, payloads)
+        return True
+
+    def _stamp(self, now_ns: int) -> bytes:
+        self._stamped_ns = now_ns
+        now_ns, lag_ns = self.log_time.lead(self.core.term), self.log_time.lag_ns()
+        return encode_request(0, Request(Op.SYNC, b"", prev_index=lag_ns, time_ns=now_ns))
+
+    def _expire_keys(self, now_ns: int) -> None:
+        if not self.store.has_ttls():
+            return
+        overdue = now_ns - self._stamped_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
+        if overdue or self.store.expiry_due():
+            self._append([self._stamp(now_ns)], timed=False)
+
+    # --- changes of the membership --------------------------------------------------------
+
+    def _work_on_changes(self) -> bool:
+        """Returns whether anything was done."""
+        core = self.core
+        moved = False
+        if core.leader and self._own_changes.has_next():
+            moved = True
+            self._send_change(self._own_changes.next(core.leader, core.term))
+        if self._leader_changes.has_work():
+            moved = True
+            for reply in self._leader_changes.work():
+                if reply.to == core.member_id:
+                    self._answer_change(reply)
+                else:
+                    self._send.append(reply)
+        return moved
+
+    def _send_change(self, frame: ChangeRequest) -> None:
+        if frame.to == self.core.member_id:
+            self._leader_changes.take(frame, self.clock.monotonic_ns())
+        else:
+            self._send.append(frame)
+
+    def _answer_change(self, reply: ChangeReply) -> None:
+        outdated = self._own_changes.answer(reply)
+        if outdated is not None:
+            self._once_applied(int(reply.text), partial(self._judge_change_again, outdated))
+
+    def _judge_change_again(self, change: changes.WaitingChange) -> None:
+        if change.judge is not None and self._own_changes.withdraw(change):
+            change.judge.judge_again(None, partial(self._add_change_again, change))
+
+    def _add_change_again(self, change: changes.WaitingChange) -> None:
+        assert change.judge is not None
+        change.judged(change.judge, self.applied_index)
+        if self._retired:
+            change.done(Unavailable(STOPPED, definite=True))
+        else:
+            self._own_changes.add(change)
+            self.wake()
+
+    def _tick_changes(self, limit_ns: int) -> None:
+        self._own_changes.give_up(limit_ns, self._timed_out)
+        for frame in self._own_changes.tick(self.core.leader, self.core.term):
+            self._send_change(frame)
+        self._leader_changes.tick(limit_ns)
+
+    # --- applying -------------------------------------------------------------------------
+
+    def _apply_internal(self, request_id: int, request: Request, entry: bytes) -> None:
+        if request.op == Op.SYNC:
+            self.store.apply(request)
+            self.log_time.observe(request.time_ns)
+            return
+        if request.op == Op.COMMAND:
+            applied = self.store.command(request.value, self.applied_index)
+            self.proposals.answer(request_id, applied, entry)
+            return
+        if request.op == Op.CHECK:
+            if self.checks is not None:
+                self.checks.reached(request.prev_index, self.applied_index, self.store)
+            return
+        try:
+            outcome = self.store.apply(request)
+        except StoreError as error:
+            self.proposals.answer(request_id, error, entry)
+            return
+        if request.path.startswith(membership.SERVER_RECORDS):
+            self.members = membership.members_from_records(self.store.records())
+            if request.path == membership.removal_record(self.core.member_id):
+                self._take_back_removal()
+        assert outcome is not None
+        self.proposals.answer(request_id, outcome, entry)
+
+    def _apply_conf_change(self, entry: Entry) -> None:
+        """Make a committed change, unless it makes no sense when its turn comes."""
+        change = decode_conf_change(entry.data)
+        if change.kind == ConfChangeKind.PROMOTE:
+            self.core.apply_conf_change(change)
+            self.members = dict(self.members)  # another one, so that it is noticed
+            return
+        context = membership.decode_context(change.context)
+        if context is None:
+            return
+        membership.count_look_up(self.store.stats, self.store.records())
+        outcome: ChangeOutcome = membership.objection(
+            self.members, self.is_removed, change, context
+        )
+        if outcome is None:
+            outcome = self._change_members(change, context)
+            if change.kind == ConfChangeKind.REMOVE and outcome is None:
+                now_ns = self.clock.monotonic_ns()
+                self.removals.applied(change.member, entry.index, now_ns)
+        self._own_changes.applied(context.request, change, outcome)
+        if self.removals.own_ns is not None:
+            self._retire()
+
+    def _retire(self) -> None:
+        """This member has been removed: its clients had better ask another one at once."""
+        if not self._retired:
+            self._retired = True
+            self.proposals.give_up(STOPPED)
+            self._reads.fail_all(Unavailable(STOPPED, definite=True))
+
+    def _take_back_removal(self) -> None:
+        """The own removal is further back in the log of a cluster that was forced since."""
+        self.removals.taken_back()
+        self._retired = False
+
+    def _change_members(
+        self, change: ConfChange, context: membership.ChangeContext
+    ) -> ChangeOutcome:
+        reason = confchange.objection(self.core.membership, change)
+        if reason is not None:
+            return MemberChangeError(ChangeRefusal.NOT_SAFE, reason)
+        self.core.apply_conf_change(change)
+        for write in membership.writes_of(change, context, self.store.get_record):
+            self.store.apply(write)
+        self.members = membership.members_from_records(self.store.records())
+        return self.members.get(change.member)
+
+    def _wake_watchers(self) -> None:
+        for watcher in self.store.take_woken():
+            owner = watcher.owner
+            if owner is not None:
+                owner.watch_ready(watcher)
+
+    def _install(self, meta: SnapshotMeta) -> None:
+        old, self.store = self.store, self._incoming.pop(meta)
+        self.store.attach(self._machine)
+        # Must come before any answer: clients may still refer to `old`.
+        self.store.take_over(old)
+        self.applied_index, self.applied_term = meta.index, meta.term
+        self.snapshot_index = meta.index
+        self.removals.commit_saved(meta.index)
+        if self.is_removed(self.core.member_id):
+            self.removals.own_removal_found(self.clock.monotonic_ns())
+        self.members = membership.members_from_records(self.store.records())
+        self.core.snapshot_restored(meta)
+        unknown = Unavailable(CONNECTION_LOST, definite=False)
+        self.proposals.fail_uncertain(meta.term, unknown)
+        self._own_changes.after_snapshot(meta.term, self, unknown)
+        if self.removals.own_ns is not None:
+            self._retire()
+        self._reads.release(meta.index)
+        self._judge_outdated()
+        self._wake_watchers()
+
+    # --- leadership -----------------------------------------------------------------------
+
+    def _leader_changed(self) -> None:
+        core = self.core
+        self._tell_time()
+        if self.checks is not None:
+            self.checks.leader_changed()
+        if core.leader != self._last_leader:
+            self._last_leader = core.leader
+            if core.leader:
+                self._leader_since_ns = self.clock.monotonic_ns()
+        if core.leader and not self._published:
+            self._publish()
+        if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
+            # Ignore the outcome: the next leader tries again if this is still needed.
+            self.propose(membership.version_record(self.settings.cluster_version), _nothing)
+
+    def _publish(self) -> None:
+        """Make the own name and client URLs known; tried at each tick until it has worked."""
+        self._published = True
+        if not self.settings.name:
+            return  # an observer, which only reads the log
+        info = MemberInfo(self.core.member_id, self.settings.name, (), self.settings.client_urls)
+        self.propose(membership.publish_record(info), self._published_outcome)
+
+    def _published_outcome(self, outcome: object) -> None:
+        self._published = not isinstance(outcome, Unavailable)
+
+    def _timed_out(self, created_ns: int, definite: bool) -> Unavailable:
+        core = self.core
+        window_ns = 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
+        if core.leader == 0:
+            return Unavailable(TIMED_OUT, definite)
+        if self._leader_since_ns - window_ns <= created_ns <= self._leader_since_ns:
+            return Unavailable(LEADER_FAILED, definite)
+        return Unavailable(CONNECTION_LOST, definite)
+
+
+def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
+    """By how much log time was behind the wall clock.
+
+    That is unknown once the log before a snapshot, and the last stamp with it, has been dropped. If
+    TTLs could end early, log time then goes on from that stamp, unless so much time has passed that
+    it cannot all be lag.
+    """
+    for entry in reversed(core.log.entries):
+        if entry.kind == EntryKind.NORMAL and entry.data and op_of(entry.data) == Op.SYNC:
+            return decode_request(entry.data)[1].prev_index
+    return wall_ns - store.now_ns if store.has_ttls() else 0
+
+
+def _nothing(*_: object) -> None:
+    """In place of a callback."""

@@ -1,0 +1,166 @@
+"""The format of a backup: one state of a cluster as a file that any machine can verify.
+
+A backup is one chain of frames (record.py), as a snapshot file is:
+
+    HEADER   format, cluster, member that made it, snapshot (index, term, voters, learners), etcd
+             index, time of making in seconds since 1970, program that made it
+    CHUNK    the chunks of a snapshot, exactly as a member keeps them
+    END      number of chunks, their total size, their SHA-256
+
+A member makes a backup front to back while it sends it, and never holds all of it. Only the end
+shows that a backup is whole, so readers notice a download that was cut off. The SHA-256 is the
+digest that two members with the same state agree on.
+
+`open_state` reads snapshot files of a member, too: they lack only the sums of END. `store/codec.py`
+has the content of the chunks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import Final, NamedTuple, Protocol, cast
+
+import msgpack
+
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.storage import snapshots
+from kvraft.core.storage.framereader import FrameReader
+from kvraft.core.storage.record import MAGIC, Framer
+from kvraft.core.storage.wal import decode_meta, encode_meta, unpack
+from kvraft.errors import Corrupt, ForeignData
+from kvraft.lib.files import FileReader, unreadable
+
+FORMAT: Final = 1
+SUFFIX: Final = ".backup"
+_ADVICE: Final = "this file cannot be used: download the backup again, or take an older one"
+_TAG_BYTES: Final = len(MAGIC) + 1
+
+
+class BackupFrameKind(IntEnum):
+    """Their numbers differ from those in the log and in snapshot files."""
+
+    HEADER = 32
+    CHUNK = 33
+    END = 34
+
+
+class BackupInfo(NamedTuple):
+    cluster_id: int
+    member_id: int  # its maker; 0 in a snapshot file, which does not name it
+    meta: SnapshotMeta
+    etcd_index: int | None  # None in a snapshot file
+    created_unix_s: int | None  # None in a snapshot file
+    program: str
+
+
+class BackupEncoder:
+    """Makes the bytes of one backup in order."""
+
+    __slots__ = ("_chunks", "_digest", "_framer", "_total_bytes", "info")
+
+    def __init__(self, info: BackupInfo) -> None:
+        self.info = info
+        self._framer = Framer()
+        self._digest = hashlib.sha256()
+        self._chunks = 0
+        self._total_bytes = 0
+
+    def head(self) -> bytes:
+        info = self.info
+        fields = (
+            FORMAT,
+            info.cluster_id,
+            info.member_id,
+            encode_meta(info.meta),
+            info.etcd_index,
+            info.created_unix_s,
+            info.program,
+        )
+        return self._framer.frame(BackupFrameKind.HEADER, 0, _pack(fields))
+
+    def chunk(self, chunk: bytes) -> bytes:
+        self._digest.update(chunk)
+        self._chunks += 1
+        self._total_bytes += len(chunk)
+        return self._framer.frame(BackupFrameKind.CHUNK, self._chunks, chunk)
+
+    def end(self) -> bytes:
+        """The end, without which a backup is not one."""
+        fields = (self._chunks, self._total_bytes, self._digest.digest())
+        return self._framer.frame(BackupFrameKind.END, self._chunks, _pack(fields))
+
+
+class SavedState(Protocol):
+    """A backup or a snapshot file, open for reading."""
+
+    info: BackupInfo
+
+    def chunks(self) -> Iterator[bytes]:
+        """The chunks, each verified before it is given. Raises Corrupt where the file turns out
+        wrong, even after it has given some: throw away all that was built from them."""
+
+    def close(self) -> None: ...
+
+
+class BackupReader(FrameReader):
+    """One backup; a `SavedState`."""
+
+    info: BackupInfo
+
+    def __init__(self, files: FileReader, path: str) -> None:
+        super().__init__(files, path, _ADVICE)
+
+    def chunks(self) -> Iterator[bytes]:
+        digest = hashlib.sha256()
+        end = yield from self.payloads(BackupFrameKind.CHUNK, digest.update)
+        expected = [end.chunks, end.total_bytes, digest.digest()]
+        if end.kind != BackupFrameKind.END or unpack(end.payload) != expected:
+            raise self.corrupt("the end does not fit the chunks")
+
+    def _read_header(self) -> None:
+        kind, payload = self.next()
+        try:
+            version, cluster, member, fields, etcd_index, created, program = unpack(payload)
+            meta = decode_meta(fields)
+        except (TypeError, ValueError) as error:
+            raise self.corrupt(f"unknown header: {error}") from error
+        if (kind, version) != (BackupFrameKind.HEADER, FORMAT):
+            raise self.corrupt("backup of another format; use the version that made it")
+        for number in (cluster, member, etcd_index, created):
+            if type(number) is not int or number < 0:
+                raise self.corrupt(f"header with {number!r} where a number belongs")
+        numbers = cast("list[int]", [cluster, member, etcd_index, created])
+        self.info = BackupInfo(numbers[0], numbers[1], meta, numbers[2], numbers[3], str(program))
+
+
+class _SnapshotState(snapshots.SnapshotReader):
+    """A snapshot file of a member's data directory as a saved state."""
+
+    def __init__(self, files: FileReader, path: str) -> None:
+        super().__init__(files, path)
+        self.info = BackupInfo(self.header.cluster_id, 0, self.header.meta, None, None, "")
+
+
+def open_state(files: FileReader, path: str) -> SavedState:
+    """Open a backup or a snapshot file. Raises Corrupt, or ForeignData for anything else."""
+    try:
+        handle = files.open_read(path)
+        try:
+            tag = files.read_at(handle, _TAG_BYTES, 0)
+        finally:
+            files.close(handle)
+    except OSError as error:
+        raise unreadable(path, error, "give the path of a backup file (not a pipe)") from error
+    if len(tag) == _TAG_BYTES and tag.startswith(MAGIC):
+        if tag[-1] == snapshots.SnapshotFrameKind.HEADER:
+            return _SnapshotState(files, path)
+        return BackupReader(files, path)
+    if not tag:
+        raise Corrupt(path, 0, "the file is empty", _ADVICE)
+    raise ForeignData(f"{path} is neither a backup nor a snapshot of this program")
+
+
+def _pack(fields: tuple[object, ...]) -> bytes:
+    return cast(bytes, msgpack.packb(fields))

@@ -1,0 +1,517 @@
+"""The data directory of one member: layout, lock, modes, and `Storage`, by which a member uses it.
+
+    <data>/                     may be open to other users, for instance as a volume
+    <data>/incomplete           marks a restore or copy that has not finished
+    <data>/member/              0700
+        lock                    held as long as the member runs
+        wal/*.wal               the log (or a directory of its own, with its own lock)
+        wal/*.wal.broken        copy of a segment made before its torn tail was cut
+        snap/*.snap             snapshots
+        snap/*.snap.broken      unreadable snapshots, set aside at start
+        */*.tmp                 never finished, removed at start
+
+`wal.py` and `snapshots.py` know the formats of the files. All calls block; at most one thread at a
+time may call `save`, and one more may write a snapshot meanwhile.
+
+Invariants:
+  - A member exists once its first segment does; that file holds all it begins with, so a crash
+    during creation leaves either a member or none.
+  - A directory that is marked incomplete and has no log is never taken for an empty one.
+  - A start never continues a file that an earlier process wrote: the valid part of the last
+    segment is copied, synced and put in its place. After a failed sync the old file may read
+    well and yet not be on the disk.
+  - A snapshot is durable, and then recorded in the log, before anything older is removed; two
+    snapshots are kept, and the log from the older one on.
+  - Nothing is changed before the whole state was read and found right.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import count
+from threading import Lock
+from typing import Final, NamedTuple
+
+from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
+from kvraft.core.storage import advice, recover, snapshots, wal
+from kvraft.core.storage.etcdfiles import refuse_etcd
+from kvraft.core.storage.limits import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES
+from kvraft.core.storage.record import Framer
+from kvraft.core.storage.wal import Identity, Wal
+from kvraft.errors import Corrupt, DataLost, DiskFull, ForeignData, Locked, StorageError
+from kvraft.lib.files import (
+    DIRECTORY_MODE,
+    FILE_MODE,
+    SET_ASIDE,
+    TEMPORARY,
+    Files,
+    absolute,
+    disk_errors,
+    make_dirs,
+    parent,
+    write_atomically,
+)
+
+INCOMPLETE: Final = "incomplete"
+_GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owner
+_LOCK_NAME: Final = "lock"
+_OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, SET_ASIDE, _LOCK_NAME, "starts")
+
+
+Locks = tuple[dict[str, int], list[str]]
+"""Paths and handles that a running member holds, and remarks about them for the operator."""
+
+
+class Incomplete(StorageError):
+    """A restore or copy into the data directory has not finished."""
+
+
+class Recovered(NamedTuple):
+    """The state that a stopped member has left."""
+
+    identity: Identity
+    hard_state: HardState
+    snapshot: SnapshotMeta | None
+    entries: list[Entry]  # after the snapshot
+    repaired: list[str]  # repairs, for the log of the server
+
+
+class Paths(NamedTuple):
+    """The parts of a data directory."""
+
+    data: str
+    member: str
+    wal: str
+    snap: str
+
+    @classmethod
+    def of(cls, data_dir: str, wal_dir: str | None) -> Paths:
+        """The paths, from two flags."""
+        data = absolute(data_dir)
+        member = f"{data}/member"
+        own = absolute(wal_dir) if wal_dir else f"{member}/wal"
+        return cls(data, member, own, f"{member}/snap")
+
+    @property
+    def marker(self) -> str:
+        """The file that exists while a restore or copy has not finished."""
+        return f"{self.data}/{INCOMPLETE}"
+
+    @property
+    def lock(self) -> str:
+        return f"{self.member}/{_LOCK_NAME}"
+
+    def from_flags(self) -> tuple[str, ...]:
+        """The directories that flags name; their owner may have made them."""
+        return (self.data,) if parent(self.wal) == self.member else (self.data, self.wal)
+
+
+class SnapshotWriter:
+    """A snapshot on its way to the disk. Ends with `commit` or `abort`; any StorageError has
+    aborted it."""
+
+    __slots__ = ("_file", "_storage")
+
+    def __init__(self, storage: Storage, file: snapshots.SnapshotFile) -> None:
+        self._storage = storage
+        self._file = file
+
+    def write(self, chunk: bytes) -> None:
+        """Append a chunk; readers get the same chunks."""
+        self._file.write(chunk)
+
+    def commit(self) -> None:
+        """End an own snapshot: durable and recorded in the log on return."""
+        self._storage._commit_snapshot(self._file)
+
+    def seal(self) -> None:
+        """End a received snapshot: durable on return, but without effect until it is adopted.
+
+        Whether it will be is up to consensus; one that is not is removed at the next start.
+        """
+        self._file.finish()
+
+    def abort(self) -> None:
+        """Give it up; harmless after `commit`."""
+        self._file.abort()
+
+
+class Storage:
+    """Durable state of one running member."""
+
+    def __init__(self, files: Files, paths: Paths, locks: Locks, log: Wal) -> None:
+        """Use `create` or `open`."""
+        self._files = files
+        self._paths = paths
+        self._held, self.remarks = locks
+        """Faults of the file system that a member can live with, for its operator."""
+        self._wal = log
+        self._writer_numbers = count(1)
+        self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
+
+    def with_advice(self, lost: DataLost) -> StorageError:
+        """The error that stops the member, with the log's path and advice."""
+        return advice.located(
+            Corrupt(self._paths.wal, 0, str(lost), advice.REPLACE), self._paths.data
+        )
+
+    @staticmethod
+    def exists(
+        files: Files, data_dir: str, wal_dir: str | None = None, *, restoring: bool = False
+    ) -> bool:
+        """Whether a member was created here. Raises Corrupt if only a part of one is left,
+        ForeignData for the directory of an etcd, DiskFailed if this user may not look, and
+        Incomplete after an interrupted restore, unless the caller is `restoring` again."""
+        paths = Paths.of(data_dir, wal_dir)
+        names = _list(files, paths.wal)
+        segments = wal.segment_names(names)
+        refuse_etcd(
+            files, paths.data, paths.snap, [f"{paths.wal}/{name.file_name()}" for name in segments]
+        )
+        if segments:
+            return True
+        if INCOMPLETE in _list(files, paths.data):
+            if restoring:
+                return False
+            raise Incomplete(
+                f"{paths.data} is incomplete: a restore or copy into it has not finished; run the"
+                " same kvraft restore (or backup) command again, or empty the directory to start"
+                " without that data"
+            )
+        rest = [name for name in names if name.endswith(wal.SUFFIX + SET_ASIDE)]
+        rest += [
+            name
+            for name in _list(files, paths.snap)
+            if name.endswith((snapshots.SUFFIX, snapshots.SUFFIX + SET_ASIDE))
+        ]
+        if rest:
+            reason = f"the log is gone, but {rest[0]} shows that a member was here"
+            raise Corrupt(paths.wal, 0, reason, advice.DAMAGED.replace(advice.DATA_DIR, paths.data))
+        return False
+
+    @classmethod
+    def create(
+        cls,
+        files: Files,
+        data_dir: str,
+        identity: Identity,
+        entries: Sequence[Entry],
+        hard_state: HardState,
+        wal_dir: str | None = None,
+        *,
+        snapshot: SnapshotMeta | None = None,
+        chunks: Iterable[bytes] = (),
+        restoring: bool = False,
+        segment_bytes: int = WAL_SEGMENT_BYTES,
+    ) -> Storage:
+        """A new member, durable on return; it may begin with a `snapshot` of these `chunks`.
+
+        A crash before leaves no member, at most a snapshot file without a log, which `exists`
+        refuses. An exception of `chunks` or the disk leaves nothing. With `restoring`, the
+        directory may be marked incomplete, and the snapshot of an earlier attempt is removed.
+        """
+        paths = Paths.of(data_dir, wal_dir)
+        locks = _create_directories(files, paths, restoring)
+        writer: snapshots.SnapshotFile | None = None
+        try:
+            for name in snapshots.snapshot_names(_list(files, paths.snap) if restoring else ()):
+                files.remove(f"{paths.snap}/{name.file_name()}")
+            if snapshot is not None:
+                log_end = entries[-1].index if entries else snapshot.index
+                writer = snapshots.SnapshotFile(
+                    files, paths.snap, identity.cluster_id, snapshot, log_end, 0
+                )
+                for chunk in chunks:
+                    writer.write(chunk)
+                writer.finish()
+            log = Wal.begin(
+                files, paths.wal, identity, hard_state, entries, segment_bytes, snapshot=snapshot
+            )
+        except BaseException:
+            if writer is not None:
+                writer.abort()
+                if files.exists(writer.path):
+                    files.remove(writer.path)
+            _release(files, locks[0])
+            raise
+        return cls(files, paths, locks, log)
+
+    @classmethod
+    def open(
+        cls,
+        files: Files,
+        data_dir: str,
+        wal_dir: str | None = None,
+        *,
+        segment_bytes: int = WAL_SEGMENT_BYTES,
+    ) -> tuple[Storage, Recovered]:
+        """Take over the state of a stopped member. May be cut off by a crash at any point and
+        called again; a refusal has changed nothing."""
+        paths = Paths.of(data_dir, wal_dir)
+        if not cls.exists(files, data_dir, wal_dir):
+            raise Corrupt(paths.wal, 0, "there is no log", "bootstrap this member first")
+        with disk_errors(paths.data):
+            make_dirs(files, paths.snap)
+        locks = _lock_and_clean(files, paths)
+        with _released_if_refused(files, paths, locks[0]):
+            plan = recover.recover(files, paths.wal, paths.snap)
+            log = _repair(files, paths, plan, segment_bytes)
+        return cls(files, paths, locks, log), recovered(plan)
+
+    def save(self, hard_state: HardState | None, entries: Sequence[Entry], sync: bool) -> None:
+        """Append a batch to the log; durable on return. With `sync` False and no entries the
+        state is only noted, and written with the next batch.
+
+        DiskFull: nothing has changed, may be called again. DiskFailed: the process must end.
+        """
+        with self._mutex:
+            self._wal.save(hard_state, entries, sync)
+
+    def snapshot_writer(self, meta: SnapshotMeta) -> SnapshotWriter:
+        """Begin a snapshot, own or received."""
+        log = self._wal
+        file = snapshots.SnapshotFile(
+            self._files,
+            self._paths.snap,
+            log.identity.cluster_id,
+            meta,
+            log.last_index,
+            next(self._writer_numbers),
+        )
+        return SnapshotWriter(self, file)
+
+    def adopt_received(self, meta: SnapshotMeta) -> None:
+        """The log is replaced by this snapshot, which was sealed before."""
+        with self._mutex:
+            self._wal.record_snapshot(meta, adopted=True)
+
+    def read_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
+        """The chunks of a snapshot, each verified; raises Corrupt."""
+        cluster_id = self._wal.identity.cluster_id
+        try:
+            yield from snapshots.read_chunks(self._files, self._paths.snap, cluster_id, meta)
+        except Corrupt as error:
+            raise advice.located(error, self._paths.data) from error
+
+    def unreadable(self, meta: SnapshotMeta, reason: str) -> Corrupt:
+        """The error for a snapshot whose bytes are right, but whose content is not."""
+        path = f"{self._paths.snap}/{snapshots.snapshot_name(meta)}"
+        return Corrupt(path, 0, reason, advice.DAMAGED.replace(advice.DATA_DIR, self._paths.data))
+
+    def purge(self, max_snapshots: int, max_wals: int) -> list[str]:
+        """Remove the oldest files above these numbers (0: no limit), as far as nothing may need
+        them any more. Returns the removed paths."""
+        with disk_errors(self._paths.data):
+            removed = self._purge_snapshots(max_snapshots) if max_snapshots else []
+            return removed + (self._purge_segments(max_wals) if max_wals else [])
+
+    def check_paths(self) -> None:
+        """Raise DiskFailed if the next start would not find what this member writes: its log, its
+        lock or the directory of its snapshots is no longer there, or is another one. Nothing is
+        saved after that. Any thread may call it.
+        """
+        if self._gone():
+            with self._mutex:  # a segment may have been cut just now
+                if path := self._gone():
+                    raise self._wal.refuse_writes(advice.gone(path))
+
+    def _gone(self) -> str:
+        """A path that the next start would not find as it is; empty if there is none."""
+        opened = {**self._held, self._wal.path: self._wal.handle}
+        for path, handle in opened.items():
+            if self._files.is_gone(path, handle):
+                return path
+        return ""
+
+    def free_bytes(self) -> int:
+        """Free space for the log or for snapshots, whichever is less."""
+        return min(
+            self._files.free_bytes(self._paths.wal), self._files.free_bytes(self._paths.snap)
+        )
+
+    def close(self) -> None:
+        """Release files and lock."""
+        with self._mutex:
+            try:
+                self._wal.close()
+            finally:
+                _release(self._files, self._held)
+
+    def _commit_snapshot(self, file: snapshots.SnapshotFile) -> None:
+        file.finish()
+        try:
+            with self._mutex:
+                self._wal.record_snapshot(file.meta, adopted=False)
+        except DiskFull:
+            # Unrecorded it would only take space, and count for nothing at the next start.
+            with disk_errors(file.path):
+                self._remove(self._paths.snap, [file.path])
+            raise
+
+    def _purge_snapshots(self, keep: int) -> list[str]:
+        directory = self._paths.snap
+        recorded = self._wal.snapshots
+        if not recorded:
+            return []
+        newest = recorded[-1].index
+        found = snapshots.snapshot_names(self._files.list_dir(directory))
+        old = [f"{directory}/{name.file_name()}" for name in found if name.index <= newest]
+        removed = old[: -max(keep, SNAPSHOTS_KEPT)]
+        self._remove(directory, removed)
+        return removed
+
+    def _purge_segments(self, keep: int) -> list[str]:
+        recorded = self._wal.snapshots
+        if len(recorded) < SNAPSHOTS_KEPT:
+            return []
+        directory = self._paths.wal
+        names = wal.segment_names(self._files.list_dir(directory))
+        needed = recover.needed_from(names, recorded[-SNAPSHOTS_KEPT].index)
+        removable = max(0, min(needed, len(names) - keep))
+        removed = [f"{directory}/{name.file_name()}" for name in names[:removable]]
+        self._remove(directory, removed)
+        return removed
+
+    def _remove(self, directory: str, paths: list[str]) -> None:
+        for path in paths:
+            self._files.remove(path)
+        if paths:
+            self._files.sync_dir(directory)
+
+
+def recovered(plan: recover.RecoveryPlan) -> Recovered:
+    end = plan.log_end
+    return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes)
+
+
+def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:
+    """Make the directories of a new member and take their locks."""
+    if Storage.exists(files, paths.data, paths.wal, restoring=restoring):
+        reason = "a member was already created here"
+        raise Corrupt(paths.wal, 0, reason, "start it as it is, or give another --data-dir")
+    with disk_errors(paths.data):
+        for path in (paths.snap, paths.wal):
+            make_dirs(files, path)
+    return _lock_and_clean(files, paths)
+
+
+def _list(files: Files, path: str) -> list[str]:
+    """Names in a directory; none if it is not there."""
+    with disk_errors(path):
+        return files.list_dir(path) if files.exists(path) else []
+
+
+@contextmanager
+def _released_if_refused(files: Files, paths: Paths, held: dict[str, int]) -> Iterator[None]:
+    """Release the locks if a start fails, and have the refusal name this data directory."""
+    try:
+        with disk_errors(paths.data):
+            yield
+    except StorageError as error:
+        _release(files, held)
+        if isinstance(error, Corrupt | ForeignData):
+            raise advice.located(error, paths.data) from error
+        raise
+
+
+def _lock_and_clean(files: Files, paths: Paths) -> Locks:
+    """Take the locks, close the files to other users, and remove unfinished ones."""
+    held: dict[str, int] = {}
+    with _released_if_refused(files, paths, held):
+        _lock(files, paths.lock, held)
+        if parent(paths.wal) != paths.member:
+            _lock(files, f"{paths.wal}/{_LOCK_NAME}", held)
+        _close_to_others(files, paths)
+        for directory in (paths.wal, paths.snap):
+            held[directory] = files.hold(directory)
+        for directory in (paths.wal, paths.snap):
+            for name in _list(files, directory):
+                if name.endswith(TEMPORARY):
+                    files.remove(f"{directory}/{name}")
+        return held, _remarks(files, paths)
+
+
+def _lock(files: Files, path: str, held: dict[str, int]) -> None:
+    try:
+        held[path] = files.lock(path)
+    except BlockingIOError as error:
+        raise Locked(
+            f"{path}: another process uses this data directory; stop it first (fuser {path} names"
+            " it), or give another --data-dir"
+        ) from error
+
+
+def _release(files: Files, held: dict[str, int]) -> None:
+    while held:
+        files.close(held.popitem()[1])
+
+
+def _close_to_others(files: Files, paths: Paths) -> None:
+    """Close the member's files and directories to other users, if the file system allows it: the
+    mount of a volume may have given them to a group. The directories that flags name keep their
+    modes."""
+    directories = (paths.member, paths.wal, paths.snap)
+    ours = dict.fromkeys(directories, DIRECTORY_MODE)
+    for directory in directories:
+        names = [name for name in _list(files, directory) if name.endswith(_OWN_FILES)]
+        ours.update(dict.fromkeys((f"{directory}/{name}" for name in names), FILE_MODE))
+    for path, mode in ours.items():
+        if path not in paths.from_flags() and files.mode(path) & _GROUP_AND_OTHERS:
+            with suppress(OSError):
+                files.set_mode(path, mode)
+
+
+def _remarks(files: Files, paths: Paths) -> list[str]:
+    """Faults of the file system that do not keep a member from starting."""
+    remarks = []
+    if files.mode(paths.member) & _GROUP_AND_OTHERS:
+        remarks.append(
+            f"{paths.member} is open to other users, and its mode cannot be changed here: they can"
+            " read all keys; use another file system, or keep other users off this machine"
+        )
+    else:
+        remarks += [
+            f"{path} has mode {files.mode(path):04o}, which lets other users in; what this member"
+            f" keeps there is closed to them. To close the directory, too: chmod 700 {path}"
+            for path in paths.from_flags()
+            if files.mode(path) & _GROUP_AND_OTHERS
+        ]
+    remarks += [
+        f"the file system of {path} cannot sync directories, so a power cut may take new files of"
+        " the log, and acknowledged writes with them; use a local disk"
+        for path in paths.from_flags()
+        if not files.sync_dir(path)
+    ]
+    return remarks
+
+
+def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_bytes: int) -> Wal:
+    """Make the repairs of a plan, in an order in which a crash may come anywhere: the last segment
+    is replaced last."""
+    last = plan.last
+    valid = last.data[: last.scan.end]
+    file_name = last.name.file_name()
+    if plan.torn:
+        files.close(write_atomically(files, paths.wal, file_name + SET_ASIDE, last.data))
+    for meta in plan.bad_snapshots:
+        path = f"{paths.snap}/{snapshots.snapshot_name(meta)}"
+        files.rename(path, path + SET_ASIDE)
+    for name in plan.orphans:
+        files.remove(f"{paths.snap}/{name.file_name()}")
+    if files.exists(paths.marker):  # the restore was killed after its last write
+        files.remove(paths.marker)
+    files.sync_dir(paths.snap)
+    for directory in (paths.member, paths.data, parent(paths.wal)):
+        files.sync_dir(directory)
+    handle = write_atomically(files, paths.wal, file_name, valid)
+    framer = Framer(last.scan.seed, last.scan.chain, last.scan.end)
+    return Wal(
+        files,
+        paths.wal,
+        plan.log_end,
+        name=last.name,
+        handle=handle,
+        framer=framer,
+        segment_bytes=segment_bytes,
+    )

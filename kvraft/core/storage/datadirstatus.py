@@ -1,0 +1,117 @@
+"""Reads and verifies a data directory without a lock and without a change, for `tools`.
+
+The code of a start (recover.py) reads the files that a start needs. Beyond that `read_status` reads
+the files that a start would not look at: earlier segments of the log, and the older snapshots that
+replace a damaged newer one.
+
+The member may be running meanwhile. Its files only grow, appear whole, or are purged. A reader that
+misses one finds all on the next attempt, so callers try again before they report damage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.storage import advice, recover, snapshots
+from kvraft.core.storage.datadir import Paths, Recovered, Storage, recovered
+from kvraft.core.storage.wal import Identity, segment_names
+from kvraft.errors import Corrupt, ForeignData
+from kvraft.lib.files import SET_ASIDE, Files, disk_errors
+
+
+class DataDirStatus(NamedTuple):
+    """The contents of a data directory."""
+
+    recovered: Recovered  # the state that a start would begin with
+    segments: int
+    snapshots: int
+    problems: list[str]  # damage that does not keep a member from starting
+    remarks: list[str]  # other news for the operator
+
+
+def read(files: Files, data_dir: str, wal_dir: str | None = None) -> Recovered:
+    """The state that a start would begin with. Raises Corrupt, ForeignData or DiskFailed."""
+    return recovered(_plan(files, Paths.of(data_dir, wal_dir)))
+
+
+def read_snapshot(
+    files: Files, data_dir: str, identity: Identity, meta: SnapshotMeta
+) -> Iterator[bytes]:
+    """The chunks of a snapshot; raises Corrupt."""
+    directory = Paths.of(data_dir, None).snap
+    return snapshots.read_chunks(files, directory, identity.cluster_id, meta)
+
+
+def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> DataDirStatus:
+    """Read every file. Raises as `read` does if a start would be refused."""
+    paths = Paths.of(data_dir, wal_dir)
+    plan = _plan(files, paths)
+    problems: list[str] = []
+    remarks: list[str] = []
+    with disk_errors(paths.data):
+        names = files.list_dir(paths.wal)
+        snapshot_names = files.list_dir(paths.snap)
+    if plan.torn:
+        remarks.append(
+            f"{plan.last.path} ends in the middle of a record (byte {plan.last.scan.end}): a write"
+            " that is under way or was cut off; nobody was told that it happened"
+        )
+    set_aside = [name for name in [*names, *snapshot_names] if name.endswith(SET_ASIDE)]
+    remarks += [f"{name} was set aside by an earlier start" for name in sorted(set_aside)]
+    problems += _earlier_segments(files, paths.wal, plan)
+    whole, damaged = _check_snapshots(files, paths.snap, plan)
+    problems += damaged
+    count = len(recover.consecutive(segment_names(names)))
+    return DataDirStatus(recovered(plan), count, whole, problems, remarks)
+
+
+def _plan(files: Files, paths: Paths) -> recover.RecoveryPlan:
+    if not Storage.exists(files, paths.data, paths.wal):
+        where = "give the directory that --data-dir names, and --wal-dir if the member has one"
+        raise Corrupt(paths.wal, 0, "there is no log", where)
+    try:
+        with disk_errors(paths.data):
+            return recover.recover(files, paths.wal, paths.snap)
+    except Corrupt as error:
+        raise advice.located(advice.for_verifying(error), paths.data) from error
+    except ForeignData as error:
+        raise advice.located(error, paths.data) from error
+
+
+def _earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:
+    """Damage in segments that a start does not read any more."""
+    names = recover.consecutive(segment_names(files.list_dir(wal_dir)))
+    index = plan.snapshot.index if plan.snapshot is not None else 0
+    problems: list[str] = []
+    previous: recover.Segment | None = None
+    for name in names[: recover.needed_from(names, index) + 1]:
+        try:
+            segment = recover.read_segment(files, wal_dir, name)
+        except (Corrupt, ForeignData) as error:
+            what = error.reason if isinstance(error, Corrupt) else "not a log of this program"
+            path = f"{wal_dir}/{name.file_name()}"
+            problems.append(f"{path}: {what}; a start does not need this file now")
+            previous = None
+            continue
+        if previous is not None and segment.head.prior_chain != previous.scan.chain:
+            problems.append(f"{previous.path}: records are missing before the next segment")
+        previous = segment
+    return problems
+
+
+def _check_snapshots(
+    files: Files, snap_dir: str, plan: recover.RecoveryPlan
+) -> tuple[int, list[str]]:
+    """The number of whole snapshot files, and the faults of the others."""
+    whole = 0
+    problems: list[str] = []
+    for name in snapshots.snapshot_names(files.list_dir(snap_dir)):
+        try:
+            snapshots.verify_named(files, snap_dir, plan.log_end.identity.cluster_id, name)
+        except Corrupt as error:
+            problems.append(f"{error.path}: {error.reason} (at byte {error.offset})")
+        else:
+            whole += 1
+    return whole, problems

@@ -1,0 +1,225 @@
+"""Snapshot files: one frozen state each, written atomically, and verified before it is used.
+
+A file is named `<term>-<index>.snap`, 16 hexadecimal digits each, and is one chain of frames
+(record.py): a header (format, cluster, end of the log then, meta data), the chunks exactly as they
+were given, a trailer (number and total size of the chunks). `store/codec.py` has the content of
+the chunks. That a snapshot counts only once the log has recorded it is the concern of datadir.py
+and recover.py.
+
+Invariants: a file under its final name was complete and durable when it got that name; nothing
+is handed to a reader before its own checksum and its place in the chain were checked; memory is
+bounded by one chunk.
+
+Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended)",
+section 7.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from enum import IntEnum
+from typing import Final, NamedTuple, cast
+
+import msgpack
+
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.storage.advice import DAMAGED
+from kvraft.core.storage.framereader import FrameReader
+from kvraft.core.storage.record import Framer
+from kvraft.core.storage.wal import decode_meta, encode_meta, parse_hex_pair, unpack
+from kvraft.errors import Corrupt
+from kvraft.lib.files import TEMPORARY, FileReader, Files, discard, disk_error, write_all
+from kvraft.lib.limits import MAX_SNAPSHOT_CHUNK_BYTES
+
+FORMAT: Final = 1
+SUFFIX: Final = ".snap"
+
+
+class SnapshotFrameKind(IntEnum):
+    """Their numbers differ from those in the log and in backups."""
+
+    HEADER = 16
+    CHUNK = 17
+    TRAILER = 18
+
+
+class SnapshotName(NamedTuple):
+    """A snapshot as its file name tells."""
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
+    term: int
+
+    def file_name(self) -> str:
+        return f"{self.term:016x}-{self.index:016x}{SUFFIX}"
+
+
+def snapshot_name(meta: SnapshotMeta) -> str:
+    return SnapshotName(meta.index, meta.term).file_name()
+
+
+def snapshot_names(names: Iterable[str]) -> list[SnapshotName]:
+    """The snapshots among the names of a directory, oldest first."""
+    pairs = (parse_hex_pair(name, SUFFIX) for name in names)
+    return sorted(SnapshotName(pair[1], pair[0]) for pair in pairs if pair is not None)
+
+
+class SnapshotFile:
+    """A snapshot file being written under its temporary name."""
+
+    __slots__ = (
+        "_chunks",
+        "_directory",
+        "_files",
+        "_framer",
+        "_handle",
+        "_temporary",
+        "_total_bytes",
+        "meta",
+    )
+
+    def __init__(
+        self,
+        files: Files,
+        directory: str,
+        cluster_id: int,
+        meta: SnapshotMeta,
+        log_end: int,
+        number: int,
+    ) -> None:
+        """`number` keeps the temporary files of two writers of one snapshot apart."""
+        self.meta = meta
+        self._temporary = f"{directory}/{snapshot_name(meta)}.{number}{TEMPORARY}"
+        self._files = files
+        self._directory = directory
+        self._framer = Framer()
+        self._chunks = 0
+        self._total_bytes = 0
+        self._handle = -1
+        try:
+            self._handle = files.create(self._temporary)
+        except OSError as error:
+            raise disk_error(self._temporary, error) from error
+        self._put(SnapshotFrameKind.HEADER, (FORMAT, cluster_id, log_end, encode_meta(meta)))
+
+    @property
+    def path(self) -> str:
+        return f"{self._directory}/{snapshot_name(self.meta)}"
+
+    def write(self, chunk: bytes) -> None:
+        """Append one chunk. Any StorageError has already discarded the file."""
+        if len(chunk) > MAX_SNAPSHOT_CHUNK_BYTES:
+            raise ValueError(f"snapshot chunk of {len(chunk)} bytes")
+        self._append(SnapshotFrameKind.CHUNK, chunk)
+        self._chunks += 1
+        self._total_bytes += len(chunk)
+
+    def finish(self) -> None:
+        """Make the file complete and durable under its name."""
+        self._put(SnapshotFrameKind.TRAILER, (self._chunks, self._total_bytes))
+        handle, self._handle = self._handle, -1
+        try:
+            self._files.sync(handle)
+            self._files.rename(self._temporary, self.path)
+            self._files.sync_dir(self._directory)
+            self._files.close(handle)
+        except OSError as error:
+            discard(self._files, handle, self._temporary)
+            raise disk_error(self.path, error) from error
+
+    def abort(self) -> None:
+        """Remove the unfinished file; harmless if it is finished or gone."""
+        if self._handle >= 0:
+            handle, self._handle = self._handle, -1
+            discard(self._files, handle, self._temporary)
+
+    def _put(self, kind: int, fields: tuple[object, ...]) -> None:
+        self._append(kind, cast(bytes, msgpack.packb(fields)))
+
+    def _append(self, kind: int, payload: bytes) -> None:
+        if self._handle < 0:
+            raise ValueError(f"{self.path} is no longer being written")
+        try:
+            write_all(self._files, self._handle, self._framer.frame(kind, self._chunks, payload))
+        except OSError as error:
+            self.abort()
+            raise disk_error(self.path, error) from error
+
+
+class SnapshotHeader(NamedTuple):
+    cluster_id: int
+    meta: SnapshotMeta
+    log_end: int  # where the log of its writer ended when the snapshot was made
+
+
+class SnapshotReader(FrameReader):
+    """One snapshot file, frame by frame."""
+
+    header: SnapshotHeader
+
+    def __init__(self, files: FileReader, path: str) -> None:
+        super().__init__(files, path, DAMAGED)
+
+    def chunks(self) -> Iterator[bytes]:
+        """The chunks in order; ends normally only after a right trailer and the file's end."""
+        end = yield from self.payloads(SnapshotFrameKind.CHUNK)
+        if end.kind != SnapshotFrameKind.TRAILER or unpack(end.payload) != [
+            end.chunks,
+            end.total_bytes,
+        ]:
+            raise self.corrupt("trailer does not fit the chunks")
+
+    def _read_header(self) -> None:
+        kind, payload = self.next()
+        try:
+            version, cluster, log_end, fields = unpack(payload)
+            meta = decode_meta(fields)
+        except (TypeError, ValueError) as error:
+            raise self.corrupt(f"unknown header: {error}") from error
+        if (kind, version) != (SnapshotFrameKind.HEADER, FORMAT):
+            raise self.corrupt("header of another format")
+        if type(cluster) is not int or type(log_end) is not int:
+            raise self.corrupt("header with a field of another type")
+        self.header = SnapshotHeader(cluster, meta, log_end)
+
+
+def read_chunks(
+    files: Files, directory: str, cluster_id: int, meta: SnapshotMeta
+) -> Iterator[bytes]:
+    """The chunks of a snapshot, each verified before it is given; raises Corrupt where that fails,
+    even after it has given some: throw away all that was built from them."""
+    path = f"{directory}/{snapshot_name(meta)}"
+    with closing(SnapshotReader(files, path)) as reader:
+        if reader.header.cluster_id != cluster_id:
+            raise Corrupt(path, 0, "snapshot of another cluster", DAMAGED)
+        if reader.header.meta != meta:
+            raise Corrupt(path, 0, "meta data differs from what the log recorded", DAMAGED)
+        yield from reader.chunks()
+
+
+def verify(files: Files, directory: str, cluster_id: int, meta: SnapshotMeta) -> None:
+    """Read all of a snapshot file; raises Corrupt unless it is whole and the one meant."""
+    for _ in read_chunks(files, directory, cluster_id, meta):
+        pass
+
+
+def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> None:
+    """Read all of any snapshot file of a cluster; raises Corrupt unless it is whole and bears the
+    right name."""
+    path = f"{directory}/{name.file_name()}"
+    with closing(SnapshotReader(files, path)) as reader:
+        meta = reader.header.meta
+    if name != (meta.index, meta.term):
+        raise Corrupt(path, 0, "snapshot of another entry than its name says", DAMAGED)
+    verify(files, directory, cluster_id, meta)
+
+
+def is_of_own_log(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> bool:
+    """Whether this member made the snapshot from its own log, and did not receive it. False also if
+    its header cannot be read."""
+    try:
+        reader = SnapshotReader(files, f"{directory}/{name.file_name()}")
+    except Corrupt:
+        return False
+    reader.close()
+    return reader.header.cluster_id == cluster_id and reader.header.log_end >= name.index

@@ -1,0 +1,570 @@
+"""The write-ahead log: the content of its records, and the one writer at its end.
+
+Segments are named `<sequence>-<first index>.wal`, 16 hexadecimal digits each; the first index is
+the one the next entry would have had when the segment was begun. Each segment is one chain of
+frames (record.py). recover.py reads what this module writes.
+
+Every payload is one msgpack array. Records:
+
+    HEAD      first of each segment: format, member, cluster, sequence, chain value at the end of
+              the segment before, last index and term there, hard state, newest snapshots
+    STATE     term, vote, commit
+    ENTRIES   term, vote, commit, entries: the whole batch; a lower first index drops the tail
+    SNAPSHOT  term, vote, commit, snapshot (index, term, voters, learners), adopted: a snapshot
+              file is durable; if adopted, the log before it is dropped and continues after it
+
+Invariants:
+  - Between two syncs exactly one record is written, in one write. A hard state that need not be
+    durable is therefore not written but goes along with the next record: two unsynced writes could
+    reach the disk in either order, and a whole record after a hole reads as corruption.
+  - The file is longer than what is written, as syncs are quicker while its length stays. The zeros
+    after the last record promise nothing: they may be there or not, and `close` cuts them off.
+  - The position in the header of a record is the log index it stands at (of its first entry, or
+    of the next one to come), so a torn record with a whole header still tells whether it could
+    have been committed.
+  - After DiskFull the call may be repeated: nothing of it counts. Before the next record is
+    written, the file ends at the last good one, durably. If it was the sync that found no space,
+    it is unknown which pages were given up, and a second sync would not tell: the refused record is
+    written again, and into a new file.
+  - After DiskFailed nothing is written any more.
+
+Diego Ongaro, "Consensus: Bridging Theory and Practice", 2014, sections 3.8 and 10.2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from enum import IntEnum
+from typing import Any, Final, NamedTuple, cast
+
+import msgpack
+
+from kvraft.core.raft.entry import Entry, HardState, Membership, SnapshotMeta
+from kvraft.core.storage.advice import gone
+from kvraft.core.storage.limits import (
+    SMALL_SEGMENT_BYTES,
+    SNAPSHOTS_KEPT,
+    WAL_LENGTHENED_BYTES,
+    WAL_RECORD_BYTES,
+    WAL_SEGMENT_BYTES,
+)
+from kvraft.core.storage.record import Framer
+from kvraft.errors import DiskFailed, DiskFull
+from kvraft.lib.files import Files, disk_error, write_all, write_atomically
+from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTES
+
+FORMAT: Final = 1
+SUFFIX: Final = ".wal"
+_HEX_DIGITS: Final = 16
+
+
+class RecordKind(IntEnum):
+    """Their numbers differ from those of frames in snapshots and backups."""
+
+    HEAD = 1
+    STATE = 2
+    ENTRIES = 3
+    SNAPSHOT = 4
+
+
+class Identity(NamedTuple):
+    """The owner of the data."""
+
+    member_id: int
+    cluster_id: int
+
+
+class SegmentHead(NamedTuple):
+    """The first record of a segment: all that is needed to begin reading there."""
+
+    identity: Identity
+    sequence: int
+    prior_chain: int
+    prior_index: int
+    prior_term: int
+    state: HardState
+    snapshots: tuple[SnapshotMeta, ...]  # oldest first
+
+
+class SnapshotRecord(NamedTuple):
+    meta: SnapshotMeta
+    adopted: bool
+
+
+class SegmentName(NamedTuple):
+    """A segment as its file name tells."""
+
+    sequence: int
+    first_index: int
+
+    def file_name(self) -> str:
+        return f"{self.sequence:016x}-{self.first_index:016x}{SUFFIX}"
+
+
+def parse_hex_pair(name: str, suffix: str) -> tuple[int, int] | None:
+    """The two numbers of `<16 hex>-<16 hex><suffix>`, or None for any other name."""
+    if not name.endswith(suffix):
+        return None
+    left, dash, right = name[: -len(suffix)].partition("-")
+    if not dash or len(left) != _HEX_DIGITS or len(right) != _HEX_DIGITS:
+        return None
+    if not set(left + right) <= set("0123456789abcdef"):
+        return None
+    return int(left, 16), int(right, 16)
+
+
+def segment_names(names: Iterable[str]) -> list[SegmentName]:
+    """The segments among the names of a directory, in their order."""
+    pairs = (parse_hex_pair(name, SUFFIX) for name in names)
+    return sorted(SegmentName(*pair) for pair in pairs if pair is not None)
+
+
+# --- payloads --------------------------------------------------------------------------
+
+
+def encode_meta(meta: SnapshotMeta) -> tuple[object, ...]:
+    """A snapshot's meta data as msgpack takes it."""
+    return (meta.index, meta.term, meta.membership.voters, meta.membership.learners)
+
+
+def decode_meta(fields: object) -> SnapshotMeta:
+    """Raises ValueError or TypeError for anything that `encode_meta` has not made."""
+    index, term, voters, learners = cast("list[object]", fields)
+    membership = Membership(_numbers(voters), _numbers(learners))
+    return SnapshotMeta(_number(index), _number(term), membership)
+
+
+def encode_head(head: SegmentHead) -> bytes:
+    """The payload of a HEAD record."""
+    fields = (
+        FORMAT,
+        *head.identity,
+        head.sequence,
+        head.prior_chain,
+        head.prior_index,
+        head.prior_term,
+        *head.state,
+        [encode_meta(meta) for meta in head.snapshots],
+    )
+    return cast(bytes, msgpack.packb(fields))
+
+
+def decode_head(payload: bytes) -> SegmentHead:
+    """Raises ValueError or TypeError for what `encode_head` has not made in this format."""
+    fields = unpack(payload)
+    if not fields or fields[0] != FORMAT:
+        raise ValueError(f"format {fields[:1]}, this program knows {FORMAT}")
+    *numbers, snapshots = fields
+    _, member, cluster, sequence, chain, index, log_term, *state = map(_number, numbers)
+    term, vote, commit = state
+    metas = tuple(decode_meta(meta) for meta in cast("list[object]", snapshots))
+    identity = Identity(member, cluster)
+    return SegmentHead(
+        identity, sequence, chain, index, log_term, HardState(term, vote, commit), metas
+    )
+
+
+def decode_state(fields: list[object]) -> HardState:
+    """The hard state at the head of any other record."""
+    return HardState(_number(fields[0]), _number(fields[1]), _number(fields[2]))
+
+
+def decode_entries(fields: list[object]) -> list[Entry]:
+    """The entries of an ENTRIES record; their checksum vouches for the types within."""
+    rows = cast("list[list[Any]]", fields[3])
+    return [Entry(*row) for row in rows]
+
+
+def decode_snapshot(fields: list[object]) -> SnapshotRecord:
+    return SnapshotRecord(decode_meta(fields[3]), fields[4] is True)
+
+
+def unpack(payload: bytes) -> list[object]:
+    """A payload as a list; raises ValueError or TypeError if it is none."""
+    fields = msgpack.unpackb(payload, strict_map_key=True)
+    if not isinstance(fields, list):
+        raise TypeError("payload is no array")
+    return fields
+
+
+def _number(value: object) -> int:
+    if type(value) is not int or value < 0:
+        raise TypeError(f"{value!r} where a number was written")
+    return value
+
+
+def _numbers(value: object) -> tuple[int, ...]:
+    return tuple(_number(item) for item in cast("list[object]", value))
+
+
+def _packer() -> Callable[[object], bytes]:
+    return cast("Callable[[object], bytes]", msgpack.Packer().pack)
+
+
+def _batches(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
+    """Entries in groups that fit into a record each, in order."""
+    batch: list[Entry] = []
+    size = 0
+    for entry in entries:
+        batch.append(entry)
+        size += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        if size >= MAX_FRAME_BYTES:
+            yield batch
+            batch = []
+            size = 0
+    if batch:
+        yield batch
+
+
+# --- the writer ------------------------------------------------------------------------
+
+
+class Wal:
+    """The end of the log, open for appending. One thread at a time."""
+
+    __slots__ = (
+        "_cut_at_bytes",
+        "_directory",
+        "_due_steps",
+        "_failed",
+        "_files",
+        "_framer",
+        "_handle",
+        "_length_bytes",
+        "_name",
+        "_pack",
+        "_segment_bytes",
+        "_unwritten",
+        "identity",
+        "last_index",
+        "last_term",
+        "snapshots",
+        "state",
+    )
+
+    def __init__(
+        self,
+        files: Files,
+        directory: str,
+        head: SegmentHead,
+        *,
+        name: SegmentName,
+        handle: int,
+        framer: Framer,
+        segment_bytes: int = WAL_SEGMENT_BYTES,
+    ) -> None:
+        """Continue a segment; `head` describes the log as it is now, not as the segment began."""
+        self.identity = head.identity
+        self.last_index = head.prior_index
+        self.last_term = head.prior_term
+        self.state = head.state
+        self.snapshots = list(head.snapshots)
+        self._files = files
+        self._directory = directory
+        self._name = name
+        self._handle = handle
+        self._framer = framer
+        self._segment_bytes = segment_bytes
+        self._cut_at_bytes = segment_bytes
+        self._length_bytes = 0  # of the file, as far as it was made longer ahead of its records
+        self._unwritten = False  # a hard state that waits for the next record
+        self._due_steps: list[Callable[[], None]] = []  # before the next record, after a full disk
+        self._failed = ""
+        self._pack = _packer()
+
+    @classmethod
+    def begin(
+        cls,
+        files: Files,
+        directory: str,
+        identity: Identity,
+        state: HardState,
+        entries: Sequence[Entry],
+        segment_bytes: int = WAL_SEGMENT_BYTES,
+        *,
+        snapshot: SnapshotMeta | None = None,
+    ) -> Wal:
+        """The first segment of a new log, with its first state and entries, in one durable step.
+
+        One that begins after a `snapshot`, whose file is durable already, looks as if an earlier
+        segment had been purged.
+        """
+        head = SegmentHead(identity, 0, 0, 0, 0, HardState(0, 0, 0), ())
+        name = SegmentName(0, 0)  # as etcd names it, though the first entry has index 1
+        if snapshot is not None:
+            index, term = snapshot.index, snapshot.term
+            known = HardState(term, 0, index)
+            head = SegmentHead(identity, 1, 0, index, term, known, (snapshot,))
+            name = SegmentName(1, index + 1)
+        framer = Framer()
+        content = [framer.frame(RecordKind.HEAD, head.prior_index + 1, encode_head(head))]
+        for batch in _batches(entries):
+            # A commit beyond the end of a record would make a file that ends there unreadable.
+            commit = min(state.commit, batch[-1].index)
+            payload = msgpack.packb((state.term, state.vote, commit, batch))
+            content.append(framer.frame(RecordKind.ENTRIES, batch[0].index, payload))
+        if not entries:
+            payload = msgpack.packb(tuple(state))
+            content.append(framer.frame(RecordKind.STATE, head.prior_index + 1, payload))
+        handle = write_atomically(files, directory, name.file_name(), b"".join(content))
+        now = head._replace(state=state)
+        if entries:
+            now = now._replace(prior_index=entries[-1].index, prior_term=entries[-1].term)
+        return cls(
+            files,
+            directory,
+            now,
+            name=name,
+            handle=handle,
+            framer=framer,
+            segment_bytes=segment_bytes,
+        )
+
+    @property
+    def segment(self) -> SegmentName:
+        """The segment being written."""
+        return self._name
+
+    @property
+    def path(self) -> str:
+        return f"{self._directory}/{self._name.file_name()}"
+
+    @property
+    def handle(self) -> int:
+        """The open segment; below 0 when the log is closed."""
+        return self._handle
+
+    def save(self, state: HardState | None, entries: Sequence[Entry], sync: bool) -> None:
+        """Append a batch; durable on return, unless it is a mere state with `sync` False.
+
+        Raises DiskFull (nothing has changed) or DiskFailed (nothing may be done any more).
+        """
+        if state is None:
+            state = self.state
+        if not entries:
+            if not sync:
+                if state != self.state:
+                    self.state = state
+                    self._unwritten = True
+                return
+            self._put_state(state)
+            return
+        first = entries[0][1]
+        last = entries[-1][1]
+        if last - first + 1 != len(entries) or not self.state[2] < first <= self.last_index + 1:
+            raise ValueError(
+                f"entries {first}..{last} ({len(entries)}) do not follow log end"
+                f" {self.last_index}, commit {self.state[2]}"
+            )
+        # A commit beyond the log would make it unreadable; it is then a snapshot's, which the
+        # adoption of that snapshot brings along.
+        commit = state[2] if state[2] <= last else last
+        payload = self._pack((state[0], state[1], commit, entries))
+        if len(payload) > PACKER_BYTES:
+            self._pack = _packer()
+        if len(payload) > WAL_RECORD_BYTES:
+            self._save_in_halves(state, entries)
+            return
+        self._append(RecordKind.ENTRIES, first, payload)
+        self.last_index = last
+        self.last_term = entries[-1][0]
+        self.state = state
+        self._unwritten = False
+        if self._framer.offset >= self._cut_at_bytes:
+            self._cut_if_possible()
+
+    def record_snapshot(self, meta: SnapshotMeta, adopted: bool) -> None:
+        """Note durably that the file of this snapshot is durable; if adopted, drop the log."""
+        state = self.state
+        if adopted:
+            state = adopted_state(state, meta)
+        commit = min(state.commit, meta.index if adopted else self.last_index)
+        payload = self._pack((state.term, state.vote, commit, encode_meta(meta), adopted))
+        self._append(RecordKind.SNAPSHOT, self.last_index + 1, payload)
+        self.state = state
+        self._unwritten = False
+        if adopted:
+            self.last_index = meta.index
+            self.last_term = meta.term
+        if meta not in self.snapshots:
+            self.snapshots = [*self.snapshots, meta][-SNAPSHOTS_KEPT:]
+
+    def cut(self) -> None:
+        """Begin a new segment. After DiskFull the log continues in the old one or the new one."""
+        name = SegmentName(self._name.sequence + 1, self.last_index + 1)
+        state = self.state._replace(commit=min(self.state.commit, self.last_index))
+        head = SegmentHead(
+            self.identity,
+            name.sequence,
+            self._framer.chain,
+            self.last_index,
+            self.last_term,
+            state,
+            tuple(self.snapshots),
+        )
+        framer = Framer()
+        content = framer.frame(RecordKind.HEAD, name.first_index, encode_head(head))
+        self._switch_to(name, content)
+        self._framer = framer
+        self._cut_at_bytes = self._segment_bytes
+        self._unwritten = False
+        self._do_due_steps()
+
+    def refuse_writes(self, reason: str) -> DiskFailed:
+        """Write nothing any more. Returns the error to raise."""
+        self._failed = reason
+        return DiskFailed(reason)
+
+    def close(self) -> None:
+        """Write the waiting hard state, if that is possible, and close the file."""
+        if self._handle < 0:
+            return
+        try:
+            if self._unwritten and not self._failed:
+                self._put_state(self.state)
+        except DiskFull:
+            pass  # the waiting state was never promised to be durable
+        finally:
+            if not self._failed:
+                self._failed = f"{self.path}: closed"
+                self._drop_zeros()
+            handle, self._handle = self._handle, -1
+            self._files.close(handle)
+
+    def _put_state(self, state: HardState) -> None:
+        commit = min(state.commit, self.last_index)
+        payload = self._pack((state.term, state.vote, commit))
+        self._append(RecordKind.STATE, self.last_index + 1, payload)
+        self.state = state
+        self._unwritten = False
+
+    def _save_in_halves(self, state: HardState, entries: Sequence[Entry]) -> None:
+        """A batch above the record bound, each part durable before the next is written."""
+        if len(entries) == 1:
+            raise ValueError(f"entry {entries[0].index} is larger than a record may be")
+        half = len(entries) // 2
+        self.save(state._replace(commit=self.state.commit), entries[:half], True)
+        self.save(state, entries[half:], True)
+
+    def _append(self, kind: int, index: int, payload: bytes) -> None:
+        """One record, one write, one sync."""
+        if self._failed:
+            raise DiskFailed(self._failed)
+        if self._due_steps:
+            self._do_due_steps()
+        framer = self._framer
+        chain = framer.chain
+        offset = framer.offset
+        data = framer.frame(kind, index, payload)
+        if framer.offset > self._length_bytes:
+            self._lengthen()
+        try:
+            written = self._files.write(self._handle, data)
+            if written != len(data):
+                write_all(self._files, self._handle, data[written:])
+        except OSError as error:
+            framer.chain = chain
+            self._undo_write(offset, error)
+        try:
+            self._files.sync(self._handle)
+        except OSError as error:
+            framer.chain = chain
+            self._due_steps.append(self._replace_file)
+            self._undo_write(offset, error)
+
+    def _lengthen(self) -> None:
+        """Have the file end some way after the record that comes next. Most of it remains records,
+        so that its readers, and its size, meet few zeros."""
+        if self._segment_bytes < WAL_LENGTHENED_BYTES:
+            return  # it ends before this would pay
+        ahead = min(self._framer.offset // 2, WAL_LENGTHENED_BYTES)
+        self._length_bytes = self._framer.offset + ahead
+        with suppress(OSError):  # where that is not possible, each record makes the file longer
+            self._files.lengthen(self._handle, self._length_bytes)
+
+    def _drop_zeros(self) -> None:
+        """End the file after its last record; nothing depends on that."""
+        with suppress(OSError):
+            self._files.truncate(self._handle, self._framer.offset)
+
+    def _undo_write(self, offset: int, error: OSError) -> None:
+        """Remove a refused record, at once if that is possible. Raises the refusal."""
+        failure = disk_error(self.path, error)
+        if not isinstance(failure, DiskFull):
+            raise self._fail(error) from error
+        self._framer.offset = offset
+        self._due_steps.insert(0, self._cut_off)
+        with suppress(DiskFull):
+            self._do_due_steps()
+        raise failure from error
+
+    def _do_due_steps(self) -> None:
+        """Do the steps that are due before the next record. After DiskFull they are still due."""
+        while self._due_steps:
+            step = self._due_steps.pop(0)
+            try:
+                step()
+            except OSError as error:
+                self._due_steps.insert(0, step)
+                failure = disk_error(self.path, error)
+                raise (failure if isinstance(failure, DiskFull) else self._fail(error)) from error
+            except DiskFull:
+                self._due_steps.insert(0, step)
+                raise
+
+    def _cut_off(self) -> None:
+        """End the file after the last good record, so that nothing else shares the next sync."""
+        self._length_bytes = 0
+        self._files.truncate(self._handle, self._framer.offset)
+        self._files.sync(self._handle)
+
+    def _sync_name(self) -> None:
+        self._files.sync_dir(self._directory)
+
+    def _replace_file(self) -> None:
+        """Continue in a new file. One that has hardly begun is replaced by a copy, or else each
+        attempt on a full disk would take space for another segment."""
+        if self._framer.offset > SMALL_SEGMENT_BYTES:
+            self.cut()
+        else:
+            content = self._files.read(self.path)[: self._framer.offset]
+            self._switch_to(self._name, content)
+
+    def _switch_to(self, name: SegmentName, content: bytes) -> None:
+        """Open a new file; its name is durable after the next `_do_due_steps`."""
+        if self._files.is_gone(self.path, self._handle):  # afterwards only the new file is checked
+            raise self.refuse_writes(gone(self.path))
+        try:
+            handle = write_atomically(
+                self._files, self._directory, name.file_name(), content, sync_directory=False
+            )
+        except DiskFailed as error:
+            self._failed = str(error)
+            raise
+        self._drop_zeros()
+        self._length_bytes = 0
+        old, self._handle, self._name = self._handle, handle, name
+        self._due_steps.append(self._sync_name)
+        with suppress(OSError):  # all of it was synced
+            self._files.close(old)
+
+    def _cut_if_possible(self) -> None:
+        """The record before is durable, so a full disk here is not an error of its caller:
+        the segment grows beyond its size until there is space again."""
+        try:
+            self.cut()
+        except DiskFull:
+            later = self._framer.offset + self._segment_bytes // 64
+            self._cut_at_bytes = max(later, self._cut_at_bytes)
+
+    def _fail(self, error: OSError) -> DiskFailed:
+        return self.refuse_writes(f"{self.path}: {error.strerror or error}")
+
+
+def adopted_state(state: HardState, meta: SnapshotMeta) -> HardState:
+    """The hard state once a snapshot has replaced the log: never older than it. In a term
+    this member had not reached it cannot have voted."""
+    if meta.term > state.term:
+        state = HardState(meta.term, 0, state.commit)
+    return state._replace(commit=max(state.commit, meta.index))

@@ -1,0 +1,184 @@
+"""One operation on the key space, and its form in the replicated log.
+
+A request is everything that deciding it needs besides the state: two stores that apply the same
+requests in the same order are equal. It therefore holds no clock but the one that a leader
+stamps into SYNC entries.
+
+A number tells the member that proposed it which client waits. Invariants:
+decode_request(encode_request(n, r)) == (n, r), and encode_request refuses fields that
+decode_request would: an entry that no member can read would stop all of them. Any other bytes raise
+MalformedRequest and nothing else, since they may come from a peer or from a disk.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from msgpack import packb, unpackb
+
+from kvraft.core.store.errors import MalformedCommand, MalformedRequest
+from kvraft.lib.limits import MAX_ENTRY_BYTES
+
+__all__ = ["Op", "Request", "decode_request", "encode_request", "op_of"]
+
+
+class Op(IntEnum):
+    """The operation of a request; the numbers are part of the log's format."""
+
+    SET = 1
+    CREATE = 2
+    UPDATE = 3
+    COMPARE_AND_SWAP = 4
+    DELETE = 5
+    COMPARE_AND_DELETE = 6
+    CREATE_IN_ORDER = 7
+    SYNC = 8
+    PUT_RECORD = 9
+    DELETE_RECORD = 10
+    CHECK = 11
+    """Changes nothing: marks where all members compare their data."""
+    COMMAND = 12
+    """For the machine of the program that embeds this member; the key space does not change."""
+
+
+class Request(NamedTuple):
+    """An operation and its operands (etcd-2.3.8.md, sections 2 and 4)."""
+
+    op: int
+    path: bytes
+    value: bytes = b""
+    directory: bool = False
+    recursive: bool = False
+    refresh: bool = False
+    prev_value: bytes = b""
+    """Empty: not given."""
+    prev_index: int = 0
+    """Zero: not given. Of CHECK: its number. Of SYNC: how far the leader's clock is ahead of it."""
+    ttl_seconds: int | None = None
+    """As the client wrote it, up to 2**64 - 1; the store adds it to the time of the log."""
+    time_ns: int = 0
+    """Only of SYNC: the leader's time."""
+
+
+_DIRECTORY: Final = 1
+_RECURSIVE: Final = 2
+_REFRESH: Final = 4
+_ALL_FLAGS: Final = _DIRECTORY | _RECURSIVE | _REFRESH
+_LAST_OP: Final = max(Op)
+_AFTER_ID: Final = {0xCC: 3, 0xCD: 4, 0xCE: 6, 0xCF: 10}
+"""Where the op of a payload stands, by the first byte of the id: small ones are written short."""
+_new_tuple = tuple.__new__
+
+
+def encode_request(request_id: int, request: Request) -> bytes:
+    """Give the payload of a log entry; the id tells the proposer its own entry.
+
+    Raises TypeError or ValueError for fields that `decode_request` would refuse.
+    """
+    flags = 0
+    if request.directory:
+        flags = _DIRECTORY
+    if request.recursive:
+        flags |= _RECURSIVE
+    if request.refresh:
+        flags |= _REFRESH
+    fields = (
+        request_id,
+        request.op,
+        request.path,
+        request.value,
+        flags,
+        request.prev_value,
+        request.prev_index,
+        request.ttl_seconds,
+        request.time_ns,
+    )
+    if not _are_valid(*fields):
+        raise _refusal(request)
+    packed: bytes = packb(fields)
+    if len(packed) > MAX_ENTRY_BYTES:
+        raise ValueError(
+            f"{len(packed)} bytes are too many for one write: {MAX_ENTRY_BYTES} are allowed"
+        )
+    return packed
+
+
+def decode_request(data: bytes) -> tuple[int, Request]:
+    """Read the payload of a log entry; raises MalformedRequest."""
+    try:
+        request_id, op, path, value, flags, prev_value, prev_index, ttl_seconds, time_ns = unpackb(
+            data
+        )
+    except Exception as error:  # the codec has a dozen kinds, and they differ between versions
+        raise MalformedRequest(f"not a request: {error!r}") from error
+    if not _are_valid(
+        request_id, op, path, value, flags, prev_value, prev_index, ttl_seconds, time_ns
+    ):
+        if op == Op.COMMAND and not isinstance(value, bytes):
+            raise MalformedCommand(f"a command that is {type(value).__name__}, not bytes")
+        raise MalformedRequest("a request with a field of the wrong type or out of range")
+    return request_id, _new_tuple(
+        Request,
+        (
+            op,
+            path,
+            value,
+            flags & _DIRECTORY != 0,
+            flags & _RECURSIVE != 0,
+            flags & _REFRESH != 0,
+            prev_value,
+            prev_index,
+            ttl_seconds,
+            time_ns,
+        ),
+    )
+
+
+def _are_valid(
+    request_id: Any,
+    op: Any,
+    path: Any,
+    value: Any,
+    flags: Any,
+    prev_value: Any,
+    prev_index: Any,
+    ttl_seconds: Any,
+    time_ns: Any,
+) -> bool:
+    """Whether these are the fields of a request; checked before they are written, and when read."""
+    return (
+        type(request_id) is int
+        and isinstance(op, int)
+        and 0 < op <= _LAST_OP
+        and isinstance(path, bytes)
+        and isinstance(value, bytes)
+        and type(flags) is int
+        and 0 <= flags <= _ALL_FLAGS
+        and isinstance(prev_value, bytes)
+        and type(prev_index) is int
+        and prev_index >= 0
+        and (ttl_seconds is None or (type(ttl_seconds) is int and ttl_seconds >= 0))
+        and type(time_ns) is int
+    )
+
+
+def _refusal(request: Request) -> TypeError | ValueError:
+    """Why no member could read this request."""
+    operands: dict[str, object] = {
+        "command" if request.op == Op.COMMAND else "value": request.value,
+        "path": request.path,
+        "previous value": request.prev_value,
+    }
+    for name, operand in operands.items():
+        if not isinstance(operand, bytes):
+            return TypeError(f"a {name} has to be bytes, not {type(operand).__name__}")
+    return ValueError(f"a request with a field of the wrong type or out of range: {request!r:.200}")
+
+
+def op_of(data: bytes) -> int:
+    """The op in a payload, without reading the rest; 0 if it is certainly none."""
+    try:
+        return data[_AFTER_ID.get(data[1], 2)]
+    except IndexError:
+        return 0

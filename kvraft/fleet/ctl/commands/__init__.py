@@ -1,1 +1,0 @@
-"""The commands of kvraft-fleetctl; `kvraft.fleet.ctl.table` names them."""

@@ -1,0 +1,152 @@
+"""Makes the steps for a cloud-config. The files are byte for byte those of coreos-cloudinit.
+
+Pure: `main` hands in what there is to know about the host. Values that are zero or of the wrong
+kind count as missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from kvraft.layers.cloudinit import schema, variables
+from kvraft.layers.cloudinit.document import BOOL, EMPTY, FLOAT, INT, Item
+from kvraft.layers.cloudinit.files import content_of, encode, mode_of
+from kvraft.layers.cloudinit.plan import Call, DropIn, NotApplied, Step, Unit, Write, unit_steps
+from kvraft.layers.cloudinit.schema import Field
+from kvraft.layers.cloudinit.validator import has_right_kind
+from kvraft.lib.go.goyaml.scalars import format_scalar
+
+DROP_IN: Final = "20-cloudinit.conf"
+_UPDATE_FILE: Final = "/etc/coreos/update.conf"
+_UPDATE_DEFAULTS: Final = "/usr/share/coreos/update.conf"
+
+
+class Host(NamedTuple):
+    """The facts about the host that a plan needs."""
+
+    name: str
+    is_this_host: bool
+    """False if `--root` is the directory of another system."""
+    environ: Mapping[str, str]
+    read: Callable[[str], str]
+    """Returns the content of a file, or "" if there is none."""
+    is_read_only: Callable[[str], bool]
+    """Tells whether a file is on a read-only file system."""
+
+
+def render(root: Item, host: Host) -> list[Step]:
+    """All steps for a document without errors."""
+    return [
+        *host_name(root.word("hostname"), host),
+        *_not_applied(root),
+        *_files(root, host),
+        *unit_steps(_units(root)),
+    ]
+
+
+def host_name(name: str, host: Host) -> Iterator[Step]:
+    """Give the host its name, if the document has one."""
+    if name and host.is_this_host:
+        yield Call(("hostnamectl", "set-hostname", name))
+    elif name:
+        yield Write("/etc/hostname", encode(f"{name}\n"))
+
+
+def _not_applied(root: Item) -> Iterator[Step]:
+    for name in ("ssh_authorized_keys", "users"):
+        if (item := root.child(name)) is not None and item.items:
+            yield NotApplied(f"{name}: this program changes no user")
+    if _section(root, "oem").items:
+        yield NotApplied("coreos.oem: it describes images of CoreOS")
+
+
+def _files(root: Item, host: Host) -> Iterator[Write]:
+    paths = set()
+    for file in root.each("write_files"):
+        if path := file.word("path"):
+            paths.add(path)
+            yield Write(path, content_of(file), mode_of(file), file.word("owner"))
+    if root.word("manage_etc_hosts"):
+        name = root.word("hostname") or host.name
+        yield Write("/etc/hosts", encode(f"127.0.0.1 {name}\n"))
+    if update := _assignments(_section(root, "update"), schema.UPDATE, ""):
+        present = host.read(_UPDATE_FILE) or host.read(_UPDATE_DEFAULTS)
+        yield Write(_UPDATE_FILE, encode(variables.updated(present, update)))
+    if flannel := _assignments(_section(root, "flannel"), schema.FLANNEL, "FLANNELD_"):
+        lines = [f"{name}={value}" for name, value in flannel.items()]
+        yield Write("/run/flannel/options.env", encode("\n".join(lines)))
+    if variables.ENVIRONMENT_FILE not in paths:
+        yield from environment(host)
+
+
+def environment(host: Host) -> Iterator[Write]:
+    """Write the host's addresses to the file that units read."""
+    before = host.read(variables.ENVIRONMENT_FILE)
+    after = variables.updated(before, variables.with_value(host.environ))
+    if after != before:
+        yield Write(variables.ENVIRONMENT_FILE, encode(after))
+
+
+def _units(root: Item) -> list[Unit]:
+    coreos = root.child("coreos") or EMPTY
+    found = [_unit(item) for item in coreos.each("units") if item.word("name")]
+    for section, name, fields, prefix in (
+        ("etcd", "etcd.service", schema.ETCD, "ETCD_"),
+        ("etcd2", "etcd2.service", schema.ETCD2, "ETCD_"),
+        ("fleet", "fleet.service", schema.FLEET, "FLEET_"),
+        ("locksmith", "locksmithd.service", schema.LOCKSMITH, "LOCKSMITHD_"),
+    ):
+        if values := _assignments(_section(root, section), fields, prefix):
+            lines = "".join(f'Environment="{key}={value}"\n' for key, value in values.items())
+            drop_in = DropIn(DROP_IN, f"[Service]\n{lines}")
+            found.append(Unit(name, drop_ins=(drop_in,), runtime=True))
+    return found + _update_units(_section(root, "update"))
+
+
+def _update_units(update: Item) -> list[Unit]:
+    found = []
+    if strategy := update.word("reboot_strategy"):
+        is_off = strategy == "off"
+        command = "stop" if is_off else "restart"
+        found.append(Unit("locksmithd.service", runtime=True, mask=is_off, command=command))
+    if update.word("group") or update.word("server"):
+        found.append(Unit("update-engine.service", command="restart"))
+    return found
+
+
+def _unit(item: Item) -> Unit:
+    drop_ins = tuple(
+        DropIn(each.word("name"), each.word("content")) for each in item.each("drop_ins")
+    )
+    return Unit(
+        item.word("name"),
+        item.word("content"),
+        drop_ins,
+        item.is_true("runtime"),
+        item.is_true("enable"),
+        item.is_true("mask"),
+        item.word("command"),
+    )
+
+
+def _section(root: Item, name: str) -> Item:
+    return (root.child("coreos") or EMPTY).child(name) or EMPTY
+
+
+def _assignments(section: Item, fields: Mapping[str, Field], prefix: str) -> dict[str, str]:
+    values = {}
+    for name, field in fields.items():
+        item = section.child(name)
+        if item is not None and has_right_kind(item, field) and (value := _value(item, field)):
+            values[field.variable or prefix + name.upper()] = value
+    return values
+
+
+def _value(item: Item, field: Field) -> str:
+    """The value as Go prints it; "" for a zero."""
+    if field.kind == BOOL:
+        return "true" if item.value is True else ""
+    if field.kind not in (INT, FLOAT):
+        return item.text
+    return format_scalar(item.value) if item.value else ""

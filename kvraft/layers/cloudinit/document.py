@@ -1,0 +1,105 @@
+"""A cloud-config or Ignition file as a tree of named values, each with its line.
+
+Every scalar keeps its text: `off` and `0644` are words where a word is wanted, and numbers or
+booleans only where those are. In keys, `-` and `_` are the same. A repeated key counts as in
+coreos-cloudinit: lists are joined, sections are merged, and of other values the last one counts.
+Pure. `schema` has the meaning of the keys.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import chain, takewhile
+from typing import Any, Final, NamedTuple
+
+from kvraft.layers.cloudinit import limits
+from kvraft.lib.go.goyaml import reader
+from kvraft.lib.go.goyaml.reader import Node, Scalar
+from kvraft.lib.go.goyaml.scalars import Value
+from kvraft.lib.program.optionaldeps import need
+
+MAP: Final = "map"
+LIST: Final = "slice"
+TEXT: Final = "string"
+INT: Final = "int"
+FLOAT: Final = "float64"
+BOOL: Final = "bool"
+NULL: Final = "invalid"
+
+_KINDS: Final = {str: TEXT, int: INT, float: FLOAT, bool: BOOL, type(None): NULL}
+
+
+class Item(NamedTuple):
+    """One value, with its name for messages."""
+
+    name: str
+    line: int
+    kind: str
+    text: str = ""
+    value: Value = None
+    items: tuple[Item, ...] = ()
+    next_line: int = 0  # of a whole document: the line of a second one, which is not read
+
+    def child(self, name: str) -> Item | None:
+        """The value of a key; None if it is missing or null."""
+        for item in self.items:
+            if item.name == name:
+                return None if item.kind == NULL else item
+        return None
+
+    def word(self, name: str) -> str:
+        """The text of a key's value, or "" if it has none."""
+        item = self.child(name)
+        return item.text if item is not None and item.is_scalar() else ""
+
+    def is_true(self, name: str) -> bool:
+        item = self.child(name)
+        return item is not None and item.value is True
+
+    def each(self, name: str) -> tuple[Item, ...]:
+        item = self.child(name)
+        if item is None or item.kind != LIST:
+            return ()
+        return tuple(one for one in item.items if one.kind == MAP)
+
+    def is_scalar(self) -> bool:
+        """Whether it is a word, a number or a boolean."""
+        return self.kind in (TEXT, INT, FLOAT, BOOL)
+
+
+EMPTY: Final = Item("", 0, MAP)
+
+
+def parse(text: str) -> Item:
+    """Read a document; an empty one is an empty mapping. Raises DocumentError."""
+    yaml = need("yaml", "a cloud-config")
+    root, next_line = reader.read(text, yaml, limits.MAX_VALUES)
+    found = _item(root, "", root.line)
+    return (EMPTY if found.kind == NULL else found)._replace(next_line=next_line)
+
+
+def _item(node: Node, name: str, line: int) -> Item:
+    """`line` is that of the name."""
+    if isinstance(node, Scalar):
+        return Item(name, line, _KINDS[type(node.value)], node.text, node.value)
+    if isinstance(node, reader.Sequence):
+        items = (_item(one, f"{name}[{index}]", one.line) for index, one in enumerate(node.items))
+        return Item(name, line, LIST, items=tuple(items))
+    lines = {}
+    values = defaultdict(list)
+    for key, value in node.items:
+        word = key.text.replace("-", "_")
+        lines[word] = key.line
+        values[word].append(value)
+    items = (_item(_joined(values[word]), word, lines[word]) for word in values)
+    return Item(name, line, MAP, items=tuple(items))
+
+
+def _joined(nodes: list[Node]) -> Node:
+    """The joined values of a repeated key."""
+    last = nodes[-1]
+    if len(nodes) == 1 or isinstance(last, Scalar):
+        return last
+    alike: list[Any] = [*takewhile(lambda node: type(node) is type(last), reversed(nodes))]
+    parts = chain.from_iterable(node.items for node in reversed(alike))
+    return type(last)(last.line, tuple(parts))

@@ -1,0 +1,210 @@
+"""Carries out a plan. Makes all files first, so that an error with one of them changes nothing.
+
+With `--root`, links are followed inside that directory, and no programs are run.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import subprocess
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.cloudinit import limits
+from kvraft.layers.cloudinit.plan import Call, Mask, Step, Unmask, Write
+from kvraft.lib.atomicfile import AtomicFile, failed
+
+_DIRECTORY_MODE: Final = 0o755
+_DEV_NULL: Final = "/dev/null"
+_ID: Final = re.compile("[0-9]{1,10}")
+_MAX_ID: Final = (1 << 32) - 2  # the next one means no user
+
+
+class ApplyError(CallerError):
+    """A step of the plan cannot be carried out."""
+
+
+class Tree:
+    """The files of a system, by its root directory."""
+
+    def __init__(self, root: str) -> None:
+        self.root = os.path.abspath(root)
+        self.is_this_host = self.root == "/"
+
+    def resolve(self, path: str, *, follow: bool = False) -> str:
+        """The real path of a file in that system, with all links followed; never outside the root.
+
+        A link at the end of the path is followed only with `follow`.
+        """
+        parts = [part for part in path.split("/")[::-1] if part]
+        found: list[str] = []
+        links = 0
+        while parts:
+            part = parts.pop()
+            if part == "..":
+                del found[-1:]
+                continue
+            here = os.path.join(self.root, *found, part)
+            if (parts or follow) and os.path.islink(here):
+                links += 1
+                if links > limits.MAX_LINKS:
+                    raise ApplyError(f"{path}: too many links")
+                target = os.readlink(here)
+                if target.startswith("/"):
+                    found.clear()
+                parts += [each for each in target.split("/")[::-1] if each]
+            elif part != ".":
+                found.append(part)
+        return os.path.join(self.root, *found)
+
+    def read(self, path: str) -> str:
+        """The content of a file, or "" without a regular file. Raises CallerError."""
+        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+        try:
+            handle = os.open(self.resolve(path, follow=True), flags)
+            with open(handle, encoding="utf-8", errors="surrogateescape") as file:
+                if not stat.S_ISREG(os.fstat(handle).st_mode):
+                    return ""
+                text = file.read(limits.MAX_TABLE_CHARS + 1)
+        except FileNotFoundError:
+            return ""
+        except OSError as error:
+            raise failed("read", path, error) from None
+        if len(text) > limits.MAX_TABLE_CHARS:
+            raise ApplyError(f"read {path}: it is larger than a file of settings can be")
+        return text
+
+    def is_read_only(self, path: str) -> bool:
+        """Whether a path is on a read-only file system. Raises CallerError."""
+        directory = os.path.dirname(self.resolve(path))
+        while not os.path.isdir(directory):
+            directory = os.path.dirname(directory)
+        return bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
+
+
+def apply(steps: Sequence[Step], tree: Tree, say: Callable[[str], None]) -> None:
+    """Carry out and report all steps. Raises CallerError, usually before anything has changed."""
+    with ExitStack() as files:
+        staged = {
+            index: _stage(step, tree, files)
+            for index, step in enumerate(steps)
+            if isinstance(step, Write)
+        }
+        for index, step in enumerate(steps):
+            if isinstance(step, Write):
+                staged[index].replace()
+            elif isinstance(step, Mask | Unmask):
+                if not _set_mask(step, tree):
+                    continue
+            elif isinstance(step, Call):
+                if not tree.is_this_host:
+                    continue
+                say(str(step))
+                _run(step, say)
+                continue
+            say(str(step))
+
+
+def _stage(step: Write, tree: Tree, files: ExitStack) -> AtomicFile:
+    """Write the new file beside the old one."""
+    path = tree.resolve(step.path)
+    if os.path.isdir(path) and not os.path.islink(path):
+        raise ApplyError(f"write {step.path}: there is a directory of that name")
+    _make_directories(os.path.dirname(path), files)
+    uid, gid = _owner(step, tree)
+    staged = files.enter_context(AtomicFile(path))
+    staged.fill(step.content, step.mode, uid, gid)
+    return staged
+
+
+def _make_directories(path: str, files: ExitStack) -> None:
+    """Make missing directories; empty ones are removed at the end."""
+    missing = []
+    while not os.path.isdir(path):
+        missing.append(path)
+        path = os.path.dirname(path)
+    for each in reversed(missing):
+        try:
+            os.mkdir(each, _DIRECTORY_MODE)
+        except OSError as error:
+            raise failed("mkdir", each, error) from None
+        files.callback(_remove_if_empty, each)
+
+
+def _remove_if_empty(path: str) -> None:
+    with suppress(OSError):
+        os.rmdir(path)
+
+
+def _owner(step: Write, tree: Tree) -> tuple[int | None, int | None]:
+    """The ids for `user`, `user:group` or `:group` in that system."""
+    user, _, group = step.owner.partition(":")
+    return (
+        _id_of(user, "/etc/passwd", step, tree) if user else None,
+        _id_of(group, "/etc/group", step, tree) if group else None,
+    )
+
+
+def _id_of(name: str, table: str, step: Write, tree: Tree) -> int:
+    if name == "root":
+        return 0  # a new image may have no table yet
+    number = name if name.isdecimal() else ""
+    if not number:
+        for line in tree.read(table).splitlines():
+            fields = line.split(":")
+            if fields[0] == name and len(fields) > 2:
+                number = fields[2]
+                break
+        else:
+            raise ApplyError(f"write {step.path}: {table} has no {name}")
+    if not _ID.fullmatch(number) or int(number) > _MAX_ID:
+        raise ApplyError(f"write {step.path}: {name} has no number that can own a file")
+    return int(number)
+
+
+def _set_mask(step: Mask | Unmask, tree: Tree) -> bool:
+    """Mask or unmask a unit; False if nothing had to be done. Raises CallerError."""
+    path = tree.resolve(step.path)
+    try:
+        if isinstance(step, Unmask):
+            return _unmask(path)
+        _mask(path)
+    except OSError as error:
+        raise failed(str(step).partition(" ")[0], step.path, error) from None
+    return True
+
+
+def _mask(path: str) -> None:
+    with suppress(FileNotFoundError):
+        os.unlink(path)
+    os.makedirs(os.path.dirname(path), _DIRECTORY_MODE, exist_ok=True)
+    os.symlink(_DEV_NULL, path)
+
+
+def _unmask(path: str) -> bool:
+    """Remove an empty file or a link to /dev/null; False if there is neither."""
+    try:
+        status = os.lstat(path)
+    except FileNotFoundError:
+        return False
+    if stat.S_ISLNK(status.st_mode) and os.readlink(path) != _DEV_NULL:
+        return False
+    if stat.S_ISREG(status.st_mode) and status.st_size:
+        return False
+    os.unlink(path)
+    return True
+
+
+def _run(call: Call, say: Callable[[str], None]) -> None:
+    """Run a program, which shares our output."""
+    try:
+        status = subprocess.run(call.words, input=call.text.encode(), check=False).returncode
+    except OSError as error:
+        say(f"{call.words[0]}: {(error.strerror or str(error)).lower()}")
+    else:
+        if status:
+            say(f"{call.words[0]}: status {status}")

@@ -1,0 +1,170 @@
+"""`kvraft-cloudinit`: sets up a host from a cloud-config, a script or an Ignition file.
+
+A file with a mistake changes nothing; the message names line and key.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import socket
+import sys
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.cloudinit import (
+    cloudconfig,
+    document,
+    executor,
+    ignition,
+    limits,
+    schema,
+    settings,
+    validator,
+    variables,
+)
+from kvraft.layers.cloudinit.cloudconfig import Host
+from kvraft.layers.cloudinit.executor import Tree
+from kvraft.layers.cloudinit.files import BadContent, encode, gunzip
+from kvraft.layers.cloudinit.plan import Call, NotApplied, Step, Write
+from kvraft.layers.cloudinit.settings import CloudinitSettings
+from kvraft.layers.cloudinit.validator import Finding
+from kvraft.lib.go.goyaml.reader import DocumentError, decode
+from kvraft.lib.go.quoting import visible
+from kvraft.lib.program.flags import Exit
+
+_HEADER: Final = "#cloud-config"
+_LINE_END: Final = re.compile("[\r\n]")
+_GZIP: Final = b"\x1f\x8b"
+
+
+class BadDocument(CallerError):
+    """The document cannot be used, and nothing was changed."""
+
+
+def main(argv: list[str] | None = None) -> None:
+    given = settings.parse(sys.argv[1:] if argv is None else argv)
+    if isinstance(given, Exit):
+        given.exit()
+    try:
+        sys.exit(run(given, os.environ))
+    except BadDocument as error:
+        _complain(f"{given.from_file}: {error}; nothing was changed")
+        sys.exit(0 if given.ignore_failure else 1)
+    except CallerError as error:
+        _complain(str(error))
+        sys.exit(1)
+
+
+def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
+    """Returns the exit code. Raises CallerError."""
+    text = _read(given.from_file)
+    # Only a warning, even with --validate: documents are usually validated on another machine.
+    for line, name in variables.without_value(text, environ):
+        unset = f"${name} has no value; set {variables.ADDRESSES[name]}"
+        _complain(str(Finding(line, validator.WARNING, unset)))
+    text = variables.substitute(text, environ)
+    tree = Tree(given.root)
+    if given.validate:
+        findings = validate(text, tree.is_read_only)
+        for finding in findings:
+            _complain(str(finding))
+        return 1 if findings else 0
+    name = socket.gethostname() if tree.is_this_host else tree.read("/etc/hostname").strip()
+    host = Host(name or "localhost", tree.is_this_host, environ, tree.read, tree.is_read_only)
+    try:
+        steps = plan(text, host, given.workspace)
+    except CallerError as error:
+        raise BadDocument(str(error)) from None
+    for step in steps:
+        if isinstance(step, NotApplied):
+            _complain(str(step))
+    todo = [step for step in steps if not isinstance(step, NotApplied)]
+    if given.dry_run:
+        for step in todo:
+            _say(str(step))
+    else:
+        executor.apply(todo, tree, _say)
+    return 0
+
+
+def validate(text: str, is_read_only: Callable[[str], bool] = lambda _path: False) -> list[Finding]:
+    """Check a cloud-config. Scripts and Ignition files pass, as in coreos-cloudinit.
+
+    `is_read_only` tells which files cannot be written.
+    """
+    first = _LINE_END.split(text, maxsplit=1)[0].rstrip()
+    try:
+        if not text or first.startswith("#!") or ignition.is_ignition(text):
+            return []
+        if first == _HEADER:
+            return validator.check(document.parse(text), is_read_only)
+    except DocumentError as error:
+        return [Finding(error.line, validator.ERROR, error.reason)]
+    return [Finding(1, validator.ERROR, f'must be "{_HEADER}" or begin with "#!"')]
+
+
+def plan(text: str, host: Host, workspace: str) -> list[Step]:
+    """The steps for a cloud-config, a script or an Ignition file. Raises CallerError."""
+    if text.startswith("#!"):
+        return [*cloudconfig.environment(host), *_script(text, workspace)]
+    for_ignition = ignition.is_ignition(text)
+    if for_ignition:
+        # Otherwise a mode or a hash of the wrong kind would count as missing, and so be ignored.
+        findings = validator.check_keys(document.parse(text), schema.IGNITION, validator.ERROR)
+    else:
+        findings = validate(text, host.is_read_only)
+    for finding in findings:
+        _complain(str(finding))
+    for line, level, text_, key in findings:
+        if level == validator.ERROR:
+            raise CallerError(f"line {line}: {key}{': ' if key else ''}{text_}")
+    root = document.parse(text)
+    return ignition.render(root) if for_ignition else cloudconfig.render(root, host)
+
+
+def _script(text: str, workspace: str) -> list[Step]:
+    """Store a script, and run it as a unit of its own."""
+    number = secrets.randbelow(10**9)
+    path, unit = f"{workspace}/scripts/{number}", f"coreos-cloudinit-{number}.service"
+    return [
+        Write(path, encode(text.replace("\r\n", "\n")), 0o744),
+        Write(f"{workspace}/scripts/unit-name", unit.encode()),
+        Call(("systemd-run", f"--unit={unit}", "/bin/bash", path)),
+    ]
+
+
+def _read(path: str) -> str:
+    """Read and unpack the document. Raises CallerError."""
+    try:
+        with open(0 if path == "-" else path, "rb") as file:
+            data = file.read(limits.MAX_DOCUMENT_BYTES + 1)
+    except OSError as error:
+        raise CallerError(f"{path}: {(error.strerror or str(error)).lower()}") from None
+    try:
+        if data.startswith(_GZIP):
+            data = gunzip(data)
+        if len(data) <= limits.MAX_DOCUMENT_BYTES:
+            return decode(data)
+    except (BadContent, DocumentError) as error:
+        raise BadDocument(str(error)) from None
+    raise BadDocument("it is larger than 16 MiB")
+
+
+def _say(text: str) -> None:
+    """Print a line. A reader that ends early, such as `head`, must not interrupt the work."""
+    try:
+        sys.stdout.write(f"{visible(text)}\n")
+        sys.stdout.flush()
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _complain(text: str) -> None:
+    sys.stderr.write(f"{visible(text)}\n")
+
+
+if __name__ == "__main__":
+    main()

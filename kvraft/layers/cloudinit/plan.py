@@ -1,0 +1,126 @@
+"""The steps that `executor` carries out, and how units of systemd become such steps. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from kvraft.layers.cloudinit.files import DEFAULT_MODE, encode
+
+_FOR_NETWORKD: Final = (".network", ".netdev", ".link")
+_VERBS: Final = {"reload-or-try-restart": "try-reload-or-restart"}  # what systemctl calls them
+
+
+class Write(NamedTuple):
+    """Write a file atomically."""
+
+    path: str
+    content: bytes
+    mode: int = DEFAULT_MODE
+    owner: str = ""
+
+    def __str__(self) -> str:
+        return f"write {self.path}"
+
+
+class Mask(NamedTuple):
+    """Switch a unit off, by a link to /dev/null in place of its file."""
+
+    path: str
+
+    def __str__(self) -> str:
+        return f"mask {self.path}"
+
+
+class Unmask(NamedTuple):
+    """Remove the file of a unit if it is empty or such a link, so that the unit may run again."""
+
+    path: str
+
+    def __str__(self) -> str:
+        return f"unmask {self.path}"
+
+
+class Call(NamedTuple):
+    """Run a program and wait for it. A failure is reported, and the other steps go on."""
+
+    words: tuple[str, ...]
+    text: str = ""  # for its standard input
+
+    def __str__(self) -> str:
+        return f"run {shlex.join(self.words)}"
+
+
+class NotApplied(NamedTuple):
+    """No step, but the report that this program ignores a part of the document."""
+
+    what: str
+
+    def __str__(self) -> str:
+        return f"not applied: {self.what}"
+
+
+Step = Write | Mask | Unmask | Call | NotApplied
+
+
+class DropIn(NamedTuple):
+    """A file with further settings of a unit."""
+
+    name: str
+    content: str
+
+
+class Unit(NamedTuple):
+    """What a document wants of one unit; without content its file exists already."""
+
+    name: str
+    content: str = ""
+    drop_ins: tuple[DropIn, ...] = ()
+    runtime: bool = False
+    enable: bool = False
+    mask: bool = False
+    command: str = ""
+
+    def is_for_networkd(self) -> bool:
+        """Whether it is a file for systemd-networkd, which has no commands for single units."""
+        return self.name.endswith(_FOR_NETWORKD)
+
+    def path(self) -> str:
+        top = "/run" if self.runtime else "/etc"
+        return f"{top}/systemd/{'network' if self.is_for_networkd() else 'system'}/{self.name}"
+
+
+def unit_steps(units: Sequence[Unit]) -> Iterator[Step]:
+    """The steps for units, as in coreos-cloudinit: all files, one reload, then the commands."""
+    written = False
+    for unit in units:
+        for step in _files(unit):
+            written = True
+            yield step
+        if unit.mask:
+            yield Mask(unit.path())
+        elif unit.runtime:
+            yield Unmask(unit.path())
+        if unit.enable and not unit.is_for_networkd():
+            runtime = ("--runtime",) if unit.runtime else ()
+            yield _systemctl("enable", "--force", *runtime, unit.name)
+    if written:
+        yield _systemctl("daemon-reload")
+    if any(unit.is_for_networkd() for unit in units):
+        yield _systemctl("restart", "systemd-networkd.service")
+    for unit in units:
+        if unit.command and not unit.is_for_networkd():
+            yield _systemctl(_VERBS.get(unit.command, unit.command), unit.name)
+
+
+def _files(unit: Unit) -> Iterator[Write]:
+    if unit.content:
+        yield Write(unit.path(), encode(unit.content))
+    for drop_in in unit.drop_ins:
+        if drop_in.name and drop_in.content:
+            yield Write(f"{unit.path()}.d/{drop_in.name}", encode(drop_in.content))
+
+
+def _systemctl(*words: str) -> Call:
+    return Call(("systemctl", *words))

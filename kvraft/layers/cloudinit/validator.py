@@ -1,0 +1,174 @@
+"""Finds mistakes in a cloud-config, and reports them as `coreos-cloudinit --validate` does.
+
+Pure. A document with an error is not used; warnings are about parts that are ignored.
+"""
+
+from __future__ import annotations
+
+import re
+import stat
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from kvraft.layers.cloudinit import limits, schema
+from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, LIST, MAP, NULL, TEXT, Item
+from kvraft.layers.cloudinit.files import BadContent, content_of, mode_of
+from kvraft.layers.cloudinit.schema import Field, ListOf, Shape
+from kvraft.lib.go.quoting import quote
+
+ERROR: Final = "error"
+WARNING: Final = "warning"
+INFO: Final = "info"
+_SCHEME: Final = re.compile("[A-Za-z][A-Za-z0-9+.-]*:")
+_MAX_MODE: Final = 0o7777
+
+# The kinds that are accepted for each wanted kind.
+_TAKES: Final = {
+    TEXT: (TEXT, INT, FLOAT, BOOL),
+    FLOAT: (FLOAT, INT),
+    INT: (INT,),
+    BOOL: (BOOL,),
+    "": (TEXT, INT, FLOAT, BOOL, LIST, MAP),
+}
+
+
+class Finding(NamedTuple):
+    line: int
+    level: str
+    text: str
+    key: str = ""
+
+    def __str__(self) -> str:
+        return f"line {self.line}: {self.level}: {self.text}"
+
+
+def check(root: Item, is_read_only: Callable[[str], bool]) -> list[Finding]:
+    """All findings in a cloud-config, rule by rule."""
+    if root.kind != MAP:
+        return [
+            Finding(root.line, ERROR, "this is no map: each line wants a key, a colon, a blank")
+        ]
+    return [
+        *_check_discovery(root),
+        *_check_contents(root),
+        *check_keys(root, schema.CLOUD_CONFIG, WARNING),
+        *_check_permissions(root),
+        *_check_paths(root, is_read_only),
+        *_check_end(root),
+    ]
+
+
+def check_keys(root: Item, shape: Shape, level: str) -> list[Finding]:
+    """Find unknown keys and wrong values.
+
+    `level` is that of a value of the wrong kind.
+    """
+    return [*_check_shape(root, shape, level), *_check_values(root, shape, "")]
+
+
+def _check_discovery(root: Item) -> Iterator[Finding]:
+    item = _at(root, "coreos", "etcd", "discovery")
+    if item is not None and item.text and not _SCHEME.match(item.text):
+        yield Finding(item.line, WARNING, "discovery URL is not valid")
+
+
+def _check_contents(root: Item) -> Iterator[Finding]:
+    left = limits.MAX_CONTENT_BYTES
+    for file in root.each("write_files"):
+        content = file.child("content") or file
+        try:
+            left -= len(content_of(file))
+        except BadContent:
+            text = f"content cannot be decoded as {quote(file.word('encoding'))}"
+            yield Finding(content.line, ERROR, text, "write_files.content")
+        if left < 0:
+            text = f"all files together are larger than {limits.MAX_CONTENT_BYTES >> 20} MiB"
+            yield Finding(content.line, ERROR, text, "write_files.content")
+            return
+
+
+def _check_permissions(root: Item) -> Iterator[Finding]:
+    """Ruby, and so Vagrant, writes 0640 as 416, which then counts as octal."""
+    for file in root.each("write_files"):
+        item = file.child("permissions")
+        if item is None or not schema.PERMISSIONS.fullmatch(item.text):
+            continue
+        mode = mode_of(file)
+        if not (mode >> 3 | mode) & 0o7 & ~(mode >> 6):
+            continue
+        text = (
+            f"permissions {item.text} are {stat.filemode(mode)[1:]}: others may do what the owner "
+            "may not"
+        )
+        if item.kind == INT and not item.text.startswith("0") and int(item.text) <= _MAX_MODE:
+            text += f"; if {item.text} is meant as a decimal number, write '{int(item.text):04o}'"
+        yield Finding(item.line, WARNING, text)
+
+
+def _check_shape(item: Item, shape: Shape, level: str) -> Iterator[Finding]:
+    if not has_right_kind(item, shape):
+        text = f"incorrect type for {quote(item.name)} (want {_wanted(shape)})"
+        yield Finding(item.line, level, text)
+    elif isinstance(shape, ListOf):
+        for each in item.items:
+            yield from _check_shape(each, shape.entry, level)
+    elif not isinstance(shape, Field):
+        for each in item.items:
+            if each.name not in shape:
+                yield Finding(each.line, WARNING, f"unrecognized key {quote(each.name)}")
+            elif each.kind != NULL:
+                yield from _check_shape(each, shape[each.name], level)
+
+
+def _check_values(item: Item, shape: Shape, key: str) -> Iterator[Finding]:
+    if not has_right_kind(item, shape):
+        return
+    if isinstance(shape, Field):
+        if item.text and shape.pattern is not None and not shape.pattern.fullmatch(item.text):
+            text = item.text
+            if len(text) > limits.MAX_SHOWN_CHARS:
+                text = f"{text[: limits.MAX_SHOWN_CHARS]}..."
+            yield Finding(item.line, ERROR, f"invalid value {text}", key)
+    elif isinstance(shape, ListOf):
+        for each in item.items:
+            yield from _check_values(each, shape.entry, key)
+    else:
+        for each in item.items:
+            if each.name in shape:
+                path = f"{key}.{each.name}" if key else each.name
+                yield from _check_values(each, shape[each.name], path)
+
+
+def _check_paths(root: Item, is_read_only: Callable[[str], bool]) -> Iterator[Finding]:
+    for file in root.each("write_files"):
+        path = file.child("path")
+        if path is not None and path.text and "\0" not in path.text and is_read_only(path.text):
+            text = "file cannot be written to a read-only filesystem"
+            yield Finding(path.line, ERROR, text, "write_files.path")
+    misplaced = _at(root, "coreos", "write_files")
+    if misplaced is not None:
+        yield Finding(misplaced.line, INFO, "write_files doesn't belong under coreos")
+
+
+def _check_end(root: Item) -> Iterator[Finding]:
+    if root.next_line:
+        yield Finding(root.next_line, WARNING, "only the first document is read")
+
+
+def has_right_kind(item: Item, shape: Shape) -> bool:
+    if isinstance(shape, Field):
+        return item.kind in _TAKES[shape.kind]
+    return item.kind == (LIST if isinstance(shape, ListOf) else MAP)
+
+
+def _wanted(shape: Shape) -> str:
+    if isinstance(shape, Field):
+        return shape.kind
+    return f"[]{_wanted(shape.entry)}" if isinstance(shape, ListOf) else "struct"
+
+
+def _at(item: Item, *names: str) -> Item | None:
+    found: Item | None = item
+    for name in names:
+        found = None if found is None else found.child(name)
+    return found

@@ -1,0 +1,132 @@
+"""Keys from YAML and JSON files: maps and lists become paths, `/app/list/0`.
+
+The values are those of confd's parser: `yes` is `true`, `1.50` is `1.5`. If several files have a
+key, the last one counts.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import math
+import os
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from kvraft.layers.confd.backends.listing import (
+    BackendError,
+    Change,
+    Closed,
+    Listing,
+    NextChange,
+    Read,
+)
+from kvraft.layers.confd.functions.strings import clean
+from kvraft.layers.confd.limits import FILE_POLL_S, MAX_FILE_VALUES, MAX_KEYS_CHARS
+from kvraft.lib.files import PosixFiles
+from kvraft.lib.go.goyaml import reader
+from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
+from kvraft.lib.go.goyaml.scalars import format_scalar
+from kvraft.lib.program.optionaldeps import need
+
+
+def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
+    """The keys of a document, which is a map. Null and empty values give none."""
+    if isinstance(node, Scalar):
+        if node.value is not None:
+            yield path, format_scalar(node.value)
+        return
+    if isinstance(node, reader.Sequence):
+        values = {str(number): value for number, value in enumerate(node.items)}
+    else:
+        # The text counts: as a key, `y` is no truth, and `0644` no number.
+        values = {key.text: value for key, value in node.items}
+    for name, value in values.items():
+        yield from flatten(value, clean(f"{path}/{name}"))
+
+
+def parse(path: str, data: bytes) -> dict[str, str]:
+    """The keys of one file. Raises BackendError, which names the line."""
+    yaml = need("yaml", "-backend file")
+    try:
+        root = reader.read(reader.decode(data), yaml, MAX_FILE_VALUES).root
+    except DocumentError as error:
+        raise BackendError(f"{path}: {error}") from None
+    if isinstance(root, reader.Sequence) or (isinstance(root, Scalar) and root.value is not None):
+        raise BackendError(f"{path}: the document is no map, so its values have no keys")
+    found = {}
+    left = MAX_KEYS_CHARS
+    for key, value in flatten(root):
+        found[key] = value
+        left -= len(key)
+        if left < 0:
+            raise BackendError(f"{path}: its keys have more than {MAX_KEYS_CHARS} characters")
+    return found
+
+
+class Documents:
+    """The backend `file`: files, and those files of folders whose names fit a pattern."""
+
+    def __init__(self, paths: Sequence[str], pattern: str) -> None:
+        self._paths = paths
+        self._pattern = pattern
+        self._closed = threading.Event()
+
+    def read(self, wanted: Sequence[str]) -> Listing:
+        return self.snapshot(wanted)(wanted)
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        values: dict[str, str] = {}
+        for path in self._files():
+            try:
+                with open(path, "rb") as file:
+                    data = file.read()
+            except OSError as error:
+                raise BackendError(f"{path}: {error.strerror or error}") from None
+            values.update(parse(path, data))
+
+        def read(keys: Sequence[str]) -> Listing:
+            starts = tuple(keys)
+            return Listing({key: value for key, value in values.items() if key.startswith(starts)})
+
+        return read
+
+    @contextmanager
+    def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
+        # Looks at the files now and then, since mounts of containers send no events.
+        known = self._marks()
+
+        def next_change(timeout_s: float | None) -> Change | None:
+            nonlocal known
+            deadline_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+            while (present := self._marks()) == known:
+                left_s = deadline_s - time.monotonic()
+                if left_s <= 0:
+                    return None
+                if self._closed.wait(min(left_s, FILE_POLL_S)):
+                    raise Closed
+            known = present
+            return Change(0, is_resync=True)
+
+        yield next_change
+
+    def close(self) -> None:
+        self._closed.set()
+
+    def _files(self) -> list[str]:
+        found = []
+        for path in self._paths:
+            if not os.path.isdir(path):
+                found.append(path)
+                continue
+            found += sorted(
+                os.path.join(directory, name)
+                for directory, _, names in os.walk(path)
+                for name in fnmatch.filter(names, self._pattern)
+            )
+        return found
+
+    def _marks(self) -> list[object]:
+        files = PosixFiles()
+        return [(path, files.fingerprint(path)) for path in self._files()]

@@ -1,0 +1,219 @@
+"""Keys from a store with the v2 API.
+
+Loading the client library makes a run with `-onetime` a third longer. So reads begin as single
+plain requests to one member. For anything but a plain answer the client is loaded, which knows all
+members, TLS, passwords, and which requests can be tried again.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvraft.client import answers, requests
+from kvraft.client.answers import Answer, AnswerVerdict
+from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
+from kvraft.client.limits import MAX_ANSWER_BYTES
+from kvraft.client.model import Result, Resync
+from kvraft.client.tree import is_within
+from kvraft.layers.confd.backends.listing import (
+    BackendError,
+    Change,
+    Closed,
+    Listing,
+    MergedChanges,
+    NextChange,
+    Read,
+)
+from kvraft.layers.confd.limits import QUICK_READ_S, SNAPSHOT_PASSES
+from kvraft.lib.http import blocking
+from kvraft.lib.http.answer import Broken, Unreachable
+from kvraft.lib.http.fields import Headers, end_to_end
+
+if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
+    from kvraft.client.client import Client
+    from kvraft.client.syncrecipes import SyncLock
+
+
+class _Connected:
+    """A client in a thread of its own."""
+
+    def __init__(self, client: Client) -> None:
+        from kvraft.client.loopthread import Portal
+        from kvraft.client.sync import SyncClient
+
+        self.client = client
+        self.portal = Portal("confd-client")
+        self.blocking = SyncClient.within(self.portal, client)
+
+
+class _Tree(NamedTuple):
+    """The result of one recursive read: each key's value (None: a directory) and modified index."""
+
+    nodes: dict[str, tuple[str | None, int]]
+    store_index: int
+
+
+class Store:
+    """The backend `etcd`."""
+
+    def __init__(self, nodes: Sequence[str], connect: Callable[[], Client], plain: bool) -> None:
+        """`connect` makes the client; `plain`: it has neither password nor certificates."""
+        self._node = nodes[int.from_bytes(os.urandom(4), "big") % len(nodes)]
+        self._connect = connect
+        self._plain = plain
+        self._lock = threading.Lock()
+        self._connected: _Connected | None = None
+        self._closed = False
+
+    def read(self, wanted: Sequence[str]) -> Listing:
+        """See `Backend`. The index is that of the oldest read, since later ones may have more."""
+        values: dict[str, str] = {}
+        indices = []
+        for key in wanted:
+            result = self._read(key)
+            indices.append(result.etcd_index)
+            for node in result.node.walk():
+                if not node.dir:
+                    values[node.key] = node.value or ""
+        return Listing(values, min(indices, default=0))
+
+    def snapshot(self, wanted: Sequence[str]) -> Read:
+        """See `Backend`. The v2 API has no transactions: only a single request is atomic."""
+        roots = outermost(wanted)
+        trees = self._read_consistently(roots)
+        if trees is None:
+            # The common parent is the last resort, as it may be much larger, or forbidden.
+            with suppress(Unauthorized):
+                trees = self._read_consistently(outermost([posixpath.commonpath(roots), *roots]))
+        if trees is None:
+            raise BackendError(
+                f"cannot read {', '.join(roots)} at one index: they keep changing; move them into "
+                "one directory that this user may read, with no hidden names below it"
+            )
+        return partial(_select, trees)
+
+    def _read_consistently(self, roots: list[str]) -> dict[str, _Tree] | None:
+        """The trees as they all were at one index; None if several of them keep changing."""
+        trees = {root: self._tree(root) for root in roots}
+        if len({tree.store_index for tree in trees.values()}) <= 1:
+            return trees
+        # A read fits all other trees if each of them is the same before and after that read.
+        unchanged = 0
+        for root in roots * SNAPSHOT_PASSES:
+            before, trees[root] = trees[root], self._tree(root)
+            unchanged = unchanged + 1 if trees[root].nodes == before.nodes else 0
+            if unchanged == len(roots) - 1:
+                return trees
+        return None
+
+    def _tree(self, root: str) -> _Tree:
+        try:
+            result = self._read(root)
+        except (KeyNotFound, NotADirectory) as error:
+            return _Tree({}, error.index)
+        nodes = {
+            node.key or "/": (None if node.dir else node.value or "", node.modified_index)
+            for node in result.node.walk()
+        }
+        return _Tree(nodes, result.etcd_index)
+
+    @contextmanager
+    def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
+        connected, news = self._open(), MergedChanges()
+
+        async def listen(key: str) -> None:
+            watch = connected.client.watch(key, recursive=True, after_index=index)
+            end: Exception = Closed()
+            try:
+                async with watch:
+                    async for event in watch:
+                        news.put(Change(event.index, is_resync=isinstance(event, Resync)))
+            except ClientError as error:
+                end = error
+            finally:
+                news.fail(end)
+
+        with ExitStack() as stack:
+            for key in outermost(wanted):
+                stack.callback(connected.portal.submit(listen, key).cancel)
+            yield news.wait
+
+    def lock(self, key: str, ttl: int) -> AbstractContextManager[SyncLock]:
+        """Hold this key while the block runs; waits until it is free."""
+        directory, _, name = key.rpartition("/")
+        return self._open().blocking.lock(name, ttl=ttl, directory=directory or "/")
+
+    def close(self) -> None:
+        with self._lock:
+            self._closed = True
+            connected = self._connected
+        if connected is not None:
+            connected.portal.close()
+
+    def _open(self) -> _Connected:
+        with self._lock:
+            if self._closed:
+                raise Closed
+            if self._connected is None:
+                self._connected = _Connected(self._connect())
+            return self._connected
+
+    def _read(self, key: str) -> Result:
+        """A linearizable read. Raises ClientError."""
+        if self._connected is None and self._plain:
+            target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
+            answer = ask_once(self._node, target)
+            if answer and answers.judge(answer.status, answer.body)[0] is AnswerVerdict.ANSWERED:
+                with answers.understood(answer):
+                    return answers.result_of(answer)
+        return self._open().blocking.get(key, recursive=True, sorted=True, quorum=True)
+
+
+def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
+    """Read keys from a snapshot. Raises KeyNotFound."""
+    index = min((tree.store_index for tree in trees.values()), default=0)
+    values = {}
+    for key in wanted:
+        nodes = next((tree.nodes for tree in trees.values() if key in tree.nodes), None)
+        if nodes is None:
+            raise KeyNotFound(100, "Key not found", key, index)
+        for name, (value, _) in nodes.items():
+            if value is not None and is_within(name, key):
+                values[name] = value
+    return Listing(values, index)
+
+
+def ask_once(url: str, target: str) -> Answer | None:
+    """The answer of the member at `url`; None without one, and then the client finds out why."""
+    if not url.startswith("http://") or "@" in url or "/" in url[7:].rstrip("/"):
+        return None
+    try:
+        with closing(blocking.get(url, target, QUICK_READ_S)) as connection:
+            body = connection.read_all(QUICK_READ_S, MAX_ANSWER_BYTES)
+            answer = connection.answer
+            return Answer(answer.status, Headers(end_to_end(answer.fields)), body, url)
+    except (Unreachable, Broken):
+        return None
+
+
+def outermost(keys: Sequence[str]) -> list[str]:
+    """The keys to watch: without those that the watch of another one shows."""
+    return [
+        key
+        for key in dict.fromkeys(keys)
+        if not any(_shows(other, key) for other in keys if other != key)
+    ]
+
+
+def _shows(above: str, key: str) -> bool:
+    """Whether a recursive watch of `above` shows this key; it does not show hidden ones."""
+    start = above.rstrip("/") + "/"
+    return key.startswith(start) and "/_" not in f"/{key[len(start) :]}"

@@ -1,0 +1,160 @@
+"""The new files of a group: written beside their destinations, checked, then put in place.
+
+Used by `update.py`. Whatever ends a run, each destination has its old file or the new one, and no
+stage file stays. In a `reload_group`, one file that cannot be made stops all changes; otherwise the
+other files are replaced, and `errors` has the reason. A skipped key never stops other changes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
+
+from kvraft.errors import CallerError, KvraftError
+from kvraft.layers.confd.backends.listing import Listing, without_prefix
+from kvraft.layers.confd.each import NAME_FIELD, file_of, matching, variables_of
+from kvraft.layers.confd.errors import KeySkipped, RunError, retry_delay_s
+from kvraft.layers.confd.functions.keys import Keys
+from kvraft.layers.confd.limits import RETRY_S, SHOWN_ERRORS
+from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.renderer import render
+from kvraft.layers.confd.resource import Group, Resource
+from kvraft.layers.confd.stagedfile import MadeFiles, Stage
+from kvraft.lib.atomicfile import AtomicFile
+from kvraft.lib.go.quoting import quote
+
+
+class Change(NamedTuple):
+    """A file that has to be replaced, or without a stage file: removed."""
+
+    resource: Resource
+    dest: str
+    differences: list[str]
+    stage: Stage | None = None
+    name: str = ""
+    """With `each`: the name of its key."""
+
+    def replace(self) -> None:
+        """Raises FileError."""
+        if self.stage:
+            self.stage.replace()
+
+
+class Batch(ExitStack):
+    """The changes that bring the files of some resources up to date with their keys."""
+
+    def __init__(self, group: Group, keep_stage_files: bool) -> None:
+        super().__init__()
+        self._keep = keep_stage_files
+        self._made: list[MadeFiles] = []
+        # What each destination is written for, so that no two keys or resources share one.
+        self._owners = {each.dest: each.file for each in group}
+        self.changes: list[Change] = []
+        self.errors: list[KvraftError] = []
+
+    def add(self, resource: Resource, listing: Listing) -> None:
+        """Render all files of a resource. Raises KvraftError if it is in a group."""
+        with self._noting_errors(resource):
+            values = without_prefix(listing.values, resource.prefix)
+            matches = matching(resource.each, values) if resource.each else []
+            # A store that has just lost its keys must not empty a file, or remove all files.
+            if len(values) < resource.min_keys:
+                raise CallerError(
+                    f"only {len(values)} of at least {resource.min_keys} keys under "
+                    f"{', '.join(resource.store_keys)}: {resource.dest} kept"
+                )
+            if not resource.each:
+                self._stage(resource, resource.dest, render(resource.src, Keys(values)))
+            elif matches or not resource.min_keys:
+                self._add_each(resource, matches, Keys(values))
+            else:
+                raise CallerError(
+                    f"no key matches {resource.each}, and min_keys is set: {resource.dest} kept"
+                )
+
+    def try_each(self, act: Callable[[Change], object], may_fail: bool = False) -> None:
+        """Call `act` with each change, and drop those for which it raises a KvraftError."""
+        changes, self.changes = self.changes, []
+        for each in changes:
+            with self._noting_errors(each.resource, may_fail):
+                act(each)
+                self.changes.append(each)
+
+    def apply(self) -> None:
+        """Raises FileError before any file has been replaced."""
+        for made in self._made:
+            made.update({each.dest for each in self.changes if each.stage})
+        self.try_each(Change.replace, may_fail=True)
+
+    def raise_errors(self) -> None:
+        """Raise all errors as one."""
+        if len(self.errors) > 1:
+            errors = sorted(self.errors, key=lambda each: isinstance(each, KeySkipped))
+            kind = KeySkipped if isinstance(errors[0], KeySkipped) else RunError
+            retry_s = min(filter(None, map(retry_delay_s, errors)), default=None)
+            raise kind("; ".join(map(str, errors[:SHOWN_ERRORS])), retry_s)
+        if self.errors:
+            raise self.errors[0]
+
+    def _add_each(self, resource: Resource, matches: list[str], keys: Keys) -> None:
+        made, guard = MadeFiles(resource.dest), None
+        if matches:
+            # Stage files are named after the pattern, so the next run finds those of a killed
+            # one, whatever keys there are. Spaces would split `{{.src}}` in a shell command.
+            guard = self.enter_context(AtomicFile(NAME_FIELD.sub("{{.name}}", resource.dest)))
+        else:
+            log.warning("%s: no key matches %s", resource.file, resource.each)
+        for key in matches:
+            with self._noting_errors(resource):
+                dest, variables = self._claim(key, resource, made), variables_of(key)
+                data = render(resource.src, keys, variables)
+                self._stage(resource, dest, data, guard, variables["name"])
+        if resource.prune:
+            made.gone = made.old - self._owners.keys()
+            for dest in sorted(made.gone):
+                self.changes.append(Change(resource, dest, [f"{dest} has lost its key"]))
+        self._made.append(made)
+
+    def _claim(self, key: str, resource: Resource, made: MadeFiles) -> str:
+        """Reserve the file of a key, and return its path. Raises KeySkipped."""
+        dest = file_of(key, resource.dest)
+        if dest in self._owners:
+            clash = f"{dest} is already written for {self._owners[dest]}"
+            raise KeySkipped(f"no file for the key {quote(key)}: {clash}, so rename one of them")
+        if dest not in made.old and os.path.lexists(dest):
+            # Retry, since no key changes when the operator moves that file away.
+            raise KeySkipped(f"{dest} kept: it was not made for the key {key}", RETRY_S)
+        self._owners[dest] = f"the key {quote(key)} of {resource.file}"
+        made.new.add(dest)
+        return dest
+
+    def _stage(
+        self,
+        resource: Resource,
+        dest: str,
+        data: bytes,
+        guard: AtomicFile | None = None,
+        name: str = "",
+    ) -> None:
+        with ExitStack() as own:
+            stage = own.enter_context(Stage(dest, self._keep, guard))
+            stage.fill(data, resource.mode, resource.uid, resource.gid)
+            if differences := stage.differences():
+                if guard:
+                    stage.close()
+                self.changes.append(Change(resource, dest, differences, stage, name))
+                self.push(own.pop_all())
+            else:
+                log.debug("Target config %s in sync", dest)
+
+    @contextmanager
+    def _noting_errors(self, resource: Resource, may_fail: bool = False) -> Iterator[None]:
+        """Keep an error in `errors`, and go on with the other files; in a group raise it."""
+        try:
+            yield
+        except KvraftError as error:
+            if resource.reload_group and not (may_fail or isinstance(error, KeySkipped)):
+                raise
+            self.errors.append(error)

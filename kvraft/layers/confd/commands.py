@@ -1,0 +1,155 @@
+"""Runs the shell commands of a resource, check and reload.
+
+Both may name the file with `{{.src}}` and `{{.dest}}`. A check is a template, as in confd. In a
+reload only those two are replaced, so that `docker ps --format '{{.Names}}'` stays as it is.
+
+Each command leads a process group, so that one that takes too long is killed with all that it has
+started. `Commands` does not wait for the end of the output: a service that a command leaves in the
+background may keep it open for ever.
+
+The first process of a container inherits all orphans, and has to collect them, but not the status
+of its own children before `Commands` has read it. So only `Commands` starts any.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import re
+import signal
+import threading
+from typing import IO, TYPE_CHECKING, Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.confd.limits import MAX_OUTPUT_BYTES
+from kvraft.layers.confd.lines import log
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.go.template import Template
+
+if TYPE_CHECKING:
+    import subprocess
+
+SHELL: Final = "/bin/sh"
+FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")
+
+
+class CommandError(CallerError):
+    """A command has failed; the text says how it ended."""
+
+
+class Commands:
+    """Runs commands; any thread may call."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._running: dict[subprocess.Popen[bytes], bool] = {}  # and whether it is a check
+        self._is_init = False
+        self._ended = False
+
+    def check(
+        self, text: str, src: str, dest: str, timeout_s: float | None, name: str = ""
+    ) -> None:
+        """Run a command that changes nothing. Raises CommandError, TemplateError.
+
+        `name` is that of a key of `each`. The whole key is not offered, as it is not shell-safe.
+        """
+        fields = {"src": src, "dest": dest} | ({"name": name} if name else {})
+        self._run(Template.parse("checkcmd", text, {}).render(fields), timeout_s, is_check=True)
+
+    def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
+        """Run a command that changes something; the end of the program leaves it alone."""
+        self._run(FILE_FIELD.sub(lambda _: dest, text), timeout_s, is_check=False)
+
+    def end(self) -> None:
+        """Kill the checks that run, and start no more.
+
+        Reloads still start: the file is in place, so the next run of kvraft-confd would bring none.
+        """
+        with self._lock:
+            self._ended = True
+            for process, is_check in self._running.items():
+                if is_check:
+                    _kill(process)
+
+    def collect_orphans(self) -> None:
+        """Read the status of orphans that have ended, so that the system forgets them."""
+        self._is_init = True
+        how = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        with self._lock, contextlib.suppress(ChildProcessError):
+            own = {process.pid for process in self._running}
+            while (ended := os.waitid(os.P_ALL, 0, how)) and ended.si_pid not in own:
+                os.waitpid(ended.si_pid, 0)
+
+    def _run(self, command: str, timeout_s: float | None, is_check: bool) -> None:
+        import tempfile  # here, since most runs change nothing, and so need no command
+
+        log.debug("Running %s", command)
+        with tempfile.TemporaryFile() as output:
+            process = self._start(command, output, is_check)
+            status = self._wait(process, timeout_s, is_check)
+            said = _tail(output)
+        if said:
+            log.log(logging.DEBUG if status == 0 else logging.ERROR, "%s", quote(said))
+        if status is None:
+            raise CommandError(f"killed after {timeout_s:g} s: {command}")
+        if status:
+            raise CommandError(_describe(status))
+
+    def _start(self, command: str, output: IO[bytes], is_check: bool) -> subprocess.Popen[bytes]:
+        import subprocess
+
+        with self._lock:
+            if self._ended and is_check:
+                raise CommandError("the program ends")
+            process = subprocess.Popen(
+                [SHELL, "-c", command],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+            self._running[process] = is_check
+        return process
+
+    def _wait(
+        self, process: subprocess.Popen[bytes], timeout_s: float | None, is_check: bool
+    ) -> int | None:
+        """The exit status; None if the command has taken too long."""
+        import subprocess
+
+        try:
+            return process.wait(timeout_s)
+        except subprocess.TimeoutExpired:
+            _kill(process)
+            process.wait()
+            return None
+        except BaseException:
+            if is_check:
+                _kill(process)
+            raise
+        finally:
+            with self._lock:
+                del self._running[process]
+            if self._is_init:
+                self.collect_orphans()  # until now `waitid` may have shown this process only
+
+
+def _kill(process: subprocess.Popen[bytes]) -> None:
+    """Kill the whole process group, unless its command has ended."""
+    if process.poll() is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def _tail(output: IO[bytes]) -> str:
+    size = output.seek(0, os.SEEK_END)
+    output.seek(max(0, size - MAX_OUTPUT_BYTES))
+    return output.read().decode(errors="replace")
+
+
+def _describe(status: int) -> str:
+    """How a process has ended, in Go's words."""
+    if status >= 0:
+        return f"exit status {status}"
+    return f"signal: {(signal.strsignal(-status) or str(-status)).lower()}"

@@ -1,0 +1,109 @@
+"""`json` and `jsonArray`: JSON as values of templates, with Go's error messages.
+
+Python's parser accepts the same documents as Go's, but has other messages: a text that it refuses
+is read again to find what Go would complain about. Numbers become floats, as in Go. A Jinja2
+template prints them as Python does, and so gets whole numbers as integers.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable
+from typing import Final
+
+from kvraft.layers.confd.limits import MAX_JSON_DEPTH
+from kvraft.lib.go.gojson import syntax_error
+from kvraft.lib.go.template.signatures import Function, FunctionError, function
+from kvraft.lib.go.template.strings import to_bytes, well_formed
+from kvraft.lib.go.template.values import ANYTHING, MAP, Slice
+
+_NAMES: Final = {
+    dict: "object",
+    list: "array",
+    str: "string",
+    bool: "bool",
+    float: "number",
+    int: "number",
+}
+
+
+def _read_object(text: str, decoder: json.JSONDecoder) -> dict[str, object]:
+    found = _parse(text, decoder)
+    if found is None:
+        return {}
+    if isinstance(found, dict):
+        return found
+    raise _mismatch(found, MAP)
+
+
+def _read_array(text: str, decoder: json.JSONDecoder) -> Slice:
+    found = _parse(text, decoder)
+    if found is None:
+        return Slice(ANYTHING)
+    if isinstance(found, Slice):
+        return found
+    raise _mismatch(found, ANYTHING)
+
+
+def _mismatch(found: object, wanted: str) -> FunctionError:
+    name = next(name for kind, name in _NAMES.items() if isinstance(found, kind))
+    return FunctionError(f"json: cannot unmarshal {name} into Go value of type {wanted}")
+
+
+def _parse(text: str, decoder: json.JSONDecoder) -> object:
+    try:
+        return _value(decoder.decode(text), 0)
+    except RecursionError:
+        raise FunctionError("exceeded max depth") from None
+    except ValueError as error:
+        # Go reads bytes: of a longer character it names the first byte.
+        reason = syntax_error(to_bytes(text).decode("latin-1"))
+        raise FunctionError(reason or str(error)) from None
+
+
+def _value(found: object, depth: int) -> object:
+    """Convert what Python has read to a value of templates."""
+    if isinstance(found, str):
+        return well_formed(found)
+    if isinstance(found, list | dict) and depth == MAX_JSON_DEPTH:
+        raise FunctionError("exceeded max depth")
+    if isinstance(found, list):
+        return Slice(ANYTHING, [_value(item, depth + 1) for item in found])
+    if isinstance(found, dict):
+        return {well_formed(key): _value(item, depth + 1) for key, item in found.items()}
+    return found
+
+
+def _float(digits: str) -> float:
+    number = float(digits)
+    if math.isinf(number):
+        raise FunctionError(f"json: cannot unmarshal number {digits} into Go value of type float64")
+    return number
+
+
+def _refuse(name: str) -> object:
+    """Python would take `NaN` and `Infinity`."""
+    raise ValueError(name)
+
+
+_AS_IN_GO: Final = json.JSONDecoder(parse_float=_float, parse_int=_float, parse_constant=_refuse)
+_AS_WRITTEN: Final = json.JSONDecoder(parse_float=_float, parse_constant=_refuse)
+
+
+@function("(string) (map[string]interface {}, error)")
+def _object(text: str) -> dict[str, object]:
+    return _read_object(text, _AS_IN_GO)
+
+
+@function("(string) ([]interface {}, error)")
+def _array(text: str) -> Slice:
+    return _read_array(text, _AS_IN_GO)
+
+
+FUNCTIONS: Final[dict[str, Function]] = {"json": _object, "jsonArray": _array}
+AS_WRITTEN: Final[dict[str, Callable[[str], object]]] = {
+    "json": lambda text: _read_object(text, _AS_WRITTEN),
+    "jsonArray": lambda text: _read_array(text, _AS_WRITTEN),
+}
+"""The same two for templates that tell whole numbers from others."""

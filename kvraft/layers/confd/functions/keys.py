@@ -1,0 +1,121 @@
+"""The keys that a template sees, and the functions that read them.
+
+`Keys` never changes, so a whole rendering sees the same state. Names are sorted by their bytes, so
+that the keys below a directory are found without a look at all others.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kvraft.layers.confd.functions.strings import base, clean
+from kvraft.lib.go.globs import PatternError, literal_start, translate
+from kvraft.lib.go.template.signatures import Function, FunctionError, function
+from kvraft.lib.go.template.strings import to_bytes, to_text
+from kvraft.lib.go.template.values import STRINGS, Slice, Struct
+
+PAIRS: Final = "[]memkv.KVPair"
+_SORTED_PAIRS: Final = "memkv.KVPairs"
+_AFTER_SLASH: Final = b"0"  # the next byte: all names that begin with `x/` come before `x0`
+
+
+@dataclass(frozen=True, slots=True)
+class Pair(Struct):
+    """A key and its value: `{{.Key}}` and `{{.Value}}`."""
+
+    type_name = "memkv.KVPair"
+    key: str
+    value: str
+
+    def fields(self) -> dict[str, object]:
+        return {"Key": self.key, "Value": self.value}
+
+
+class Keys:
+    """All keys with their values, without directories."""
+
+    def __init__(self, values: Mapping[str, str]) -> None:
+        self._values = dict(values)
+        self._names = sorted(map(to_bytes, self._values))
+
+    def exists(self, key: str) -> bool:
+        return key in self._values
+
+    def get(self, key: str) -> Pair:
+        return Pair(key, self.value(key))
+
+    def value(self, key: str, *defaults: str) -> str:
+        """The value of a key, or the first default if it is missing."""
+        if key in self._values:
+            return self._values[key]
+        if not defaults:
+            raise FunctionError(f"key does not exist: {key}")
+        return defaults[0]
+
+    def matching(self, pattern: str) -> Slice:
+        return Slice(_SORTED_PAIRS, self._matching(pattern), PAIRS)
+
+    def matching_values(self, pattern: str) -> Slice:
+        """The sorted values of these pairs."""
+        return _in_order(pair.value for pair in self._matching(pattern))
+
+    def children(self, directory: str) -> Slice:
+        """The names right below a directory; for a key its own name."""
+        names = {name for name, _ in self._below(directory)}
+        if directory in self._values:
+            names.add(base(directory))
+        return _in_order(names)
+
+    def directories(self, directory: str) -> Slice:
+        """The names of the directories right below a directory."""
+        names = {name for name, is_directory in self._below(directory) if is_directory}
+        return _in_order(names)
+
+    def _matching(self, pattern: str) -> Iterator[Pair]:
+        try:
+            fits = translate(pattern).fullmatch
+        except PatternError as error:
+            raise FunctionError(str(error)) from None
+        start = to_bytes(literal_start(pattern))
+        for position in range(bisect_left(self._names, start), len(self._names)):
+            name = self._names[position]
+            if not name.startswith(start):
+                break
+            if fits(key := to_text(name)):
+                yield Pair(key, self._values[key])
+
+    def _below(self, directory: str) -> Iterator[tuple[str, bool]]:
+        """The names right below a directory, each with whether it is a directory itself.
+
+        Below the root only keys: confd has always listed it so, and templates may rely on it.
+        """
+        path = clean(directory)
+        start = to_bytes(path if path == "/" else path + "/")
+        position = bisect_left(self._names, start)
+        while position < len(self._names) and self._names[position].startswith(start):
+            name, slash, _ = self._names[position][len(start) :].partition(b"/")
+            if not slash or path != "/":
+                yield to_text(name), bool(slash)
+            position += 1
+            if slash:
+                position = bisect_left(self._names, start + name + _AFTER_SLASH, position)
+
+
+def _in_order(texts: Iterable[str]) -> Slice:
+    ordered = sorted(texts, key=to_bytes)
+    return Slice(STRINGS, ordered)
+
+
+def functions(keys: Keys) -> dict[str, Function]:
+    return {
+        "exists": function("(string) bool")(keys.exists),
+        "get": function("(string) (memkv.KVPair, error)")(keys.get),
+        "gets": function("(string) (memkv.KVPairs, error)")(keys.matching),
+        "getv": function("(string, ...string) (string, error)")(keys.value),
+        "getvs": function("(string) ([]string, error)")(keys.matching_values),
+        "ls": function("(string) []string")(keys.children),
+        "lsdir": function("(string) []string")(keys.directories),
+    }

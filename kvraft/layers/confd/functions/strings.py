@@ -1,0 +1,129 @@
+"""Functions over strings, paths and base64."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from base64 import b64decode, b64encode
+from typing import Final
+
+from kvraft.lib.go.template.signatures import Function, FunctionError, function
+from kvraft.lib.go.template.strings import to_bytes, to_text, well_formed
+from kvraft.lib.go.template.values import STRINGS, Slice
+
+_LINE_ENDS: Final = b"\r\n"
+_BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
+_DIGIT: Final = re.compile(rb"[A-Za-z0-9+/]")
+_GROUP: Final = 4  # digits that make three bytes
+_PADDING: Final = b"="
+
+
+def clean(path: str) -> str:
+    """The shortest equivalent path; `.` for an empty one."""
+    shortest = posixpath.normpath(path)
+    # two slashes in front have a special meaning in POSIX, but not in Go
+    return "/" + shortest.lstrip("/") if path.startswith("/") else shortest
+
+
+def base(path: str) -> str:
+    if not path:
+        return "."
+    return path.rstrip("/").rpartition("/")[2] or "/"
+
+
+def directory(path: str) -> str:
+    return clean(path[: path.rfind("/") + 1])
+
+
+@function("(string, string) []string")
+def _split(text: str, separator: str) -> Slice:
+    return Slice(STRINGS, text.split(separator) if separator else text)
+
+
+@function("([]string, string) string")
+def _join(items: list[str], separator: str) -> str:
+    return separator.join(items)
+
+
+@function("(string) string")
+def _to_upper(text: str) -> str:
+    return text.upper() if text.isascii() else "".join(map(_upper, well_formed(text)))
+
+
+@function("(string) string")
+def _to_lower(text: str) -> str:
+    return text.lower() if text.isascii() else "".join(c.lower()[0] for c in well_formed(text))
+
+
+def _upper(each: str) -> str:
+    """Go gives one character for one. Where Python gives several, its title case may be one."""
+    return next((upper for upper in (each.upper(), each.title()) if len(upper) == 1), each)
+
+
+@function("(string, string) bool")
+def _contains(text: str, part: str) -> bool:
+    return part in text
+
+
+@function("(string, string, string, int) string")
+def _replace(text: str, old: str, new: str, count: int) -> str:
+    return text.replace(old, new, max(count, -1))
+
+
+@function("(string, string) string")
+def _trim_suffix(text: str, suffix: str) -> str:
+    return text.removesuffix(suffix)
+
+
+@function("(string) string")
+def _encode(text: str) -> str:
+    return b64encode(to_bytes(text)).decode()
+
+
+@function("(string) (string, error)")
+def _decode(text: str) -> str:
+    data = to_bytes(text)
+    bare = data.translate(None, _LINE_ENDS)
+    if _BASE64.fullmatch(bare) is None:
+        raise FunctionError(f"illegal base64 data at input byte {_fault(data)}")
+    return to_text(b64decode(bare))
+
+
+def _fault(data: bytes) -> int:
+    """The position at which Go reports an error in wrong base64."""
+    filled = position = 0
+    while (position := _next(data, position)) < len(data):
+        if not _DIGIT.match(data, position):
+            break
+        filled = (filled + 1) % _GROUP
+        position += 1
+    else:
+        return len(data) - filled
+    if data[position : position + 1] != _PADDING or filled < _GROUP // 2:
+        return position
+    after = _next(data, position + 1)
+    if filled == _GROUP - 1 or after == len(data):
+        return after
+    return _next(data, after + 1) if data[after : after + 1] == _PADDING else after - 1
+
+
+def _next(data: bytes, position: int) -> int:
+    """The first position from `position` on that is no line end."""
+    while position < len(data) and data[position] in _LINE_ENDS:
+        position += 1
+    return position
+
+
+FUNCTIONS: Final[dict[str, Function]] = {
+    "base": function("(string) string")(base),
+    "base64Decode": _decode,
+    "base64Encode": _encode,
+    "contains": _contains,
+    "dir": function("(string) string")(directory),
+    "join": _join,
+    "replace": _replace,
+    "split": _split,
+    "toLower": _to_lower,
+    "toUpper": _to_upper,
+    "trimSuffix": _trim_suffix,
+}

@@ -1,0 +1,263 @@
+"""`kvraft-confd`: the process, from its settings to its end.
+
+It makes all files once, at intervals, or with `-watch` whenever keys change. A resource that cannot
+be used, or whose file cannot be made, stops no other group; `-onetime` then ends with exit code 1.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from kvraft.errors import CallerError, KvraftError
+from kvraft.layers.confd import lines, settings, toml
+from kvraft.layers.confd.backends.listing import Backend
+from kvraft.layers.confd.child import Child
+from kvraft.layers.confd.commands import Commands
+from kvraft.layers.confd.errors import KeySkipped
+from kvraft.layers.confd.limits import RETRY_S
+from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, grouped, load
+from kvraft.layers.confd.settings import ConfdSettings
+from kvraft.layers.confd.update import Lock, RunSettings, Updater, read
+from kvraft.lib.program.flags import Exit
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+    from kvraft.client.client import Client
+
+_WOULD_CHANGE: Final = 2
+_SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
+
+
+class _Signalled(BaseException):
+    """A signal asks the process to end."""
+
+    def __init__(self, number: signal.Signals) -> None:
+        super().__init__(number)
+        self.number = number
+
+
+def main(argv: Sequence[str] | None = None) -> NoReturn:
+    given = settings.parse(sys.argv[1:] if argv is None else argv, os.environ, toml.load)
+    if isinstance(given, Exit):
+        given.exit()
+    lines.configure(given.log_level)
+    for remark in given.remarks:
+        log.warning("%s", remark)
+    child = Child(given.exec, given.exec_signal, given.exec_kill_after) if given.exec else None
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, a failed check seems to pass
+    for number in _SIGNAL_NAMES:
+        signal.signal(number, _signalled)
+    pause = _Pause()
+    try:
+        status = _run(given, pause, child)
+        if child:
+            from kvraft.lib.program.supervisor import exit_as
+
+            sys.stdout.flush()
+            exit_as(status)
+        sys.exit(status)
+    except KvraftError as error:
+        log.critical("%s", error)
+        sys.exit(1)
+    except _Signalled as asked:
+        if given.onetime or given.explain:
+            from kvraft.lib.program.process import die_by  # the parent has to see how it ended
+
+            die_by(asked.number)
+        log.info("Captured %s. Exiting...", _SIGNAL_NAMES[asked.number])
+        _exit_at_once(0)
+
+
+def _exit_at_once(status: int) -> NoReturn:
+    """End at once: threads that look up a name cannot be ended, and have nothing to lose."""
+    sys.stdout.flush()
+    os._exit(status)
+
+
+def _signalled(number: int, _frame: FrameType | None) -> None:
+    signal.signal(number, signal.SIG_DFL)  # a second one ends the process at once
+    raise _Signalled(signal.Signals(number))
+
+
+class _Pause:
+    """Waits for time to pass; a signal ends the wait, whichever thread it has interrupted.
+
+    While a thread starts a command, a signal may interrupt that thread only. Python runs handlers
+    when the main thread goes on; without the pipe that would be after the wait.
+    """
+
+    def __init__(self) -> None:
+        self._wakeups, signal_writer = os.pipe()
+        os.set_blocking(signal_writer, False)
+        signal.set_wakeup_fd(signal_writer, warn_on_full_buffer=False)
+
+    def __call__(self, seconds: float | None = None) -> None:
+        if select.select([self._wakeups], [], [], seconds)[0]:
+            raise _Signalled(signal.Signals(self.next_signal()))
+
+    def next_signal(self) -> int:
+        return os.read(self._wakeups, 1)[0]
+
+
+def _run(given: ConfdSettings, pause: _Pause, child: Child | None) -> int:
+    log.info("Backend set to %s", given.backend)
+    log.info("Starting confd")
+    backend, lock = open_backend(given, os.environ)
+    commands = Commands()
+    try:
+        if given.explain:
+            return _explain(given, backend)
+        show = _show if given.diff else None
+        run_settings = RunSettings(given.noop, given.sync_only, given.keep_stage_file, show, child)
+        updater = Updater(backend, lock, commands, run_settings)
+        if given.onetime:
+            return _once(given, backend, updater)
+        if child:
+            while _run_each(given, backend, updater):
+                pause(RETRY_S)
+            return _watch(
+                given, backend, updater, commands, lambda: child.run(pause.next_signal, commands)
+            )
+        if given.watch:
+            return _watch(given, backend, updater, commands, pause)
+        while True:
+            _run_each(given, backend, updater)
+            pause(given.interval)
+    finally:
+        commands.end()
+        backend.close()
+
+
+def _once(given: ConfdSettings, backend: Backend, updater: Updater) -> int:
+    error = _run_each(given, backend, updater)
+    if error is not None:
+        raise error
+    return _WOULD_CHANGE if given.exit_code and updater.changes else 0
+
+
+def _run_each(given: ConfdSettings, backend: Backend, updater: Updater) -> KvraftError | None:
+    """Run each group once; returns the last error."""
+    groups, last = _groups(given)
+    for group in groups:
+        try:
+            updater.make(group, read(backend, group)[0])
+        except KvraftError as error:
+            log.error("%s", error)
+            if given.onetime or not isinstance(error, KeySkipped):
+                last = error
+    return last
+
+
+def _watch(
+    given: ConfdSettings,
+    backend: Backend,
+    updater: Updater,
+    commands: Commands,
+    wait_for_end: Callable[[], int | None],
+) -> int:
+    from kvraft.layers.confd.watcher import Watcher
+
+    groups, error = _groups(given)
+    if not groups:
+        return 1 if error or given.exec else 0
+    watching = Watcher(backend, updater, groups)
+    watching.start()
+    try:
+        return wait_for_end() or 0
+    finally:
+        commands.end()
+        watching.end()
+
+
+def _groups(given: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
+    """The groups of all usable resources, and the last error of the others."""
+    if not os.path.isdir(given.confdir):
+        log.warning("Cannot load template resources: confdir '%s' does not exist", given.confdir)
+        return [], None
+    try:
+        paths = find(given.confdir)
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
+        raise CallerError(f"stat {error.filename}: {reason}") from None
+    if not paths:
+        log.warning("Found no templates")
+    found: list[Resource] = []
+    patterns: dict[str, str] = {}
+    last = None
+    for path in paths:
+        log.debug("Loading template resource from %s", path)
+        try:
+            resource = load(path, given.confdir, given.prefix)
+            # Two resources with one pattern would remove each other's files.
+            if resource.each:
+                other = patterns.setdefault(os.path.realpath(resource.dest), path)
+                if other != path:
+                    raise ResourceError(f"{path} and {other} have the same dest: change one")
+            found.append(resource)
+        except ResourceError as error:
+            log.error("%s", error)
+            last = error
+    return grouped(found), last
+
+
+def _explain(given: ConfdSettings, backend: Backend) -> int:
+    from kvraft.layers.confd.preview import explain
+
+    text, is_complete = explain(load(given.explain, given.confdir, given.prefix), backend)
+    sys.stdout.write(text)
+    return 0 if is_complete else 1
+
+
+def _show(present: str, new: str) -> None:
+    from kvraft.layers.confd.preview import difference
+
+    sys.stdout.write(difference(present, new))
+
+
+def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Backend, Lock | None]:
+    """The backend that the settings ask for, and its locks if it has any. Raises CallerError."""
+    if given.backend == "env":
+        from kvraft.layers.confd.backends.environment import Environment
+
+        return Environment(environ), None
+    if given.backend == "file":
+        from kvraft.layers.confd.backends.documents import Documents
+
+        log.info("Backend source(s) set to %s", ", ".join(given.file))
+        return Documents(given.file, given.filter), None
+    from kvraft.layers.confd.backends.store import Store
+
+    nodes = _members(given) if given.srv_record else given.node
+    log.info("Backend source(s) set to %s", ", ".join(nodes))
+    plain = not (given.username or given.client_ca_keys or given.client_cert)
+    store = Store(nodes, lambda: _client(given, nodes), plain)
+    return store, store.lock
+
+
+def _members(given: ConfdSettings) -> tuple[str, ...]:
+    """The URLs that the DNS has for the store's members."""
+    from kvraft.lib.net.services import ServicesUnknown, look_up
+
+    try:
+        found = look_up(given.srv_record)
+    except ServicesUnknown as error:
+        raise CallerError(f"Cannot get nodes from SRV records {error}") from None
+    return tuple(f"{given.scheme}://{one.host}:{one.port}" for one in found)
+
+
+def _client(given: ConfdSettings, nodes: tuple[str, ...]) -> Client:
+    from kvraft.client.from_settings import StoreAccess  # loads the client library, see `Store`
+
+    files = given.client_ca_keys, given.client_cert, given.client_key
+    return StoreAccess(nodes, *files, given.username, given.password).client()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,95 @@
+"""What `-diff` and `-explain` print."""
+
+from __future__ import annotations
+
+import difflib
+import posixpath
+import re
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from kvraft.client.errors import KeyNotFound
+from kvraft.errors import KvraftError
+from kvraft.layers.confd.backends.listing import Backend, without_prefix
+from kvraft.layers.confd.each import file_of, matching, variables_of
+from kvraft.layers.confd.functions.keys import Keys
+from kvraft.layers.confd.renderer import render
+from kvraft.layers.confd.resource import Resource
+from kvraft.lib.go.quoting import visible
+
+_MISSING_KEY: Final = re.compile(r"key does not exist: (.*)")
+_NO_END: Final = "\n\\ No newline at end of file\n"
+
+
+def difference(present: str, new: str) -> str:
+    """A unified difference between the file `present`, which may not exist, and `new`."""
+    lines = difflib.unified_diff(_lines(present), _lines(new), present, f"{present} (new)")
+    return visible("".join(line if line.endswith("\n") else line + _NO_END for line in lines))
+
+
+def _lines(path: str) -> list[str]:
+    try:
+        with open(path, encoding="utf-8", errors="replace", newline="") as file:
+            return file.read().splitlines(keepends=True)
+    except FileNotFoundError:
+        return []
+
+
+def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
+    """The keys that the template sees and lacks; and whether it can be rendered."""
+    values: dict[str, str] = {}
+    text = [f"{resource.file}: {resource.src} makes {resource.dest}\n"]
+    complete = True
+    for key in resource.store_keys:
+        try:
+            values |= backend.read([key]).values
+        except KeyNotFound as error:
+            complete = complete and resource.may_lack(key)
+            text.append(f"  {error}{_hint(key, _neighbours(key, backend))}\n")
+    seen = without_prefix(values, resource.prefix)
+    text += [f"  {key}\n" for key in sorted(seen)]
+    if complete:
+        problem = _problem(resource, seen)
+        complete = not problem
+        text.append(problem)
+    return visible("".join(text)), complete
+
+
+def _problem(resource: Resource, values: Mapping[str, str]) -> str:
+    """Why the template cannot be rendered with these keys; empty if it can."""
+    try:
+        keys = Keys(values)
+        if resource.each:
+            for key in matching(resource.each, values):
+                file_of(key, resource.dest)
+                render(resource.src, keys, variables_of(key))
+        else:
+            render(resource.src, keys)
+    except KvraftError as error:
+        missing = _MISSING_KEY.search(str(error))
+        return f"  {error}{_hint(missing[1], values) if missing else ''}\n"
+    return ""
+
+
+def _neighbours(key: str, backend: Backend) -> list[str]:
+    """The names in the nearest directory above a missing key that exists."""
+    while key != "/":
+        key = posixpath.dirname(key)
+        try:
+            below = backend.read([key]).values
+        except KeyNotFound:
+            continue
+        # The missing key may also be a misspelt directory.
+        return [name for path in below for name in _ancestry(path)]
+    return []
+
+
+def _ancestry(path: str) -> Iterable[str]:
+    while path != "/":
+        yield path
+        path = posixpath.dirname(path)
+
+
+def _hint(missing: str, names: Iterable[str]) -> str:
+    near = difflib.get_close_matches(missing, set(names), n=1)
+    return f": is it {near[0]}?" if near else ""

@@ -1,0 +1,148 @@
+"""Renders a template with the keys that it sees.
+
+Templates whose names end with `.j2` are written in Jinja2, and have confd's functions, too:
+
+    {% for pair in gets("/upstream/*") %}
+    server {{ pair.value }};
+    {% endfor %}
+
+In them an unknown name is an error, not an empty text, and the last line keeps its end. They run in
+a sandbox: a template cannot reach the program around it.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import posixpath
+import socket
+import time
+import traceback
+from collections.abc import Mapping
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.confd.functions import arithmetic, jsontext, keys, lists, strings, surroundings
+from kvraft.layers.confd.functions.keys import Keys
+from kvraft.layers.confd.functions.surroundings import Service, Surroundings
+from kvraft.layers.confd.functions.times import Moment
+from kvraft.layers.confd.lines import log
+from kvraft.lib.go.template import Template, TemplateError
+from kvraft.lib.go.template.signatures import Function
+from kvraft.lib.go.template.strings import to_bytes, to_text
+from kvraft.lib.program.optionaldeps import need
+
+_JINJA_ENDING: Final = ".j2"
+_JINJA_SOURCE: Final = "<template>"  # what Jinja2 calls the file of a text
+
+
+class RenderingError(CallerError):
+    """A template cannot be read or rendered."""
+
+
+def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> bytes:
+    """Render the template in this file; `names` are variables beside the keys.
+
+    Raises RenderingError, TemplateError. Blocks while it looks up names, if the template does.
+    """
+    try:
+        with open(path, "rb") as file:
+            data = file.read()
+    except FileNotFoundError:
+        raise RenderingError(f"Missing template: {path}") from None
+    except OSError as error:
+        raise RenderingError(f"Unable to process template {path}, {error.strerror}") from None
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in data[:4]:
+        # Copied as it stands, it would replace a file that works.
+        reason = "it is saved as UTF-16; save it as UTF-8"
+        raise RenderingError(f"Unable to process template {path}, {reason}")
+    text = to_text(data.removeprefix(codecs.BOM_UTF8))
+    if path.endswith(_JINJA_ENDING):
+        return to_bytes(render_jinja(path, text, seen, names))
+    try:
+        template = Template.parse(posixpath.basename(path), text, functions(seen, Machine()))
+    except TemplateError as error:
+        raise RenderingError(f"Unable to process template {path}, {error}") from None
+    return to_bytes(template.render(names))
+
+
+def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | None = None) -> str:
+    """Render a text of Jinja2, which may include other templates of its folder.
+
+    Raises RenderingError, which names the line.
+    """
+    folder, name = posixpath.split(path)
+    jinja2, sandbox = need("jinja2", name), need("jinja2.sandbox", name)
+    environment = sandbox.ImmutableSandboxedEnvironment(
+        loader=jinja2.FileSystemLoader(folder, encoding="utf-8-sig"),
+        undefined=jinja2.StrictUndefined,
+        keep_trailing_newline=True,
+    )
+    known = functions(seen, Machine())
+    environment.globals |= {called: function.call for called, function in known.items()}
+    environment.globals |= jsontext.AS_WRITTEN
+    try:
+        return str(environment.from_string(text).render(names or {}))
+    except jinja2.TemplateSyntaxError as error:
+        raise RenderingError(f"template: {name}:{error.lineno}: {error.message}") from None
+    except UnicodeDecodeError as error:
+        reason = "a template that it includes is not UTF-8; save it in that encoding"
+        raise RenderingError(f"template: {name}:{_line(error)}: {reason}") from None
+    except Exception as error:  # a template may do anything wrong that a program may
+        raise RenderingError(f"template: {name}:{_line(error)}: {error}") from None
+
+
+def _line(error: Exception) -> int:
+    """The line of the template that raised this."""
+    frames = traceback.extract_tb(error.__traceback__)
+    return next((frame.lineno or 0 for frame in frames[::-1] if frame.filename == _JINJA_SOURCE), 0)
+
+
+def functions(seen: Keys, around: Surroundings) -> dict[str, Function]:
+    """The functions of confd, without those that every template has.
+
+    `cget` and the other functions for encrypted values are missing: confd has them only with a
+    keyring, and nothing here reads one.
+    """
+    return {
+        **arithmetic.FUNCTIONS,
+        **jsontext.FUNCTIONS,
+        **lists.FUNCTIONS,
+        **strings.FUNCTIONS,
+        **keys.functions(seen),
+        **surroundings.functions(around),
+    }
+
+
+class Machine:
+    """The real `Surroundings`. Look-ups block until there is an answer."""
+
+    def now(self) -> Moment:
+        time_ns = time.time_ns()
+        here = time.localtime(time_ns // 1_000_000_000)
+        return Moment(time_ns, here.tm_gmtoff, here.tm_zone, time.monotonic_ns())
+
+    def variable(self, name: str) -> str:
+        return os.environ.get(name, "")
+
+    def file_exists(self, path: str) -> bool:
+        return os.path.exists(path)
+
+    def addresses(self, name: str) -> list[str]:
+        try:
+            found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError):
+            return []
+        return list({str(address[0]) for *_, address in found})
+
+    def services(self, service: str, protocol: str, name: str) -> list[Service]:
+        # takes longer to load than most templates take to render, and few ask for services
+        from kvraft.lib.net.services import ServicesUnknown, look_up
+
+        try:
+            found = look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)
+        except ServicesUnknown as error:
+            if not error.missing:  # as in confd the template goes on, but operators have to know
+                log.warning("%s", error)
+            return []
+        return [Service(*each) for each in found]

@@ -1,0 +1,245 @@
+"""Template resources: which keys make which file, and what to do when it changes.
+
+Pure, except `find` and `load`. There are a few more settings than in confd, all off by default.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from kvraft.client.tree import is_within
+from kvraft.errors import CallerError
+from kvraft.layers.confd import toml
+from kvraft.layers.confd.commands import FILE_FIELD
+from kvraft.layers.confd.each import NAME_FIELD
+from kvraft.layers.confd.functions.strings import clean
+from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.toml import Table, TomlError
+from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.go.globs import PatternError, literal_start, translate
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.program.flags import FlagValueError, read_unsigned
+
+ENDING: Final = "toml"  # confd takes names without a dot before it, too
+PERMISSIONS: Final = 0o777
+# Names that people write by mistake, and the settings that they mean.
+_MEANT: Final = {
+    **dict.fromkeys(("owner", "user"), "uid, which takes a number"),
+    "group": "gid, which takes a number, or reload_group",
+    **dict.fromkeys(("source", "template"), "src"),
+    **dict.fromkeys(("destination", "target"), "dest"),
+    **dict.fromkeys(("permissions", "perms"), "mode"),
+}
+_MODE_BITS: Final = 32
+
+
+class ResourceError(CallerError):
+    """One resource cannot be used; the others can."""
+
+
+class Resource(NamedTuple):
+    """How to make one file, or one for `each` key.
+
+    Without `uid`, `gid` or `mode`, the new file takes them from the present one, or the defaults.
+    """
+
+    file: str
+    src: str
+    dest: str
+    prefix: str
+    keys: tuple[str, ...]
+    mode: int | None = None
+    uid: int | None = None
+    gid: int | None = None
+    check_cmd: str = ""
+    reload_cmd: str = ""
+    min_keys: int = 0
+    check_timeout_s: float | None = None
+    reload_timeout_s: float | None = None
+    reload_retry_s: float | None = None
+    reload_lock: str = ""
+    reload_group: str = ""
+    debounce_s: float | None = None
+    each: str = ""
+    prune: bool = False
+
+    @property
+    def reload_settings(self) -> tuple[object, ...]:
+        """The settings that all resources of a group must share."""
+        times = self.reload_timeout_s, self.reload_retry_s, self.debounce_s
+        return self.reload_cmd, self.reload_lock, *times
+
+    @property
+    def store_keys(self) -> tuple[str, ...]:
+        """The keys with the prefix, as the store knows them; with `each`, its directory too."""
+        keys = (*self.keys, self._directory) if self.each else self.keys
+        return tuple(dict.fromkeys(map(self._in_store, keys)))
+
+    def may_lack(self, store_key: str) -> bool:
+        """Whether the key may be missing: the directory of `each`, a key in it, or a parent."""
+        directory = self._in_store(self._directory)
+        is_related = is_within(store_key, directory) or is_within(directory, store_key)
+        return bool(self.each) and is_related
+
+    @property
+    def _directory(self) -> str:
+        return posixpath.dirname(literal_start(self.each))
+
+    def _in_store(self, key: str) -> str:
+        return clean(f"{self.prefix}/{key}")
+
+
+Group = tuple[Resource, ...]
+"""The resources of a `reload_group`, whose files change together; or a single one without."""
+
+
+def grouped(resources: Iterable[Resource]) -> list[Group]:
+    """The groups in the order of their first resources."""
+    found: dict[str | int, Group] = {}
+    for each in resources:
+        group = each.reload_group or len(found)
+        found[group] = (*found.get(group, ()), each)
+    return list(found.values())
+
+
+def check_group(group: Group) -> None:
+    for each in group:
+        if each.reload_settings != group[0].reload_settings:
+            raise ResourceError(
+                f"{group[0].file} and {each.file} are in the reload_group {each.reload_group}: "
+                "give both the same debounce, reload_cmd and other settings of the reload"
+            )
+
+
+def find(confdir: str) -> list[str]:
+    """The paths of all resource files, sorted. Raises OSError."""
+    top = posixpath.join(confdir, "conf.d")
+    os.stat(top)
+    return sorted(
+        posixpath.join(directory, name)
+        for directory, _, names in os.walk(top)
+        for name in names
+        if name.endswith(ENDING)
+    )
+
+
+def load(path: str, confdir: str, prefix: str) -> Resource:
+    """Read one file; `prefix` replaces its own if it is not empty. Raises ResourceError."""
+    try:
+        document = toml.load(path)
+        resource = build(path, document, posixpath.join(confdir, "templates"), prefix)
+    except TomlError as error:
+        raise ResourceError(f"Cannot process template resource {path} - {error}") from None
+    except OSError as error:
+        reason = error.strerror or error
+        raise ResourceError(f"Cannot process template resource {path} - {reason}") from None
+    table = document.table("template")
+    for name in document.unasked():
+        reason = "ignored; a file has one resource, and all of it stands below [template]"
+        log.warning("%s: %s", path, document.error(name, reason))
+    for text in table.ignored(_MEANT):
+        log.warning("%s: %s", path, text)
+    mode = table.string("mode")
+    if resource.mode is not None and not mode.startswith("0"):
+        log.warning(
+            '%s: mode = "%s" is a decimal number, and means %04o; did you mean "0%s"?',
+            *(path, mode, resource.mode, mode),
+        )
+    return resource
+
+
+def build(path: str, document: Table, templates: str, prefix: str = "") -> Resource:
+    """The resource that a document describes. Raises TomlError."""
+    table = document.table("template")
+    src = table.string("src")
+    if not src:
+        hint = "" if "template" in document else ": there is no [template] table"
+        raise TomlError(f"empty src template{hint}")
+    if not table.string("dest"):
+        raise TomlError("empty dest: say which file is to be written")
+    pattern = _each(table)
+    if (pattern or table.string("reload_group")) and FILE_FIELD.search(table.string("reload_cmd")):
+        raise table.error("reload_cmd", "it runs once for many files: leave out {{.dest}}")
+    return Resource(
+        file=path,
+        src=clean(f"{templates}/{src}"),
+        dest=table.string("dest"),
+        prefix=clean("/" + (prefix or table.string("prefix"))),
+        keys=table.strings("keys"),
+        mode=_mode(table),
+        uid=_owner_id(table, "uid"),
+        gid=_owner_id(table, "gid"),
+        check_cmd=table.string("check_cmd"),
+        reload_cmd=table.string("reload_cmd"),
+        min_keys=table.integer("min_keys", 0),
+        check_timeout_s=_duration_s(table, "check_cmd_timeout"),
+        reload_timeout_s=_duration_s(table, "reload_cmd_timeout"),
+        reload_retry_s=_duration_s(table, "reload_retry"),
+        reload_lock=_lock(table),
+        reload_group=table.string("reload_group"),
+        debounce_s=_duration_s(table, "debounce"),
+        each=pattern,
+        prune=table.boolean("prune"),
+    )
+
+
+def _each(table: Table) -> str:
+    """The pattern of `each`; empty if there is only one file."""
+    text = table.string("each")
+    directory, name = posixpath.split(table.string("dest"))
+    if text and NAME_FIELD.search(directory):
+        raise table.error("dest", "{{.name}} is allowed in the file name, but not in a directory")
+    if bool(text) != bool(NAME_FIELD.search(name)):
+        example = "/etc/nginx/conf.d/{{.name}}.conf"
+        raise table.error("dest", f'with each, and only then, it is like "{example}"')
+    if table.boolean("prune") and not text:
+        raise table.error("prune", "it removes files that were made with each")
+    try:
+        translate(text)
+    except PatternError as error:
+        raise table.error("each", f"{quote(text)}: {error}") from None
+    return clean("/" + text) if text else ""
+
+
+def _mode(table: Table) -> int | None:
+    """The permissions, in Go's syntax for numbers: without a leading 0 they are decimal."""
+    text = table.string("mode")
+    if not text:
+        return None
+    parsing = f"strconv.ParseUint: parsing {quote(text)}"
+    try:
+        number = read_unsigned(text)
+    except FlagValueError as error:
+        reason = "invalid syntax" if str(error) == "parse error" else error
+        raise table.error("mode", f"{parsing}: {reason}") from None
+    if number >> _MODE_BITS:
+        raise table.error("mode", f"{parsing}: value out of range")
+    return number & PERMISSIONS
+
+
+def _owner_id(table: Table, name: str) -> int | None:
+    number = table.integer(name, -1)
+    return None if number < 0 else number
+
+
+def _duration_s(table: Table, name: str) -> float | None:
+    text = table.duration(name)
+    if not text:
+        return None
+    try:
+        seconds = parse_seconds(text)
+    except ValueError as error:
+        raise table.error(name, f"{quote(text)}: {error}") from None
+    if not seconds:
+        raise table.error(name, f"{quote(text)}: must be above zero; omit it to turn it off")
+    return seconds
+
+
+def _lock(table: Table) -> str:
+    text = table.string("reload_lock")
+    if text and not posixpath.basename(clean("/" + text)):
+        raise table.error("reload_lock", f'{quote(text)} is no key, such as "/locks/nginx"')
+    return clean("/" + text) if text else ""

@@ -1,0 +1,248 @@
+"""The settings of `kvraft-confd`: confd's flags, its settings file and variables, and a few more.
+
+A flag beats the file, and the file beats a variable. (confd's own documentation says so; in the
+program the file beat the flags.) Pure: words, variables and the settings file in, settings or an
+exit out; that file is read by the function that is handed in.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from kvraft import __version__
+from kvraft.client.requests import url_list
+from kvraft.layers.confd.lines import LEVELS
+from kvraft.layers.confd.toml import Table, TomlError
+from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.program.flags import (
+    Exit,
+    Flag,
+    FlagSet,
+    FlagSyntaxError,
+    FlagValueError,
+    HelpWanted,
+    flags_of,
+    read_time,
+    refuse,
+)
+from kvraft.lib.program.limits import GRACE_S
+
+BACKENDS: Final = ("etcd", "env", "file")
+DEFAULT_NODE: Final = "http://127.0.0.1:4001"
+_SYNTAX_STATUS: Final = 2
+
+USAGE: Final = """\
+Usage: kvraft-confd [OPTION]...
+Writes configuration files from templates and the keys of a store, and reloads what reads them.
+
+  kvraft-confd -onetime -node http://127.0.0.1:2379             write all files once
+  kvraft-confd -watch -node http://127.0.0.1:2379               and again whenever keys change
+  kvraft-confd -onetime -noop -diff -node http://10.0.0.1:2379  show what would change
+
+Where the keys are
+  -backend etcd|env|file    a store, variables, or YAML files (default etcd)
+  -node URL[,URL ...]       members of the store; may be repeated (default http://127.0.0.1:4001)
+  -srv-domain, -srv-record, -scheme    look the members up in the DNS instead
+  -client-cert, -client-key, -client-ca-keys FILE    for https
+  -basic-auth, -username, -password    if the store wants them
+  -file PATH                a file or folder for -backend file; may be repeated
+  -filter PATTERN           which files of a folder (default *)
+  -prefix KEY               replaces the prefix of every template resource
+When
+  -onetime                  once, then end; status 1 if a file could not be made
+  -watch                    whenever a key changes
+  -interval DURATION        else render at this interval (default 600s)
+How
+  -confdir DIR              where conf.d and templates are (default /etc/confd)
+  -config-file FILE         more settings, in TOML (default /etc/confd/confd.toml)
+  -noop                     change no file, run no command
+  -sync-only                write files, but run no check_cmd and reload_cmd
+  -keep-stage-file          leave the rendered file beside its destination
+  -log-level LEVEL          panic, fatal, error, warn, info or debug (default info)
+  -version, -help
+Not in confd:
+  -diff                     with -noop: print what would change
+  -exit-code                with -onetime -noop: status 2 if something would change
+  -explain FILE             show the keys that the template of this resource sees
+  -exec COMMAND             with -watch: start this once all files are made, and end with it
+  -exec-signal SIGNAL       what it gets whenever files have changed, such as HUP
+  -exec-kill-after DURATION time from SIGTERM to SIGKILL for its processes (default: 10s)
+"""
+
+
+class ConfdSettings(NamedTuple):
+    """The flags, by their names."""
+
+    remarks: tuple[str, ...]
+    """What the log should say about the settings file."""
+    backend: str = "etcd"
+    node: tuple[str, ...] = ()
+    srv_domain: str = ""
+    srv_record: str = ""
+    scheme: str = "http"
+    client_cert: str = ""
+    client_key: str = ""
+    client_ca_keys: str = ""
+    basic_auth: bool = False
+    username: str = ""
+    password: str = ""
+    file: tuple[str, ...] = ()
+    filter: str = "*"
+    prefix: str = ""
+    onetime: bool = False
+    watch: bool = False
+    interval: int = 600
+    confdir: str = "/etc/confd"
+    config_file: str = "/etc/confd/confd.toml"
+    noop: bool = False
+    sync_only: bool = False
+    keep_stage_file: bool = False
+    log_level: str = "info"
+    version: bool = False
+    diff: bool = False
+    exit_code: bool = False
+    explain: str = ""
+    exec: str = ""
+    exec_signal: int = 0
+    exec_kill_after: float = GRACE_S
+
+
+# The names of flags in the settings file; the others are given on the command line only.
+_IN_FILE: Final = {
+    **{name: name for name in ("backend", "confdir", "interval", "watch", "noop", "sync-only")},
+    **{name: name for name in ("prefix", "log-level", "file", "filter", "username", "password")},
+    "node": "nodes",
+    "client-cert": "client_cert",
+    "client-key": "client_key",
+    "client-ca-keys": "client_cakeys",
+    "basic-auth": "basic_auth",
+    "srv-domain": "srv_domain",
+    "srv-record": "srv_record",
+    "scheme": "scheme",
+}
+_VARIABLES: Final = {
+    "client-cert": "CONFD_CLIENT_CERT",
+    "client-key": "CONFD_CLIENT_KEY",
+    "client-ca-keys": "CONFD_CLIENT_CAKEYS",
+}
+_PEERS: Final = "ETCDCTL_PEERS"
+
+
+def parse(
+    argv: Sequence[str], environ: Mapping[str, str], load: Callable[[str], Table]
+) -> ConfdSettings | Exit:
+    """Read the settings; `load` reads the settings file, or raises OSError or TomlError."""
+    known = flags_of(
+        ConfdSettings._field_defaults,
+        exec_signal=_read_signal,
+        exec_kill_after=_read_seconds,
+        interval=read_time("s"),
+    )
+    flags = FlagSet([*known, Flag("secret-keyring", refuse("secret-keyring"), "")])
+    try:
+        left = flags.parse(argv)
+        if flags.boolean("version"):
+            return Exit(0, f"kvraft-confd {__version__}\n", on_stdout=True)
+        if left:
+            advice = "a boolean takes its value as in -noop=true"
+            raise FlagSyntaxError(f"unexpected argument: {left[0]} ({advice})")
+    except HelpWanted:
+        return Exit(0, USAGE, on_stdout=True)
+    except FlagSyntaxError as error:
+        return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
+    path = flags.text("config-file")
+    remarks: tuple[str, ...] = ()
+    try:
+        remarks = tuple(f"{path}: {text}" for text in _take_file(flags, load(path)))
+    except FileNotFoundError:
+        pass  # the file is optional
+    except OSError as error:
+        return Exit(1, f"{path}: {error.strerror or error}\n")
+    except (TomlError, FlagValueError) as error:
+        return Exit(1, f"{path}: {error}\n")
+    _take_variables(flags, environ)
+    try:
+        return _checked(ConfdSettings(**flags.fields(ConfdSettings._fields, remarks=remarks)))
+    except FlagValueError as error:
+        return Exit(1, f"{error}\n")
+
+
+def _read_seconds(text: str) -> float:
+    try:
+        return parse_seconds(text)
+    except ValueError as error:
+        raise FlagValueError(str(error)) from None
+
+
+def _read_signal(text: str) -> int:
+    name = f"SIG{text.upper().removeprefix('SIG')}"
+    if name not in signal.Signals.__members__:
+        raise FlagValueError("it is a name such as HUP or USR1")
+    return signal.Signals[name]
+
+
+def _take_file(flags: FlagSet, table: Table) -> list[str]:
+    """Fill what the command line left out; what the file has beside that.
+
+    Raises TomlError, FlagValueError.
+    """
+    on_command_line = frozenset(flags.given)
+    for flag, name in _IN_FILE.items():
+        if name not in table:
+            continue
+        # Read also where a flag counts: a file that is wrong is wrong on every day.
+        default = ConfdSettings._field_defaults[flag.replace("-", "_")]
+        if isinstance(default, tuple):
+            texts = table.strings(name)
+        elif isinstance(default, bool):
+            texts = (str(table.boolean(name)).lower(),)
+        elif flag == "interval":
+            texts = (table.duration(name),)
+        else:
+            texts = (table.string(name),)
+        if flag in on_command_line:
+            continue
+        for text in texts:
+            try:
+                flags.set(flag, text)
+            except FlagValueError as error:
+                raise table.error(name, str(error)) from None
+    return table.ignored({}, _IN_FILE.values())
+
+
+def _take_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
+    for name, variable in _VARIABLES.items():
+        if not flags.text(name):
+            flags.set(name, environ.get(variable, ""))
+    if not flags.items("node"):
+        flags.set("node", environ.get(_PEERS, ""))
+
+
+def _checked(given: ConfdSettings) -> ConfdSettings:
+    """The settings, with the addresses of the store made out. Raises FlagValueError."""
+    if given.backend not in BACKENDS:
+        raise FlagValueError(
+            f"Invalid backend {quote(given.backend)}: it is one of {', '.join(BACKENDS)}"
+        )
+    if given.log_level.lower() not in LEVELS:
+        raise FlagValueError(f"not a valid level: {quote(given.log_level)}")
+    if not given.interval:
+        raise FlagValueError("the interval is at least 1 second")
+    if given.diff and not given.noop:
+        raise FlagValueError("-diff shows what -noop would change: give both")
+    if given.exit_code and not (given.noop and given.onetime):
+        raise FlagValueError("-exit-code goes with -onetime -noop")
+    if given.exec and (given.onetime or given.noop or not given.watch):
+        raise FlagValueError("-exec goes with -watch, and not with -onetime or -noop")
+    if given.exec_signal and not given.exec:
+        raise FlagValueError("-exec-signal is for the program of -exec: give both")
+    domain = given.srv_domain
+    return given._replace(
+        node=tuple(url_list(",".join(given.node))) or (DEFAULT_NODE,),
+        srv_record=given.srv_record or (f"_{given.backend}._tcp.{domain}." if domain else ""),
+        username=given.username if given.basic_auth else "",
+        password=given.password if given.basic_auth else "",
+    )

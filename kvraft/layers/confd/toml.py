@@ -1,0 +1,182 @@
+"""TOML files as people save them, with errors that name the file, the line and the cause.
+
+As in confd, the case of names does not matter. Types are checked when a value is asked for. Values
+that the program never asks for are ignored, and `unasked` names them. Pure, except `load`.
+"""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.confd.limits import MAX_FILE_BYTES
+
+_TYPES: Final[dict[type, str]] = {
+    str: "string",
+    bool: "bool",
+    int: "int64",
+    float: "float64",
+    list: "slice",
+    dict: "map",
+}
+_ASSIGNMENT: Final = re.compile(r"\s*([\w-]+)\s*=\s*([^\s\"'{#\\][^\"'#\\]*?)\s*(?:#.*)?")
+_TRUTHS: Final = {
+    **dict.fromkeys(("yes", "on", "true"), "true"),
+    **dict.fromkeys(("no", "off", "false"), "false"),
+}
+_UTF8_MARK: Final = b"\xef\xbb\xbf"
+
+
+class TomlError(CallerError):
+    """The file cannot be used; the text says where and why."""
+
+
+class Table:
+    """One table of a document. A missing value is empty, or false."""
+
+    def __init__(self, values: Mapping[str, object], text: str = "") -> None:
+        """`text` is the document, to find lines in."""
+        # Of two spellings the one in lower case counts.
+        ordered = sorted(values.items(), key=lambda item: item[0] == item[0].lower())
+        self._values = {name.lower(): value for name, value in ordered}
+        self._text = text
+        self._asked: set[str] = set()
+        self._tables: dict[str, Table] = {}
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._values
+
+    def table(self, name: str) -> Table:
+        value = self._asked_for(name, {})
+        if not isinstance(value, dict):
+            hint = f"write [{name}], once" if isinstance(value, list) else ""
+            raise self._mismatch(name, value, "a Go struct", hint)
+        return self._tables.setdefault(name, Table(value, self._text))
+
+    def string(self, name: str) -> str:
+        value = self._asked_for(name, "")
+        if not isinstance(value, str):
+            hint = "write it in quotes" if isinstance(value, int | float) else ""
+            raise self._mismatch(name, value, "a Go string", hint)
+        if "\0" in value:
+            raise self.error(name, "a zero byte, which no path and no command can have")
+        return value
+
+    def integer(self, name: str, default: int) -> int:
+        value = self._asked_for(name, default)
+        if not isinstance(value, int) or isinstance(value, bool):
+            is_number = isinstance(value, str) and value.isdecimal()
+            hint = "write it without quotes" if is_number else "write a number"
+            raise self._mismatch(name, value, "a Go integer", hint)
+        return value
+
+    def duration(self, name: str) -> str:
+        """A duration as text for `durations.py`; it may be written as a number of seconds."""
+        value = self._asked_for(name, "")
+        return str(value) if type(value) in (int, float) else self.string(name)
+
+    def boolean(self, name: str) -> bool:
+        value = self._asked_for(name, False)
+        if not isinstance(value, bool):
+            raise self._mismatch(name, value, "a Go bool", "write true or false, without quotes")
+        return value
+
+    def strings(self, name: str) -> tuple[str, ...]:
+        value = self._asked_for(name, [])
+        if not isinstance(value, list):
+            raise self._mismatch(name, value, "a Go slice", f'write {name} = ["..."]')
+        for item in value:
+            if not isinstance(item, str):
+                raise self._mismatch(name, item, "a Go string", "write each item in quotes")
+        return tuple(value)
+
+    def unasked(self) -> list[str]:
+        """The names in this table that the program has not asked for."""
+        return sorted(self._values.keys() - self._asked)
+
+    def ignored(self, meant: Mapping[str, str], known: Collection[str] = ()) -> list[str]:
+        """A remark about each of these, with the name that was probably meant.
+
+        `meant` maps common mistakes to right names; `known` are further right names.
+        """
+        texts = []
+        for name in self.unasked():
+            from difflib import get_close_matches  # here, since it is hardly ever needed
+
+            near = meant.get(name) or "".join(get_close_matches(name, {*self._asked, *known}, 1))
+            advice = f"; did you mean {near}?" if near else ""
+            texts.append(str(self.error(name, f"ignored, as there is no such setting{advice}")))
+        return texts
+
+    def _asked_for(self, name: str, default: object) -> object:
+        self._asked.add(name)
+        return self._values.get(name, default)
+
+    def error(self, name: str, reason: str) -> TomlError:
+        """An error that names the line of this value."""
+        found = re.search(rf"^[ \t]*[\"'\[]*{re.escape(name)}\b", self._text, re.MULTILINE | re.I)
+        if found is None:
+            return TomlError(f"{name}: {reason}")
+        line = self._text.count("\n", 0, found.start()) + 1
+        return TomlError(f"line {line}: {name}: {reason}")
+
+    def _mismatch(self, name: str, value: object, wanted: str, hint: str = "") -> TomlError:
+        kind = _TYPES.get(type(value), "datetime")
+        reason = f"toml: cannot load TOML value of type {kind} into {wanted}"
+        return self.error(name, f"{reason} ({hint})" if hint else reason)
+
+
+def parse(data: bytes) -> Table:
+    """The top of a document. Raises TomlError, whose text begins with the line if it is known."""
+    try:
+        text = data.removeprefix(_UTF8_MARK).decode()
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise TomlError(f"line {line}: not UTF-8; save the file in that encoding") from None
+    text = text.replace("\r\n", "\n")
+    try:
+        return Table(tomllib.loads(text), text)
+    except tomllib.TOMLDecodeError as error:
+        reason, _, position = str(error).rpartition(" (at ")
+        found = re.match(r"line (\d+)", position)
+        # For an error at the end of the document Python gives no line: it is the last.
+        line = int(found[1]) if found else text.rstrip("\n").count("\n") + 1
+        hint = _quoted(text.split("\n")[line - 1])
+        raise TomlError(f"line {line}: {reason or error}{hint}") from None
+    except RecursionError:
+        raise TomlError("its values are nested too deeply") from None
+
+
+def _quoted(line: str) -> str:
+    """Advice for a line whose value is a text without quotes, such as `mode = 0644`."""
+    found = _ASSIGNMENT.fullmatch(line)
+    if found is None:
+        return ""
+    name, value = found.groups()
+    if value.startswith("[") != value.endswith("]"):
+        return ""  # a list that goes on in other lines
+    try:
+        tomllib.loads(f"value = {value}")
+    except tomllib.TOMLDecodeError:
+        return f"; write {name} = {_TRUTHS.get(value.lower()) or _in_quotes(value)}"
+    return ""
+
+
+def _in_quotes(value: str) -> str:
+    """A text, or a list of them, as TOML wants it."""
+    if value[0] == "[":
+        items = (item.strip() for item in value.strip("[]").split(","))
+        return f"[{', '.join(_in_quotes(item) for item in items if item)}]"
+    return f'"{value}"'
+
+
+def load(path: str) -> Table:
+    """Read a document. Raises TomlError, or OSError if the file cannot be read."""
+    with open(path, "rb") as file:
+        data = file.read(MAX_FILE_BYTES + 1)
+    if len(data) > MAX_FILE_BYTES:
+        raise TomlError(f"longer than {MAX_FILE_BYTES} bytes")
+    return parse(data)

@@ -1,0 +1,182 @@
+"""One run of a group: make the files from the keys, check them, put them in place, reload.
+
+Used by `main.py`, and by `watcher.py` for `-watch`. At any moment a destination has its old file or
+the new one. Stage files stay only with `-keep-stage-file`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import NamedTuple, Protocol
+
+from kvraft.client.errors import KeyNotFound, NotADirectory
+from kvraft.errors import CallerError
+from kvraft.layers.confd.backends.listing import Backend, Listing, Read
+from kvraft.layers.confd.batch import Batch, Change
+from kvraft.layers.confd.child import Child
+from kvraft.layers.confd.commands import CommandError, Commands
+from kvraft.layers.confd.errors import ReloadFailed
+from kvraft.layers.confd.limits import LOCK_TTL_S
+from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.resource import Group, Resource, check_group
+from kvraft.layers.confd.stagedfile import Reminder
+from kvraft.lib.go.template import TemplateError
+
+
+class Held(Protocol):
+    """A lock that is held, and may get lost."""
+
+    def check(self) -> None:
+        """Raises LockLost."""
+
+
+Lock = Callable[[str, int], AbstractContextManager[Held]]
+"""Makes a context manager that holds a key of the store, with this TTL."""
+
+
+class RunSettings(NamedTuple):
+    """The settings of a run."""
+
+    noop: bool = False
+    sync_only: bool = False
+    keep_stage_file: bool = False
+    show: Callable[[str, str], None] | None = None
+    """Gets the paths of the present and the new file where `noop` prevents a change."""
+    child: Child | None = None
+    """Gets a signal after changes."""
+
+
+def _no_lock() -> None:
+    """The `check_lock` of a group that needs no lock."""
+
+
+def read(backend: Backend, group: Group) -> tuple[list[Listing], int]:
+    """The keys of each resource, and the index up to which all are complete. Raises KvraftError."""
+    read_keys: Read = backend.read
+    if group[0].reload_group:
+        read_keys = backend.snapshot([key for each in group for key in each.store_keys])
+    listings = [_listing(read_keys, each) for each in group]
+    return listings, min((each.store_index for each in listings if each.store_index), default=0)
+
+
+def _listing(read_keys: Read, resource: Resource) -> Listing:
+    if not resource.each:
+        return read_keys(resource.store_keys)
+    values: dict[str, str] = {}
+    indices = []
+    for key in resource.store_keys:
+        try:
+            found = read_keys([key])
+        except (KeyNotFound, NotADirectory) as error:
+            if not resource.may_lack(key):
+                raise
+            found = Listing({}, error.index)
+        values |= found.values
+        indices.append(found.store_index)
+    return Listing(values, min(indices))
+
+
+class Updater:
+    """Makes the files of groups; each thread may call for a group of its own."""
+
+    def __init__(
+        self, backend: Backend, lock: Lock | None, commands: Commands, settings: RunSettings
+    ) -> None:
+        """Without `lock`, a resource that wants one is refused."""
+        self._backend = backend
+        self._lock = lock
+        self._commands = commands
+        self._settings = settings
+        self.changes = 0
+        """How many files were changed, or would have been."""
+
+    def make(self, group: Group, listings: Sequence[Listing]) -> None:
+        """Bring the files up to date; each resource has its listing. Raises KvraftError."""
+        check_group(group)
+        first = group[0]
+        needs_lock = first.reload_lock and not self._settings.sync_only
+        if self._make(group, listings, None if needs_lock else _no_lock):
+            return
+        if self._lock is None:
+            raise CallerError(f"{first.file}: reload_lock needs the backend etcd")
+        log.info("Waiting for the lock %s", first.reload_lock)
+        with self._lock(first.reload_lock, LOCK_TTL_S) as held:
+            # The keys may have changed while others had the lock.
+            self._make(group, read(self._backend, group)[0], held.check)
+
+    def _make(
+        self, group: Group, listings: Sequence[Listing], check_lock: Callable[[], object] | None
+    ) -> bool:
+        """Make the changes; False if there are some, but the lock that they need is not held.
+
+        Then `check_lock` is None. Otherwise it is called right before the changes, and raises if
+        the lock was lost.
+        """
+        noop = self._settings.noop
+        reminders = [Reminder(each.dest) for each in group if each.reload_retry_s]
+        # Without the lock there will be another batch, with the same stage files.
+        keep = self._settings.keep_stage_file and (noop or check_lock is not None)
+        with Batch(group, keep) as batch:
+            for resource, listing in zip(group, listings, strict=True):
+                batch.add(resource, listing)
+            if noop:
+                self._log_noop(group, batch.changes)
+            elif check_lock is None:
+                if batch.changes or any(each.is_set() for each in reminders):
+                    return False
+            else:
+                batch.try_each(self._check)
+                if batch.changes:
+                    check_lock()
+                    for reminder in reminders:
+                        reminder.set()
+                    batch.apply()
+                    self.changes += len(batch.changes)
+        if not noop and (batch.changes or any(each.is_set() for each in reminders)):
+            try:
+                self._reload(group[0])
+                for reminder in reminders:
+                    reminder.clear()
+                for made in batch.changes or group:
+                    log.info("Target config %s has been updated", made.dest)
+            except ReloadFailed as error:
+                batch.errors.append(error)
+        batch.raise_errors()
+        return True
+
+    def _log_noop(self, group: Group, changes: Sequence[Change]) -> None:
+        for resource in group:
+            log.warning("Noop mode enabled. %s will not be modified", resource.dest)
+        for each in changes:
+            for difference in each.differences:
+                log.info("%s", difference)
+            self.changes += 1
+            if self._settings.show:
+                self._settings.show(each.dest, each.stage.path if each.stage else os.devnull)
+
+    def _check(self, change: Change) -> None:
+        for difference in change.differences:
+            log.info("%s", difference)
+        log.info("Target config %s out of sync", change.dest)
+        resource = change.resource
+        if change.stage and resource.check_cmd and not self._settings.sync_only:
+            path = os.path.abspath(change.stage.path)
+            try:
+                self._commands.check(
+                    resource.check_cmd, path, change.dest, resource.check_timeout_s, change.name
+                )
+            except (CommandError, TemplateError) as error:
+                which = f"{change.dest}: " if resource.each or resource.reload_group else ""
+                raise CallerError(f"{which}Config check failed: {error}") from None
+
+    def _reload(self, resource: Resource) -> None:
+        child = self._settings.child
+        if child and not child.notify():
+            return  # the program will start with the new files
+        if resource.reload_cmd and not self._settings.sync_only:
+            try:
+                self._commands.reload(resource.reload_cmd, resource.dest, resource.reload_timeout_s)
+            except CommandError as error:
+                raise ReloadFailed(str(error), resource.reload_retry_s) from None

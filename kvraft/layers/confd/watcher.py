@@ -1,0 +1,187 @@
+"""`-watch`: one thread for each group of resources makes its files whenever their keys change.
+
+So neither a slow command nor a slow look-up delays another group. `Progress` says when the next
+run is due:
+
+    Progress(0, now_s)                          at once
+    after_change(p, change, now_s)              now, unless the last run has seen that change
+    after_change(p, change, now_s, debounce_s)  so much later, however many changes follow
+    after_run(p, index, None, now_s)            after the next change
+    after_run(p, index, retry_s, now_s)         so much later, as the run has failed
+
+Invariant: whatever fails in between, a run that begins after the last change succeeds in the end.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from kvraft.client.errors import KeyNotFound
+from kvraft.errors import KvraftError
+from kvraft.layers.confd.backends.listing import Backend, Change, Closed, Listing, NextChange
+from kvraft.layers.confd.errors import retry_delay_s
+from kvraft.layers.confd.limits import FINISH_S, RETRY_S
+from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.resource import Group
+from kvraft.layers.confd.update import Updater, read
+
+Clock = Callable[[], float]
+
+_INDEX: Final = re.compile(r" \[\d+\]$")  # of the store, at the end of a refusal
+
+
+class Progress(NamedTuple):
+    """How far a group has come."""
+
+    store_index: int
+    """The last run has seen every change up to this one."""
+    due_s: float | None = None
+    """When to run next; None: when there is a change."""
+
+    def wait_s(self, now_s: float) -> float | None:
+        """For how long to wait for changes before the next run."""
+        return None if self.due_s is None else max(0.0, self.due_s - now_s)
+
+
+def after_change(
+    progress: Progress, change: Change, now_s: float, debounce_s: float = 0.0
+) -> Progress:
+    if not change.is_resync and change.store_index <= progress.store_index:
+        return progress
+    due_s = now_s + debounce_s
+    if progress.due_s is not None:
+        due_s = min(due_s, progress.due_s)
+    return Progress(0 if change.is_resync else progress.store_index, due_s)
+
+
+def after_run(
+    progress: Progress, index: int | None, retry_s: float | None, now_s: float
+) -> Progress:
+    """A run has ended. It read the keys at this index, or could not read them."""
+    due_s = None if retry_s is None else now_s + retry_s
+    return Progress(progress.store_index if index is None else index, due_s)
+
+
+class Watcher:
+    """All watched groups."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        updater: Updater,
+        groups: Sequence[Group],
+        clock: Clock = time.monotonic,
+    ) -> None:
+        self._backend = backend
+        self._ended = threading.Event()
+        self._watched = [
+            GroupWatcher(backend, updater, each, self._ended, clock) for each in groups
+        ]
+        self._threads = [threading.Thread(target=each.run, daemon=True) for each in self._watched]
+
+    def start(self) -> None:
+        """Start the threads, which make all files at once."""
+        for thread in self._threads:
+            thread.start()
+
+    def end(self) -> None:
+        """Start no more runs, and close the backend.
+
+        Runs that have begun get a moment before that: they may hold a lock that others wait for.
+        """
+        self._ended.set()
+        deadline_s = time.monotonic() + FINISH_S
+        for each in self._watched:
+            if each.running.acquire(timeout=max(0.0, deadline_s - time.monotonic())):
+                each.running.release()
+        self._backend.close()
+        for thread in self._threads:
+            thread.join(max(0.0, deadline_s - time.monotonic()))
+
+
+class GroupWatcher:
+    """One group. All its waits end with `ended`, the backend or the commands."""
+
+    def __init__(
+        self, backend: Backend, updater: Updater, group: Group, ended: threading.Event, clock: Clock
+    ) -> None:
+        self._backend = backend
+        self._updater = updater
+        self._group = group
+        self._ended = ended
+        self._clock = clock
+        self._errors = _ErrorLog()
+        self.running = threading.Lock()
+
+    def run(self) -> None:
+        """Keep the files up to date until the program ends."""
+        wanted = [key for each in self._group for key in each.store_keys]
+        while not self._ended.is_set():
+            try:
+                listings, index = self._begin()
+                log.info("watching %s from index %d", " ".join(wanted) or "no key", index)
+                with self._backend.follow(wanted, index) as next_change:
+                    self._follow(listings, index, next_change)
+            except Closed:
+                return
+            except Exception as error:  # a thread that ends would leave its files out of date
+                if not self._ended.wait(RETRY_S):
+                    known = isinstance(error, KvraftError)
+                    log.error("%s", error, exc_info=None if known else error)
+
+    def _begin(self) -> tuple[list[Listing] | None, int]:
+        """The keys, or None if some are missing; and the index from which on to watch them."""
+        while True:
+            try:
+                return read(self._backend, self._group)
+            except KvraftError as error:
+                self._errors.log(error)
+                if isinstance(error, KeyNotFound) and error.index:
+                    return None, error.index
+            if self._ended.wait(RETRY_S):
+                raise Closed
+
+    def _follow(self, first: list[Listing] | None, index: int, next_change: NextChange) -> None:
+        progress = self._run(Progress(index), first)
+        while True:
+            change = next_change(progress.wait_s(self._clock()))
+            now_s = self._clock()
+            if change is not None:
+                progress = after_change(progress, change, now_s, self._group[0].debounce_s or 0.0)
+            if progress.wait_s(now_s) == 0:
+                progress = self._run(progress)
+
+    def _run(self, progress: Progress, listings: list[Listing] | None = None) -> Progress:
+        index = retry_s = None
+        try:
+            with self.running:
+                if self._ended.is_set():
+                    raise Closed
+                if listings is None:
+                    listings, index = read(self._backend, self._group)
+                self._updater.make(self._group, listings)
+            self._errors.clear()
+        except KvraftError as error:
+            self._errors.log(error)
+            retry_s = retry_delay_s(error)
+        return after_run(progress, index, retry_s, self._clock())
+
+
+class _ErrorLog:
+    """Logs the errors of one group; one that repeats itself only once."""
+
+    def __init__(self) -> None:
+        self._last = ""
+
+    def log(self, error: KvraftError) -> None:
+        text = _INDEX.sub("", str(error))
+        log.log(logging.DEBUG if text == self._last else logging.ERROR, "%s", error)
+        self._last = text
+
+    def clear(self) -> None:
+        self._last = ""

@@ -1,0 +1,329 @@
+"""The daemon that connects one host to a network.
+
+It waits for a configuration and takes a lease. Then it does three things at once: it follows all
+leases and updates the kernel's state, it renews its own lease, and it maintains the rules of
+iptables. Only leases that end remove routes: while the store is away, or has come back without the
+host's own lease, the routes stay. They also stay when the daemon ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Coroutine, Iterable
+from ipaddress import IPv4Network
+from typing import Any, Final
+
+from kvraft.client.errors import (
+    ClientError,
+    CompareFailed,
+    DidNotHappen,
+    KeyExists,
+    KeyNotFound,
+    OutcomeUnknown,
+    ReadFailed,
+)
+from kvraft.client.model import Resync
+from kvraft.client.operations import KeyOperations
+from kvraft.client.refresher import Clock, boot_time
+from kvraft.client.tree import Tree, parent_of
+from kvraft.errors import StorageError
+from kvraft.layers.flannel import iptables, limits, networkconfig, subnetfile
+from kvraft.layers.flannel.interface import choose, public_address
+from kvraft.layers.flannel.iptables import RuleSet
+from kvraft.layers.flannel.kernel import Kernel
+from kvraft.layers.flannel.kernelsync import KernelSync
+from kvraft.layers.flannel.leases import (
+    Attributes,
+    Lease,
+    LeaseError,
+    Leases,
+    LostLeases,
+    attributes_of,
+    read_listing,
+)
+from kvraft.layers.flannel.networkconfig import BackendError, ConfigError, NetworkConfig
+from kvraft.layers.flannel.settings import FlannelSettings
+from kvraft.layers.flannel.subnetfile import SubnetFile
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+_log = logger("flannel")
+KeepRules = Callable[[Iterable[RuleSet], Iterable[RuleSet]], Coroutine[Any, Any, None]]
+"""See `iptables.keep`."""
+
+_STORE_IS_AWAY: Final = (DidNotHappen, OutcomeUnknown, ReadFailed)
+
+
+class Daemon:
+    def __init__(
+        self,
+        settings: FlannelSettings,
+        store: KeyOperations,
+        kernel: Kernel,
+        rng: random.Random,
+        *,
+        keep_rules: KeepRules = iptables.keep,
+        clock: Clock = boot_time,
+    ) -> None:
+        self.ready = asyncio.Event()
+        """Set once there are routes to all other subnets that can be reached."""
+        self._settings = settings
+        self._store = store
+        self._kernel = kernel
+        self._rng = rng
+        self._keep_in_place = keep_rules
+        self._clock = clock
+        self._leases = Leases(store, settings.etcd_prefix)
+        self._tree = Tree(self._leases.directory)
+        self._changed = asyncio.Event()
+        self._own_changed = asyncio.Event()
+        self._hold_s = limits.HOLD_S if settings.keep_subnet else 0.0
+        self._lost = LostLeases(self._hold_s)
+        self._strange_keys = TroubleLog(_log)
+
+    async def run(self) -> None:
+        """Be a host of the network until the lease is lost for good. Raises KvraftError."""
+        settings = self._settings
+        interface, address = choose(
+            await self._kernel.interfaces(),
+            await self._kernel.default_device(),
+            settings.iface,
+            settings.iface_regex,
+            settings.public_ip,
+        )
+        public_ip = public_address(settings.public_ip, address)
+        _log.info("Using interface with name %s and address %s", interface.name, address.ip)
+        previous = self._previous()
+        subnet = None if previous is None else previous.subnet
+        network = await self._config()
+        sync = KernelSync(self._kernel, network, interface, address, public_ip)
+        try:
+            await sync.prepare(self._rng)
+            attributes = attributes_of(public_ip, network.backend.kind, sync.mac)
+            lease = await self._acquire(network, attributes, subnet)
+            await sync.start(lease.subnet)
+            subnet_file = SubnetFile(network.network, lease.subnet, sync.mtu, settings.ip_masq)
+            self._write(subnet_file)
+            await _first_to_end(
+                self._follow(lease.subnet),
+                self._repair(sync, lease.subnet),
+                self._renew(lease),
+                self._keep_rules(subnet_file, previous),
+            )
+        finally:
+            sync.close()
+
+    # --- the start ------------------------------------------------------------------------------
+
+    def _previous(self) -> SubnetFile | None:
+        path = self._settings.subnet_file
+        try:
+            return subnetfile.read(path)
+        except (OSError, ValueError) as error:
+            _log.warning("Couldn't parse previous subnet from subnet file at %s: %s", path, error)
+            return None
+
+    def _write(self, subnet_file: SubnetFile) -> None:
+        try:
+            subnetfile.write(self._settings.subnet_file, subnet_file)
+        except (OSError, StorageError) as error:
+            _log.warning("Failed to write subnet file: %s", error)
+
+    async def _config(self) -> NetworkConfig:
+        """Wait for a valid configuration of the network. Raises BackendError."""
+        key = f"{self._settings.etcd_prefix}/config"
+        problems = TroubleLog(_log, logging.ERROR)
+        while True:
+            try:
+                node = (await self._store.get(key, quorum=True)).node
+                return networkconfig.parse(node.value or "")
+            except BackendError:
+                raise
+            except KeyNotFound as error:
+                problem = str(error)
+                if self._settings.net_config and await self._wrote_config(key):
+                    continue
+            except (ConfigError, ClientError) as error:
+                problem = str(error)
+            problems.update(f"Couldn't fetch network config: {problem}")
+            await asyncio.sleep(limits.RETRY_S)
+
+    async def _wrote_config(self, key: str) -> bool:
+        """Write the configuration of `-net-config`, unless another host was faster."""
+        try:
+            await self._store.create(key, self._settings.net_config)
+            _log.info("wrote %s: %s", key, self._settings.net_config)
+        except KeyExists:
+            pass
+        except ClientError as error:
+            _log.warning("%s could not be written: %s", key, error)
+            return False
+        return True
+
+    async def _acquire(
+        self, network: NetworkConfig, attributes: Attributes, previous: IPv4Network | None
+    ) -> Lease:
+        """Take a lease, as soon as the store answers. Raises LeaseError if there is none."""
+        failures = TroubleLog(_log)
+        while True:
+            try:
+                lease, lines = await self._leases.acquire(network, attributes, previous, self._rng)
+            except _STORE_IS_AWAY as error:
+                failures.update(f"failed to acquire lease (trying again): {error}")
+                await asyncio.sleep(limits.RETRY_S)
+            except (LeaseError, ClientError) as error:
+                raise LeaseError(f"failed to acquire lease: {error}") from error
+            else:
+                for line in lines:
+                    _log.info("%s", line)
+                host = attributes.public_ip
+                _log.info("Allocated lease (%s) to current node (%s)", lease.subnet, host)
+                return lease
+
+    async def _keep_rules(self, subnet_file: SubnetFile, previous: SubnetFile | None) -> None:
+        """Have iptables let the packets through, and remove the rules of an earlier network."""
+        if not self._kernel.has_net_admin():
+            await asyncio.Event().wait()
+        old = []
+        if previous is not None and previous[:2] != subnet_file[:2]:
+            old = iptables.rule_sets(previous.network, previous.subnet, True)
+        wanted = iptables.rule_sets(subnet_file.network, subnet_file.subnet, subnet_file.masquerade)
+        await self._keep_in_place(wanted, old)
+
+    # --- all leases -----------------------------------------------------------------------------
+
+    async def _follow(self, own: IPv4Network) -> None:
+        """Keep `self._tree` up to date with the leases in the store."""
+        own_key = self._leases.key(own)
+        logged = ""
+        while True:
+            try:
+                async with self._store.watch(
+                    self._tree.root, recursive=True, initial=True
+                ) as events:
+                    async for event in events:
+                        if logged:
+                            logged = ""
+                            _log.info("the leases can be watched again")
+                        changed = self._tree.take(event)
+                        self._changed.set()
+                        if own_key in changed or isinstance(event, Resync):
+                            self._own_changed.set()
+            except ClientError as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    _log.error("the leases cannot be watched (trying again): %s", logged)
+            await asyncio.sleep(limits.RETRY_S)
+
+    async def _repair(self, sync: KernelSync, own: IPv4Network) -> None:
+        """Repair the kernel's state whenever leases change, and at intervals."""
+        began_s = self._clock()
+        while True:
+            try:
+                async with asyncio.timeout(limits.REPAIR_INTERVAL_S):
+                    await self._changed.wait()
+            except TimeoutError:
+                pass
+            self._changed.clear()
+            now_s = self._clock()
+            files = self._tree.files.items()
+            listing = read_listing(node for key, node in files if parent_of(key) == self._tree.root)
+            strange = listing.strange.items()
+            self._strange_keys.update(
+                *(f"{key} is no lease and does not count: {reason}" for key, reason in strange)
+            )
+            leases = self._lost.counted(listing.leases, now_s)
+            # A store without our lease may have lost those of others, too.
+            if own in listing.taken:
+                # The daemon before this one may have known leases that are just being taken back.
+                await sync.apply(leases, keep_inherited=now_s < began_s + self._hold_s)
+                self.ready.set()
+            # With a thousand hosts one pass takes a second; the loop has other work to do.
+            await asyncio.sleep(limits.SETTLE_S + 4 * (self._clock() - now_s))
+
+    # --- the own lease --------------------------------------------------------------------------
+
+    async def _renew(self, lease: Lease) -> None:
+        """Renew the lease in time; returns when it is lost for good."""
+        own, due_s = lease.attributes, self._due_s(lease)
+        failed_checks = TroubleLog(_log, logging.ERROR)
+        while True:
+            try:
+                async with asyncio.timeout(min(max(0.0, due_s - self._clock()), limits.WAKE_S)):
+                    await self._own_changed.wait()
+            except TimeoutError:
+                if self._clock() < due_s:
+                    continue
+            changed = self._own_changed.is_set()
+            self._own_changed.clear()
+            try:
+                if changed:
+                    found = await self._check_own_lease(lease.subnet, own)
+                else:
+                    found = await self._leases.write(lease, own)
+                    _log.info("Lease renewed, new expiration in %s s", found.ttl)
+            except (KeyNotFound, CompareFailed, KeyExists):
+                self._own_changed.set()
+            except ClientError as error:
+                if changed:  # other hosts keep the routes of a lost lease for a few seconds only
+                    failed_checks.update(f"the lease cannot be looked at (trying again): {error}")
+                    await asyncio.sleep(limits.RETRY_S)
+                    self._own_changed.set()
+                else:
+                    _log.error("Error renewing lease (trying again in 1 min): %s", error)
+                    due_s = self._clock() + limits.RENEW_RETRY_S
+            else:
+                failed_checks.update()
+                if found is None:
+                    return
+                if found.index != lease.index:
+                    lease, due_s = found, self._due_s(found)
+                if found.attributes != own:
+                    due_s = self._clock() + limits.RENEW_RETRY_S
+
+    def _due_s(self, lease: Lease) -> float:
+        """When to renew the lease; a reservation is never renewed."""
+        if lease.ttl is None:
+            return float("inf")
+        return self._clock() + max(0, lease.ttl - 60 * self._settings.subnet_lease_renew_margin)
+
+    async def _check_own_lease(self, subnet: IPv4Network, own: Attributes) -> Lease | None:
+        """Look at the own lease, and take it back with `-keep-subnet`; None if it is lost."""
+        lease: Lease | None = None
+        lost = "its lease was deleted, or has expired"
+        try:
+            lease = await self._leases.read(subnet)
+        except ValueError as error:
+            lost = f"its lease was overwritten: {error}"
+        else:
+            if lease is None and self._settings.keep_subnet:
+                lease = await self._leases.create(subnet, own)
+                _log.warning("the lease of %s was lost and is taken back", subnet)
+        if lease is not None and lease.attributes.public_ip != own.public_ip:
+            lost = f"it now belongs to {lease.attributes.public_ip}"
+            lease = None
+        if lease is None:
+            _log.error("Lease has been revoked. Shutting down daemon. (%s: %s)", subnet, lost)
+        elif lease.attributes != own:
+            _log.warning(
+                "the lease of %s says something else and is written again in a minute; if two "
+                "hosts use public IP %s, choose with -iface or -public-ip",
+                subnet,
+                own.public_ip,
+            )
+        return lease
+
+
+async def _first_to_end(*works: Coroutine[Any, Any, None]) -> None:
+    """Run all at once until one ends, and raise its exception."""
+    tasks = [asyncio.create_task(work) for work in works]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,38 @@
+"""`GET /healthz`, for watchdogs."""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+from aiohttp import web
+
+from kvraft.errors import CallerError
+from kvraft.lib.http.front import ApplicationFront
+from kvraft.lib.http.guards import Guards, Refusals
+from kvraft.lib.program.logs import logger
+
+REFUSALS: Final = Refusals(
+    host=b"The host name %b is not one of this machine's; use the machine's IP address\n",
+    origin=b"There is nothing to change here\n",
+)
+_log = logger("flannel")
+
+
+async def serve(host: str, port: int) -> ApplicationFront:
+    """Serve until `cleanup` of the result. Raises CallerError."""
+
+    async def healthy(_request: web.Request) -> web.Response:
+        return web.Response(text="flanneld is running")
+
+    application = web.Application()
+    application.router.add_get("/healthz", healthy)
+    runner = web.AppRunner(application)
+    await runner.setup()
+    front = ApplicationFront(runner, Guards({socket.gethostname()}, refusals=REFUSALS), _log)
+    try:
+        await front.open(host=host, port=port)
+    except OSError as error:
+        await front.cleanup()
+        raise CallerError(f"-healthz-ip, -healthz-port: {error.strerror or error}") from None
+    return front

@@ -1,0 +1,175 @@
+"""Rules of iptables, which let the network's packets through, and masquerade those that leave it.
+
+The rules are those of CoreOS's flanneld. Their order matters, and so do those in front of them: a
+rule of another program may give packets between containers the address of the host. One call puts
+a whole set in place, so that no packet meets half of it. There is no netlink interface worth using:
+the programs of iptables are called, with `-w`, since other programs may be changing rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shlex
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Network
+from typing import Final, NamedTuple
+
+from kvraft.errors import KvraftError
+from kvraft.layers.flannel.limits import IPTABLES_TIMEOUT_S, RULES_INTERVAL_S
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+_log = logger("flannel")
+_PROGRAM: Final = "iptables"
+_MULTICAST: Final = "224.0.0.0/4"
+_HIDING: Final = frozenset(("MASQUERADE", "SNAT"))
+
+
+class RuleError(KvraftError):
+    """iptables is missing, or has refused."""
+
+
+class RuleSet(NamedTuple):
+    """Rules of one chain, in order, and the network that they are for."""
+
+    table: str
+    chain: str
+    rules: tuple[str, ...]
+    network: IPv4Network
+
+
+def rule_sets(network: IPv4Network, subnet: IPv4Network, masquerade: bool) -> list[RuleSet]:
+    forward = (f"-s {network} -j ACCEPT", f"-d {network} -j ACCEPT")
+    sets = [RuleSet("filter", "FORWARD", forward, network)]
+    if masquerade:
+        hiding = (
+            f"-s {network} -d {network} -j RETURN",
+            f"-s {network} ! -d {_MULTICAST} -j MASQUERADE",
+            f"! -s {network} -d {subnet} -j RETURN",
+            f"! -s {network} -d {network} -j MASQUERADE",
+        )
+        sets.append(RuleSet("nat", "POSTROUTING", hiding, network))
+    return sets
+
+
+def changes(rules: RuleSet, present: Sequence[str]) -> list[str]:
+    """The commands that put a set in place, in a chain with the rules `present`."""
+    hiding = (at for at, rule in enumerate(present) if _hides(rule, rules))
+    before = present[: next(hiding, len(present))]
+    ours = tuple(rule for rule in present if rule in rules.rules)
+    if ours == rules.rules == tuple(rule for rule in before if rule in rules.rules):
+        return []
+    first = 1 + sum(rule not in rules.rules for rule in before)
+    put = [f"-I {rules.chain} {at} {rule}" for at, rule in enumerate(rules.rules, first)]
+    return [*_removing(rules, present), *put]
+
+
+def _removing(rules: RuleSet, present: Sequence[str]) -> list[str]:
+    return [f"-D {rules.chain} {rule}" for rule in present if rule in rules.rules]
+
+
+def _hides(rule: str, rules: RuleSet) -> bool:
+    """Whether another program's rule may change the source of packets within the network."""
+    if rule in rules.rules:
+        return False
+    try:
+        words = shlex.split(rule)
+        return not _HIDING.isdisjoint(words) and not _is_elsewhere(words, rules.network)
+    except ValueError:  # for example a mask with gaps
+        return True
+
+
+def _is_elsewhere(words: Sequence[str], network: IPv4Network) -> bool:
+    """Whether a rule is about sources or destinations outside of the network only."""
+    for at, word in enumerate(words):
+        if word in ("-s", "-d"):
+            given = IPv4Network(words[at + 1])
+            negated = at > 0 and words[at - 1] == "!"
+            if network.subnet_of(given) if negated else not network.overlaps(given):
+                return True
+    return False
+
+
+async def keep(wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet] = ()) -> None:
+    """Put these sets in place again and again; the same error is logged once."""
+    wanted, old, errors = tuple(wanted), tuple(instead_of), TroubleLog(_log, logging.ERROR)
+    while True:
+        try:
+            for rules in old:
+                await remove(rules)
+            old = ()
+            for rules in wanted:
+                if await ensure(rules):
+                    _log.info("added rules to %s %s", rules.table, rules.chain)
+            errors.update()
+        except RuleError as error:
+            errors.update(str(error))
+        await asyncio.sleep(RULES_INTERVAL_S)
+
+
+async def ensure(rules: RuleSet) -> bool:
+    """Put a set in place; False if it was there. Raises RuleError."""
+    needed = changes(rules, await _read(rules))
+    await _change(rules, needed)
+    return bool(needed)
+
+
+async def remove(rules: RuleSet) -> int:
+    """Remove all copies of a set's rules; returns how many there were."""
+    needed = _removing(rules, await _read(rules))
+    await _change(rules, needed)
+    return len(needed)
+
+
+async def listed(chain: str) -> str:
+    """The rules of a chain as iptables shows them; empty if it fails."""
+    try:
+        return await _call(_PROGRAM, "-S", chain)
+    except RuleError:
+        return ""
+
+
+async def _read(rules: RuleSet) -> list[str]:
+    """All rules of the chain, without its name."""
+    said = await _call(_PROGRAM, "-t", rules.table, "-S", rules.chain)
+    head = f"-A {rules.chain} "
+    return [line.removeprefix(head) for line in said.splitlines() if line.startswith(head)]
+
+
+async def _change(rules: RuleSet, needed: Sequence[str]) -> None:
+    """Carry out all commands, or none."""
+    if needed:
+        lines = [f"*{rules.table}", *needed, "COMMIT", ""]
+        await _call(f"{_PROGRAM}-restore", "--noflush", given="\n".join(lines))
+
+
+async def _call(program: str, *words: str, given: str = "") -> str:
+    """Run a program of iptables; returns its output. Raises RuleError."""
+    try:
+        process = await asyncio.create_subprocess_exec(
+            program,
+            "-w",
+            *words,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+        )
+    except OSError as error:
+        raise RuleError(
+            f"Failed to setup IPTables. {program} binary was not found: {error.strerror}"
+        ) from None
+    try:
+        async with asyncio.timeout(IPTABLES_TIMEOUT_S):
+            output, _ = await process.communicate(given.encode())
+    except TimeoutError:
+        raise RuleError(f"{program} has not ended within {IPTABLES_TIMEOUT_S} s") from None
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    said = output.decode(errors="replace").strip()
+    if process.returncode:
+        # Another program may have held the lock: the rules stay until they can be read.
+        raise RuleError(f"{' '.join((program, *words))}: {said or process.returncode}")
+    return said

@@ -1,0 +1,330 @@
+"""Reads and changes the kernel's network state through netlink; no other module does.
+
+pyroute2 is loaded when a handle is opened, as that takes a moment and `-help` does without. It
+needs the standard event loop, since uvloop has no netlink sockets. `routes` says what the entries
+are for.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import Any, Final, Self
+
+from kvraft.errors import KvraftError
+from kvraft.layers.flannel.interface import Interface
+from kvraft.layers.flannel.limits import LIST_TRIES
+from kvraft.layers.flannel.routes import Attachment, Entry, Forwarding, Neighbour, Route, Tunnel
+from kvraft.lib.program.optionaldeps import missing
+
+# The kernel's constants for routes, neighbours and devices, and the right to change them.
+_MAIN_TABLE: Final = 254
+_UNICAST: Final = 1
+_BY_KERNEL: Final = 2
+_BY_BOOT: Final = 3  # flanneld's routes, and those made by hand
+_ONLINK: Final = 4
+_SELF: Final = 2  # an entry of the device itself, not of a bridge above it
+_PERMANENT: Final = 0x80
+_UP: Final = 1
+_CAP_NET_ADMIN: Final = 12
+
+_GONE: Final = frozenset((errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL))
+_NO_ROUTE: Final = frozenset((errno.ENETUNREACH, errno.EHOSTUNREACH))
+_ADVICE: Final = {
+    errno.EPERM: "run as root or with CAP_NET_ADMIN; without, only the backend alloc works",
+    errno.EOPNOTSUPP: "try `modprobe vxlan`; without it, the backends host-gw and udp work",
+}
+
+
+class KernelError(KvraftError):
+    """The kernel has refused; the text says what would help, if that is known."""
+
+
+class Kernel:
+    """The kernel of this host. All methods may raise KernelError."""
+
+    _ip: Any  # pyroute2 has no types
+    _error: type[Exception]
+    _interrupted: type[Exception]
+
+    def __init__(self) -> None:
+        self._claims: list[socket.socket] = []
+
+    async def __aenter__(self) -> Self:
+        await self._open()
+        return self
+
+    async def _open(self) -> None:
+        try:
+            pyroute2 = import_module("pyroute2")
+        except ImportError:
+            raise KernelError(missing("pyroute2", "kvraft-flanneld")) from None
+        self._error = pyroute2.NetlinkError
+        self._interrupted = pyroute2.NetlinkDumpInterrupted
+        self._ip = pyroute2.AsyncIPRoute()
+        await self._ip.__aenter__()
+
+    async def __aexit__(self, *error: object) -> None:
+        await self._ip.__aexit__(*error)
+        for claim in self._claims:
+            claim.close()
+
+    def claim(self, device: str) -> None:
+        """Keep other daemons on this host away from a device, as long as the handle is open.
+
+        Two daemons would undo each other's work for ever. The claim is the name of a socket: it is
+        known in this network namespace only, and ends with the process.
+        """
+        claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._claims.append(claim)
+        try:
+            claim.bind(f"\0kvraft-flanneld {device}")
+        except OSError:
+            raise KernelError(
+                f"another kvraft-flanneld works on {device}: stop it, or give each network a VNI "
+                "of its own"
+            ) from None
+
+    def has_net_admin(self) -> bool:
+        with open("/proc/self/status", encoding="ascii", errors="replace") as status:
+            effective = next(line for line in status if line.startswith("CapEff:"))
+        return bool(int(effective.split()[1], 16) >> _CAP_NET_ADMIN & 1)
+
+    def forwards_packets(self) -> bool:
+        with open("/proc/sys/net/ipv4/ip_forward", encoding="ascii") as setting:
+            return setting.read().strip() == "1"
+
+    async def interfaces(self) -> list[Interface]:
+        addresses: dict[int, list[IPv4Interface]] = {}
+        with self._explained("Error reading the interfaces"):
+            for found in await self._listed("get_addr", family=socket.AF_INET):
+                addresses.setdefault(found["index"], []).append(_address(found))
+            links = await self._listed("get_links")
+        return [
+            Interface(
+                link.get("ifname"), link.get("mtu") or 0, tuple(addresses.get(link["index"], ()))
+            )
+            for link in links
+        ]
+
+    async def default_device(self) -> str:
+        """The interface of the default route; empty if there is none."""
+        with self._explained("Error reading the default route"):
+            found = await self._listed("get_default_routes", family=socket.AF_INET)
+        return next((_name(route.get("oif")) for route in found if route.get("oif")), "")
+
+    async def device_to(self, host: IPv4Address) -> str:
+        """The interface that sends packets to a host; empty if there is no route."""
+        device = 0
+        with self._explained(f"Error reading the route to {host}", ignored=_NO_ROUTE):
+            (found,) = await self._ip.route("get", dst=str(host))
+            device = found.get("oif") or 0
+        return _name(device)
+
+    # --- devices --------------------------------------------------------------------------------
+
+    async def tunnel(self, name: str) -> Tunnel | None:
+        """The vxlan device of this name; None if there is no device.
+
+        A device of another kind has a VNI of -1, so that it never fits.
+        """
+        index = _index(name)
+        if not index:
+            return None
+        with self._explained(f"Error reading {name}"):
+            link = (await self._listed("get_links", index))[0]
+        if link.get(("linkinfo", "kind")) != "vxlan":
+            return Tunnel(name, -1, 0, False, "", IPv4Address(0))
+
+        def data(field: str) -> Any:
+            return link.get(("linkinfo", "data", f"vxlan_{field}"))
+
+        return Tunnel(
+            name,
+            vni=data("id"),
+            port=data("port"),
+            gbp=data("gbp") is not None,
+            parent=_name(data("link") or 0),
+            local=IPv4Address(data("local") or 0),
+            mac=link.get("address"),
+        )
+
+    async def make_tunnel(self, tunnel: Tunnel) -> None:
+        options: dict[str, object] = {"vxlan_gbp": True} if tunnel.gbp else {}
+        if tunnel.port:
+            options["vxlan_port"] = tunnel.port
+        if tunnel.mac:
+            options["address"] = tunnel.mac
+        with self._explained(f"Error creating the vxlan device {tunnel.name}"):
+            await self._ip.link(
+                "add",
+                ifname=tunnel.name,
+                kind="vxlan",
+                vxlan_id=tunnel.vni,
+                vxlan_link=_index(tunnel.parent),
+                vxlan_local=str(tunnel.local),
+                vxlan_learning=False,
+                **options,
+            )
+
+    async def remove_device(self, name: str) -> None:
+        """Remove a device with all its entries."""
+        if index := _index(name):
+            with self._explained(f"Error removing {name}"):
+                await self._ip.link("del", index=index)
+
+    async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
+        """Give a device this address only, and its MTU, and switch it on."""
+        index = _index(device)
+        with self._explained(f"Error setting up {device}"):
+            link = (await self._listed("get_links", index))[0]
+            listed = await self._listed("get_addr", family=socket.AF_INET, index=index)
+            present = [_address(message) for message in listed]
+            if present != [address]:
+                ours = {"index": index, "address": str(address.ip), "prefixlen": _length(address)}
+                # Before the others go, since a device loses its routes with its last address; and
+                # again, since a removed address may take others of its network along.
+                await self._ip.addr("replace", **ours)
+                for old in present:
+                    if old != address:
+                        await self._ip.addr(
+                            "del", index=index, address=str(old.ip), mask=_length(old)
+                        )
+                await self._ip.addr("replace", **ours)
+            if link.get("mtu") != mtu or not link["flags"] & _UP:
+                await self._ip.link("set", index=index, state="up", mtu=mtu)
+
+    # --- entries --------------------------------------------------------------------------------
+
+    async def entries(self, here: Attachment) -> set[Entry]:
+        """The network's routes, neighbours and forwarding entries.
+
+        That is all on the tunnel's device, and the routes into the network through a gateway that
+        flanneld or an operator has made, but not those of routing daemons.
+        """
+        tunnel = _index(here.tunnel)
+        found: set[Entry] = set()
+        with self._explained("Error reading the routes"):
+            inet = socket.AF_INET
+            for message in await self._listed("get_routes", family=inet, table=_MAIN_TABLE):
+                route = _route(message, tunnel, here)
+                if route is not None:
+                    found.add(route)
+            if not tunnel:
+                return found
+            for message in await self._listed("get_neighbours", family=inet, ifindex=tunnel):
+                mac, address = message.get("lladdr"), message.get("dst")
+                if message["state"] == _PERMANENT and mac:
+                    found.add(Neighbour(IPv4Address(address), mac, here.tunnel))
+            for message in await self._listed("fdb", "dump", ifindex=tunnel):
+                if message.get("dst"):
+                    host = IPv4Address(message.get("dst"))
+                    found.add(Forwarding(message.get("lladdr"), host, here.tunnel))
+        return found
+
+    async def put(self, entry: Entry) -> None:
+        """Add an entry; it replaces another one in the same slot."""
+        await self._change("replace", entry, "adding")
+
+    async def remove(self, entry: Entry) -> None:
+        """Remove exactly this entry, if it exists."""
+        await self._change("del", entry, "removing", ignored=_GONE)
+
+    async def _change(
+        self, command: str, entry: Entry, doing: str, ignored: Collection[int] = ()
+    ) -> None:
+        with self._explained(f"Error {doing} {entry}", ignored):
+            if isinstance(entry, Route):
+                gateway = {} if entry.gateway is None else {"gateway": str(entry.gateway)}
+                await self._ip.route(
+                    command,
+                    dst=str(entry.subnet),
+                    oif=_index(entry.device),
+                    proto=_BY_BOOT,
+                    flags=["onlink"] if entry.onlink else [],
+                    **gateway,
+                )
+            elif isinstance(entry, Neighbour):
+                await self._ip.neigh(
+                    command,
+                    dst=str(entry.address),
+                    lladdr=entry.mac,
+                    ifindex=_index(entry.device),
+                    state="permanent",
+                )
+            else:
+                await self._ip.fdb(
+                    command,
+                    lladdr=entry.mac,
+                    dst=str(entry.host),
+                    ifindex=_index(entry.device),
+                    flags=_SELF,
+                    state=_PERMANENT,
+                )
+
+    async def _listed(self, what: str, *which: object, **filters: object) -> list[Any]:
+        """Read one of the kernel's lists; again if it has changed meanwhile."""
+        for _ in range(LIST_TRIES):
+            try:
+                return [found async for found in await getattr(self._ip, what)(*which, **filters)]
+            except self._interrupted:
+                # The rest of the list would be taken for the next answer.
+                await self._ip.__aexit__(None, None, None)
+                await self._open()
+        raise KernelError("the network of this host changes all the time, and cannot be read")
+
+    @contextmanager
+    def _explained(self, doing: str, ignored: Collection[int] = ()) -> Iterator[None]:
+        """Turn the errors of pyroute2 into KernelErrors that name the attempt."""
+        try:
+            yield
+        except self._error as error:
+            code = getattr(error, "code", 0)
+            if code in ignored:
+                return
+            advice = f"; {_ADVICE[code]}" if code in _ADVICE else ""
+            raise KernelError(f"{doing}: {os.strerror(code).lower()}{advice}") from error
+
+
+def _route(message: Any, tunnel: int, here: Attachment) -> Route | None:
+    """The route in a message; None if it is not the network's."""
+    if message.get("table") != _MAIN_TABLE or message["type"] != _UNICAST:
+        return None
+    length, device = message["dst_len"], message.get("oif")
+    if not device or not length or message["proto"] == _BY_KERNEL:
+        return None
+    subnet, gateway = IPv4Network((message.get("dst"), length)), message.get("gateway")
+    if device != tunnel and (
+        message["proto"] != _BY_BOOT or not gateway or not subnet.subnet_of(here.network)
+    ):
+        return None
+    onlink = bool(message["flags"] & _ONLINK)
+    return Route(subnet, IPv4Address(gateway) if gateway else None, _name(device), onlink)
+
+
+def _address(message: Any) -> IPv4Interface:
+    return IPv4Interface((message.get("local") or message.get("address"), message["prefixlen"]))
+
+
+def _index(device: str) -> int:
+    """The number of a device; 0 if it does not exist."""
+    try:
+        return socket.if_nametoindex(device) if device else 0
+    except OSError:
+        return 0
+
+
+def _name(index: int) -> str:
+    try:
+        return socket.if_indextoname(index)
+    except OSError:
+        return ""
+
+
+def _length(address: IPv4Interface) -> int:
+    return address.network.prefixlen

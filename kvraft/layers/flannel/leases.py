@@ -1,0 +1,296 @@
+"""Leases: which host has which subnet, and how a host gets its own.
+
+A lease is a key below `PREFIX/subnets`, named after its subnet, with the host's attributes as JSON.
+The bytes are flanneld's, so that both can share a network. A key without a TTL is a reservation,
+and stays one. `next_step` decides from a listing alone; `acquire` carries the step out if the key
+is still as it was listed, so that no host overwrites what another one has just got.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import AddressValueError, IPv4Address, IPv4Network
+from typing import Final, NamedTuple
+
+from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
+from kvraft.client.model import KeyNode
+from kvraft.client.operations import KeyOperations
+from kvraft.errors import CallerError
+from kvraft.layers.flannel.limits import LEASE_TTL_S, MAX_ATTEMPTS, MAX_CANDIDATES
+from kvraft.layers.flannel.networkconfig import ALLOC, UDP, NetworkConfig, lower_names
+
+_KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")
+_MAC: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}")
+_UNNAMED: Final = (UDP, ALLOC)  # these never say their type in a lease
+
+
+class LeaseError(CallerError):
+    """There is no free subnet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Attributes:
+    """The value of a lease. `kind` is empty for udp and alloc, `mac` for all but vxlan."""
+
+    public_ip: IPv4Address
+    kind: str = ""
+    mac: str = ""
+
+    def to_json(self) -> str:
+        """The JSON text, in flanneld's order."""
+        fields: dict[str, object] = {"PublicIP": str(self.public_ip)}
+        if self.kind:
+            fields["BackendType"] = self.kind
+        if self.mac:
+            fields["BackendData"] = {"VtepMAC": self.mac}
+        return json.dumps(fields, separators=(",", ":"))
+
+
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """One lease; `ttl` are the seconds left when it was read, None: it never ends."""
+
+    subnet: IPv4Network
+    attributes: Attributes
+    ttl: int | None = None
+    index: int = 0
+
+
+class Listing(NamedTuple):
+    """All leases; `strange` are keys that are no leases, with the reason.
+
+    `taken` includes the subnets of unreadable leases.
+    """
+
+    leases: tuple[Lease, ...]
+    taken: tuple[IPv4Network, ...]
+    strange: Mapping[str, str]
+
+
+def attributes_of(public_ip: IPv4Address, kind: str, mac: str = "") -> Attributes:
+    return Attributes(public_ip, "" if kind in _UNNAMED else kind, mac)
+
+
+def key_name(subnet: IPv4Network) -> str:
+    """The last part of a lease's key: `10.5.34.0-24`."""
+    return f"{subnet.network_address}-{subnet.prefixlen}"
+
+
+def subnet_of(key: str) -> IPv4Network | None:
+    """The subnet in a key; None if there is none."""
+    found = _KEY_NAME.fullmatch(key.rpartition("/")[2])
+    if found is None:
+        return None
+    try:
+        return IPv4Network(f"{found[1]}/{found[2]}")
+    except ValueError:
+        return None
+
+
+def read_listing(nodes: Iterable[KeyNode]) -> Listing:
+    leases, taken, strange = [], [], {}
+    for node in nodes:
+        subnet = subnet_of(node.key)
+        if subnet is None:
+            strange[node.key] = "its name is no subnet, such as 10.5.34.0-24"
+            continue
+        taken.append(subnet)
+        try:
+            leases.append(read_lease(node, subnet))
+        except ValueError as error:
+            strange[node.key] = str(error)
+    leases.sort(key=lambda lease: lease.subnet)
+    return Listing(tuple(leases), tuple(taken), strange)
+
+
+def read_lease(node: KeyNode, subnet: IPv4Network) -> Lease:
+    """Read one lease. Raises ValueError."""
+    try:
+        fields = json.loads(node.value or "")
+    except (ValueError, RecursionError):
+        fields = None
+    if not isinstance(fields, dict):
+        raise ValueError("its value is no JSON object")
+    fields = lower_names(fields)
+    try:
+        public_ip = IPv4Address(str(fields.get("publicip")))
+    except AddressValueError:
+        raise ValueError("its PublicIP is no IPv4 address") from None
+    kind, data = fields.get("backendtype"), fields.get("backenddata")
+    mac = lower_names(data).get("vtepmac") if isinstance(data, dict) else None
+    attributes = Attributes(
+        public_ip,
+        kind if isinstance(kind, str) else "",
+        mac.lower() if isinstance(mac, str) and _MAC.fullmatch(mac) else "",
+    )
+    return Lease(subnet, attributes, node.ttl, node.modified_index)
+
+
+# --- which subnet to take -----------------------------------------------------------------------
+
+
+class Take(NamedTuple):
+    """Write my attributes over this lease of mine."""
+
+    lease: Lease
+    reason: str
+
+
+class Discard(NamedTuple):
+    """Delete this lease of mine, and look again."""
+
+    lease: Lease
+    reason: str
+
+
+class Create(NamedTuple):
+    """Take one of these free subnets."""
+
+    subnets: Sequence[IPv4Network]
+    reason: str
+
+
+def next_step(
+    config: NetworkConfig, listing: Listing, public_ip: IPv4Address, previous: IPv4Network | None
+) -> Take | Discard | Create:
+    """The next step of a host towards its lease. Raises LeaseError if there is none.
+
+    `previous` is the subnet in this host's subnet file. The host takes it again if it is free, but
+    never from another host: the file may have come with a copied disk.
+    """
+    mine = [lease for lease in listing.leases if lease.attributes.public_ip == public_ip]
+    mine.sort(key=lambda lease: lease.subnet != previous)
+    if mine:
+        lease = mine[0]
+        found = f"Found lease ({lease.subnet}) for current IP ({public_ip})"
+        if config.allows(lease.subnet):
+            return Take(lease, f"{found}, reusing")
+        return Discard(lease, f"{found} but not compatible with current config, deleting")
+    if previous is not None and config.allows(previous):
+        if not any(previous.overlaps(subnet) for subnet in listing.taken):
+            return Create([previous], f"Found previously leased subnet ({previous}), reusing")
+    free = free_subnets(config, listing.taken)
+    if not free:
+        raise LeaseError(
+            f"out of subnets: {config.subnet_min} to {config.subnet_max} are taken; "
+            "delete leases of hosts that are gone, or widen the Network"
+        )
+    picking = f"Picking subnet in range {config.subnet_min} ... {config.subnet_max}"
+    return Create(free, picking)
+
+
+def free_subnets(
+    config: NetworkConfig, taken: Iterable[IPv4Network], most: int = MAX_CANDIDATES
+) -> list[IPv4Network]:
+    """The first free subnets, in order. None of them overlaps a taken one of any length."""
+    size = 1 << (32 - config.subnet_len)
+    ranges = sorted((int(one.network_address), int(one.broadcast_address)) for one in taken)
+    ranges.append((1 << 32, 1 << 32))  # beyond all of them
+    free: list[IPv4Network] = []
+    at, last = int(config.subnet_min), int(config.subnet_max)
+    for begin, end in ranges:
+        while at + size <= begin and at <= last and len(free) < most:
+            free.append(IPv4Network((IPv4Address(at), config.subnet_len)))
+            at += size
+        if end >= at:
+            at = (end // size + 1) * size
+    return free
+
+
+class Leases:
+    """The leases of one network in the store."""
+
+    def __init__(self, store: KeyOperations, prefix: str) -> None:
+        self.directory = f"{prefix}/subnets"
+        self._store = store
+
+    async def acquire(
+        self,
+        config: NetworkConfig,
+        attributes: Attributes,
+        previous: IPv4Network | None,
+        rng: random.Random,
+    ) -> tuple[Lease, list[str]]:
+        """Get a lease for this host; also returns log lines. Raises LeaseError, ClientError."""
+        lines = []
+        for _ in range(MAX_ATTEMPTS):
+            listing = await self.listing()
+            step = next_step(config, listing, attributes.public_ip, previous)
+            lines.append(step.reason)
+            try:
+                if isinstance(step, Create):
+                    subnet = rng.choice(step.subnets)
+                    return await self.create(subnet, attributes), lines
+                if isinstance(step, Take):
+                    return await self.write(step.lease, attributes), lines
+                await self._store.compare_and_delete(
+                    self.key(step.lease.subnet), prev_index=step.lease.index
+                )
+            except (KeyExists, KeyNotFound, CompareFailed):
+                continue  # another host was faster: look again
+        raise LeaseError("Max retries reached trying to acquire a subnet")
+
+    def key(self, subnet: IPv4Network) -> str:
+        return f"{self.directory}/{key_name(subnet)}"
+
+    async def listing(self) -> Listing:
+        try:
+            result = await self._store.get(self.directory, recursive=True, quorum=True)
+        except KeyNotFound:
+            return read_listing(())
+        return read_listing(result.node.nodes)
+
+    async def create(self, subnet: IPv4Network, attributes: Attributes) -> Lease:
+        """Take a free subnet. Raises KeyExists."""
+        made = await self._store.create(self.key(subnet), attributes.to_json(), ttl=LEASE_TTL_S)
+        return Lease(subnet, attributes, LEASE_TTL_S, made.node.modified_index)
+
+    async def write(self, lease: Lease, attributes: Attributes) -> Lease:
+        """Renew a lease if it has not changed. Raises KeyNotFound, CompareFailed."""
+        ttl = None if lease.ttl is None else LEASE_TTL_S
+        written = await self._store.compare_and_swap(
+            self.key(lease.subnet), attributes.to_json(), prev_index=lease.index, ttl=ttl
+        )
+        return Lease(lease.subnet, attributes, ttl, written.node.modified_index)
+
+    async def read(self, subnet: IPv4Network) -> Lease | None:
+        """The present lease of a subnet; None if there is none. Raises ValueError."""
+        try:
+            node = (await self._store.get(self.key(subnet), quorum=True)).node
+        except KeyNotFound:
+            return None
+        return read_lease(node, subnet)
+
+
+class LostLeases:
+    """Counts each lease for `hold_s` after its end, unless its host or its subnet has another.
+
+    If the store was away for longer than leases live, all of them end at once when it is back, but
+    the news comes one by one. A host must not lose its routes while it takes its lease back.
+    """
+
+    def __init__(self, hold_s: float) -> None:
+        self._hold_s = hold_s
+        self._present: dict[IPv4Network, Lease] = {}
+        self._lost: dict[IPv4Network, tuple[Lease, float]] = {}  # with the end of its time
+
+    def counted(self, leases: Sequence[Lease], now_s: float) -> list[Lease]:
+        """The present leases, and the ended ones that still count."""
+        present = {lease.subnet: lease for lease in leases}
+        for subnet, lease in self._present.items():
+            if subnet not in present:
+                self._lost[subnet] = lease, now_s + self._hold_s
+        self._present = present
+        hosts = {lease.attributes.public_ip for lease in leases}
+        self._lost = {
+            subnet: (lease, end_s)
+            for subnet, (lease, end_s) in self._lost.items()
+            if now_s < end_s
+            and lease.attributes.public_ip not in hosts
+            and not any(subnet.overlaps(taken) for taken in present)
+        }
+        return [*leases, *(lease for lease, _ in self._lost.values())]

@@ -1,0 +1,200 @@
+"""The network's configuration, as operators write it to `PREFIX/config`.
+
+Pure. Error texts are those of flanneld, because people search for them; only where flanneld accepts
+what cannot work, they are ours. `daemon` reads the text from the store.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.flannel.limits import MAX_CONFIG_BYTES
+from kvraft.lib.go import gojson
+
+UDP: Final = "udp"
+VXLAN: Final = "vxlan"
+HOST_GW: Final = "host-gw"
+ALLOC: Final = "alloc"
+
+OVERHEAD_BYTES: Final = {UDP: 28, VXLAN: 50, HOST_GW: 0, ALLOC: 0}
+"""The headers that each backend adds to a packet; they reduce the MTU."""
+
+_DEFAULT_LEN: Final = 24
+_LONGEST_LEN: Final = 30  # an address for the host's bridge and one for a container
+_SPARE_BITS: Final = 2  # four subnets: the first is never used
+_MAX_PORT: Final = 0xFFFF
+_MAX_VNI: Final = 0xFFFFFF
+_UDP_PORT: Final = 8285
+
+
+class ConfigError(CallerError):
+    """The configuration is wrong; the daemon waits for a better one."""
+
+
+class BackendError(ConfigError):
+    """The backend is unknown, or has wrong options; the daemon ends."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backend:
+    """How packets travel. A port of 0 is the kernel's own choice; the rest is for vxlan only."""
+
+    kind: str = UDP
+    port: int = 0
+    vni: int = 1
+    gbp: bool = False
+    direct_routing: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkConfig:
+    """One network: hosts take subnets of `subnet_len` from `subnet_min` to `subnet_max`."""
+
+    network: IPv4Network
+    subnet_len: int
+    subnet_min: IPv4Address
+    subnet_max: IPv4Address
+    backend: Backend
+
+    def allows(self, subnet: IPv4Network) -> bool:
+        return (
+            subnet.prefixlen == self.subnet_len
+            and self.subnet_min <= subnet.network_address <= self.subnet_max
+        )
+
+
+def parse(text: str) -> NetworkConfig:
+    """Read a configuration. Raises ConfigError, or BackendError if only the backend is wrong."""
+    fields = _object(text)
+    if "network" not in fields:
+        raise ConfigError('Network is missing: write for example {"Network": "10.5.0.0/16"}')
+    network = _network(fields["network"])
+    subnet_len = _subnet_len(fields.get("subnetlen"), network)
+    subnet_min = _address(fields.get("subnetmin"))
+    subnet_max = _address(fields.get("subnetmax"))
+    options = fields.get("backend")
+    if options is not None and not isinstance(options, dict):
+        raise ConfigError(
+            "error decoding Backend property of config: json: cannot unmarshal "
+            f"{_kind(options)} into Go value of type struct {{ Type string }}"
+        )
+    size = 1 << (32 - subnet_len)
+    given = (("SubnetMin", subnet_min), ("SubnetMax", subnet_max))
+    for name, address in given:
+        if address is not None and address not in network:
+            raise ConfigError(f"{name} is not in the range of the Network")
+    for name, address in given:
+        if address is not None and int(address) % size:
+            raise ConfigError(f"{name} is not on a SubnetLen boundary: {address}")
+    first = network.network_address + size if subnet_min is None else subnet_min
+    last = network.broadcast_address - (size - 1) if subnet_max is None else subnet_max
+    if first > last:
+        raise ConfigError(f"SubnetMin {first} is above SubnetMax {last}: no subnet is left")
+    backend = _backend({"type": UDP} if options is None else lower_names(options))
+    return NetworkConfig(network, subnet_len, first, last, backend)
+
+
+def _object(text: str) -> dict[str, object]:
+    if len(text) > MAX_CONFIG_BYTES:
+        raise ConfigError(f"it has more than {MAX_CONFIG_BYTES} characters")
+    text = text.removeprefix("\ufeff")
+    try:
+        document = gojson.load(text)
+    except gojson.JsonError as error:
+        raise ConfigError(str(error)) from None
+    if not isinstance(document, dict):
+        kind = _kind(document)
+        raise ConfigError(f"json: cannot unmarshal {kind} into Go value of type subnet.Config")
+    return lower_names(document)
+
+
+def lower_names(document: Mapping[str, object]) -> dict[str, object]:
+    """A document as Go reads it: the case of names does not matter, and null means absent."""
+    return {name.lower(): value for name, value in document.items() if value is not None}
+
+
+def _kind(value: object) -> str:
+    """Go's name for a JSON value of the wrong kind."""
+    kind = gojson.kind(value)
+    return f"{kind} {value}" if kind == "number" else kind
+
+
+def _network(value: object) -> IPv4Network:
+    text = value.strip() if isinstance(value, str) else json.dumps(value)
+    address, slash, length = text.partition("/")
+    if not (slash and length.isascii() and length.isdecimal()):
+        raise ConfigError(f"invalid CIDR address: {text}")
+    if ":" in address:
+        raise ConfigError(f"Network {text} is IPv6; this network has IPv4 subnets only")
+    try:
+        return IPv4Network(text, strict=False)
+    except (AddressValueError, NetmaskValueError):
+        raise ConfigError(f"invalid CIDR address: {text}") from None
+
+
+def _address(value: object) -> IPv4Address | None:
+    if value is None:
+        return None
+    try:
+        return IPv4Address(value.strip() if isinstance(value, str) else "")
+    except AddressValueError:
+        raise ConfigError("Invalid IP address format") from None
+
+
+def _subnet_len(value: object, network: IPv4Network) -> int:
+    if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 0):
+        field = "Go struct field Config.SubnetLen of type uint"
+        raise ConfigError(f"json: cannot unmarshal {_kind(value)} into {field}")
+    if value:
+        if value > _LONGEST_LEN:
+            raise ConfigError("SubnetLen must be less than /31")
+        if value < network.prefixlen + _SPARE_BITS:
+            raise ConfigError("Network must be able to accommodate at least four subnets")
+        return value
+    if network.prefixlen + _SPARE_BITS > _LONGEST_LEN:
+        raise ConfigError("Network is too small. Minimum useful network prefix is /28")
+    return max(_DEFAULT_LEN, network.prefixlen + _SPARE_BITS)
+
+
+def _backend(fields: Mapping[str, object]) -> Backend:
+    kind = str(fields.get("type", "")).lower()
+    if kind == UDP:
+        return Backend(kind, port=_number(kind, fields, "Port", _UDP_PORT, _MAX_PORT))
+    if kind == VXLAN:
+        return Backend(
+            kind,
+            port=_number(kind, fields, "Port", 0, _MAX_PORT),
+            vni=_number(kind, fields, "VNI", 1, _MAX_VNI),
+            gbp=_truth(kind, fields, "GBP"),
+            direct_routing=_truth(kind, fields, "DirectRouting"),
+        )
+    if kind in OVERHEAD_BYTES:
+        return Backend(kind)
+    known = ", ".join(OVERHEAD_BYTES)
+    raise BackendError(f"Error fetching backend: unknown backend type: {kind} (there are {known})")
+
+
+def _number(kind: str, fields: Mapping[str, object], name: str, default: int, highest: int) -> int:
+    value = fields.get(name.lower(), default)
+    if isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= highest:
+        return value
+    raise _bad_option(kind, name, f"a whole number up to {highest}", value)
+
+
+def _truth(kind: str, fields: Mapping[str, object], name: str) -> bool:
+    value = fields.get(name.lower(), False)
+    if isinstance(value, bool):
+        return value
+    raise _bad_option(kind, name, "true or false", value)
+
+
+def _bad_option(kind: str, name: str, wanted: str, value: object) -> BackendError:
+    return BackendError(
+        f"Error registering network: error decoding {kind.upper()} backend config: "
+        f"{name} must be {wanted}, not {json.dumps(value)}"
+    )

@@ -1,0 +1,189 @@
+"""The entries that the kernel needs for all leases, and the changes that lead there.
+
+Pure. A start, an event, a gap in the history and a repair all do the same: compute the whole wanted
+state, compare it with the present one, apply the difference. The conventions are flanneld's, so
+that hosts of both kinds reach each other. `kernelsync` makes the changes.
+
+    host-gw   10.5.13.0/24 via 192.168.77.3 dev eth0
+    udp       10.5.0.0/16 dev flannel0
+    vxlan     10.5.13.0/24 via 10.5.13.0 dev flannel.1 onlink
+              10.5.13.0 dev flannel.1 lladdr fe:8e:d3:05:b4:86 PERMANENT
+              fe:8e:d3:05:b4:86 dev flannel.1 dst 192.168.77.3 self permanent
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import Final, NamedTuple
+
+from kvraft.layers.flannel.leases import Lease
+from kvraft.layers.flannel.networkconfig import ALLOC, HOST_GW, UDP, VXLAN, Backend
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """A route to a subnet, through a gateway or only a device.
+
+    `onlink`: the gateway counts as reachable, although no address of the device is in its network.
+    """
+
+    subnet: IPv4Network
+    gateway: IPv4Address | None
+    device: str
+    onlink: bool = False
+
+    def __str__(self) -> str:
+        via = f" via {self.gateway}" if self.gateway else ""
+        return f"{self.subnet}{via} dev {self.device}{' onlink' if self.onlink else ''}"
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbour:
+    """The MAC of a gateway on the tunnel's device."""
+
+    address: IPv4Address
+    mac: str
+    device: str
+
+    def __str__(self) -> str:
+        return f"{self.address} dev {self.device} lladdr {self.mac} PERMANENT"
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarding:
+    """The host that has a MAC on the tunnel's device."""
+
+    mac: str
+    host: IPv4Address
+    device: str
+
+    def __str__(self) -> str:
+        return f"{self.mac} dev {self.device} dst {self.host} self permanent"
+
+
+Entry = Route | Neighbour | Forwarding
+_ORDER: Final = {Neighbour: 0, Forwarding: 1, Route: 2}  # so a route works from its first packet on
+
+
+@dataclass(frozen=True, slots=True)
+class Tunnel:
+    """A vxlan device. An empty MAC stands for any, and port 0 for the kernel's choice."""
+
+    name: str
+    vni: int
+    port: int
+    gbp: bool
+    parent: str
+    local: IPv4Address
+    mac: str = ""
+
+    def conflict(self, present: Tunnel) -> str:
+        """How an existing device differs from this one; empty if it can be used."""
+        pairs = (
+            ("vni", self.vni, present.vni),
+            ("parent", self.parent, present.parent),
+            ("local", self.local, present.local),
+            ("port", self.port or present.port, present.port),
+            ("gbp", self.gbp, present.gbp),
+            ("mac", self.mac or present.mac, present.mac),
+        )
+        return ", ".join(f"{name}: {want} vs {have}" for name, want, have in pairs if want != have)
+
+
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """How this host is connected: by `device` to other hosts, by `tunnel` to their containers."""
+
+    device: str
+    address: IPv4Interface
+    public_ip: IPv4Address
+    network: IPv4Network
+    subnet: IPv4Network
+    tunnel: str = ""
+
+
+class Wanted(NamedTuple):
+    """The wanted entries, and the leases that cannot be reached, with the reason.
+
+    `peers` is the table of the udp backend, for which the kernel has one route for all subnets.
+    """
+
+    entries: frozenset[Entry]
+    peers: Mapping[IPv4Network, IPv4Address]
+    skipped: Mapping[Lease, str]
+
+
+class Difference(NamedTuple):
+    """Entries to remove first, and entries to put in then, which may replace others."""
+
+    remove: tuple[Entry, ...]
+    put: tuple[Entry, ...]
+
+
+def wanted(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> Wanted:
+    """The entries that make every other host's subnet reachable."""
+    entries: set[Entry] = set()
+    peers: dict[IPv4Network, IPv4Address] = {}
+    skipped: dict[Lease, str] = {}
+    if backend.kind == UDP:
+        entries.add(Route(here.network, None, here.tunnel))
+    macs: set[str] = set()
+    for lease in leases:
+        host, mac = lease.attributes.public_ip, lease.attributes.mac
+        if backend.kind == ALLOC or lease.subnet == here.subnet or host == here.public_ip:
+            continue
+        if problem := _problem(backend, here, lease):
+            skipped[lease] = problem
+        elif backend.kind == UDP:
+            peers[lease.subnet] = host
+        elif backend.kind == HOST_GW or (backend.direct_routing and host in here.address.network):
+            entries.add(Route(lease.subnet, host, here.device))
+        elif mac in macs:
+            skipped[lease] = f"another host has the same VtepMAC {mac}"
+        else:
+            macs.add(mac)
+            gateway = lease.subnet.network_address
+            entries |= {
+                Neighbour(gateway, mac, here.tunnel),
+                Forwarding(mac, host, here.tunnel),
+                Route(lease.subnet, gateway, here.tunnel, onlink=True),
+            }
+    return Wanted(frozenset(entries), peers, skipped)
+
+
+def _problem(backend: Backend, here: Attachment, lease: Lease) -> str:
+    """Why the subnet of another host cannot be reached; empty if it can.
+
+    A lease must not be able to draw packets that do not belong to the network.
+    """
+    if not lease.subnet.subnet_of(here.network):
+        return f"it is outside of {here.network}"
+    if lease.subnet.overlaps(here.subnet):
+        return f"it overlaps this host's subnet {here.subnet}"
+    kind = lease.attributes.kind or UDP
+    if backend.kind != UDP and kind != backend.kind:
+        return f"its backend is {kind}, not {backend.kind}"
+    if backend.kind == VXLAN and not lease.attributes.mac:
+        return "error decoding subnet lease JSON: VtepMAC is missing or no MAC"
+    return ""
+
+
+def difference(want: Collection[Entry], have: Collection[Entry]) -> Difference:
+    """The changes from one state to the other, without any for entries that are right."""
+    put = sorted(set(want) - set(have), key=_order)
+    replaced = {_slot(entry) for entry in put}
+    extra = (entry for entry in set(have) - set(want) if _slot(entry) not in replaced)
+    return Difference(tuple(sorted(extra, key=_order, reverse=True)), tuple(put))
+
+
+def _slot(entry: Entry) -> IPv4Network | IPv4Address | str:
+    """An entry replaces another one with the same slot."""
+    if isinstance(entry, Route):
+        return entry.subnet
+    return entry.address if isinstance(entry, Neighbour) else entry.mac
+
+
+def _order(entry: Entry) -> tuple[int, str]:
+    return _ORDER[type(entry)], str(entry)

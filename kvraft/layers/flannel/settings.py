@@ -1,0 +1,163 @@
+"""The settings of `kvraft-flanneld`: flanneld's flags and `FLANNELD_*` variables, and a few more.
+
+Pure: words and variables in, settings or an exit out. Flags that flanneld lacks are off by default,
+so that a host that is switched over behaves as before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from kvraft import __version__
+from kvraft.client.from_settings import StoreAccess
+from kvraft.layers.flannel import networkconfig
+from kvraft.layers.flannel.limits import MAX_MARGIN_MIN
+from kvraft.layers.flannel.networkconfig import ConfigError
+from kvraft.lib.program.flags import (
+    Exit,
+    Flag,
+    FlagSet,
+    FlagSyntaxError,
+    FlagValueError,
+    HelpWanted,
+    flags_of,
+    read_text,
+    read_time,
+    refuse,
+)
+from kvraft.lib.program.logs import LogLine
+
+PREFIX: Final = "FLANNELD"
+_SYNTAX_STATUS: Final = 2
+_MAX_PORT: Final = 0xFFFF
+
+USAGE: Final = """\
+Usage: kvraft-flanneld [OPTION]...
+  -etcd-endpoints URLS            where the store is, comma separated
+                                  (default http://127.0.0.1:4001,http://127.0.0.1:2379)
+  -etcd-prefix KEY                the network's keys (default /coreos.com/network)
+  -etcd-cafile, -etcd-certfile, -etcd-keyfile FILE    for https endpoints
+  -etcd-username, -etcd-password TEXT                 if the store wants them
+  -iface NAME|ADDRESS             the interface between the hosts; may be repeated, the first that
+                                  exists counts (default: the one that has the -public-ip, or else
+                                  that of the default route)
+  -iface-regex PATTERN            the same by its address or name
+  -public-ip ADDRESS              what other hosts reach this one by, if not the interface's address
+  -subnet-file FILE               for container runtimes (default /run/flannel/subnet.env)
+  -subnet-lease-renew-margin MIN  renew the lease so many minutes before its end (default 60)
+  -ip-masq                        hide containers behind this host towards the outside
+  -healthz-ip, -healthz-port      answer GET /healthz there (default: port 0, not at all)
+  -v LEVEL                        from 1 on: log details
+  -version, -help
+Not in flanneld:
+  -net-config JSON                write the network's configuration if there is none
+  -keep-subnet                    take a lost lease back rather than end; the network stays up
+  -status [-json]                 show the network as this host sees it
+  -check                          name what is wrong on this host, and the commands that mend it
+  -cleanup                        remove what the daemon has left: device, routes, rules, file
+Each option can be a variable: FLANNELD_IP_MASQ=true for -ip-masq.
+"""
+
+
+class FlannelSettings(NamedTuple):
+    """The flags, by their names."""
+
+    lines: tuple[LogLine, ...]
+    """What the log should say about variables and flags."""
+    etcd_endpoints: tuple[str, ...] = ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
+    etcd_prefix: str = "/coreos.com/network"
+    etcd_cafile: str = ""
+    etcd_certfile: str = ""
+    etcd_keyfile: str = ""
+    etcd_username: str = ""
+    etcd_password: str = ""
+    iface: tuple[str, ...] = ()
+    iface_regex: tuple[str, ...] = ()
+    public_ip: str = ""
+    subnet_file: str = "/run/flannel/subnet.env"
+    subnet_lease_renew_margin: int = 60
+    ip_masq: bool = False
+    healthz_ip: str = "0.0.0.0"
+    healthz_port: int = 0
+    v: int = 0
+    version: bool = False
+    net_config: str = ""
+    keep_subnet: bool = False
+    status: bool = False
+    json: bool = False
+    check: bool = False
+    cleanup: bool = False
+
+    @property
+    def access(self) -> StoreAccess:
+        return StoreAccess(
+            self.etcd_endpoints,
+            ca_file=self.etcd_cafile,
+            cert_file=self.etcd_certfile,
+            key_file=self.etcd_keyfile,
+            username=self.etcd_username,
+            password=self.etcd_password,
+        )
+
+
+def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | Exit:
+    """Read the settings; a flag beats its variable, and an empty variable counts as none."""
+    flags = FlagSet(known_flags())
+    try:
+        left = flags.parse(argv)
+        if flags.boolean("version"):
+            return Exit(0, f"kvraft-flanneld {__version__}\n")
+        if left:
+            advice = "a boolean takes its value as in -ip-masq=true"
+            raise FlagSyntaxError(f"unexpected argument: {left[0]} ({advice})")
+        flags.read_environment(environ, PREFIX)
+        lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
+        return _checked(FlannelSettings(**flags.fields(FlannelSettings._fields, lines=lines)))
+    except HelpWanted:
+        return Exit(0, USAGE)
+    except FlagSyntaxError as error:
+        return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
+    except (FlagValueError, ConfigError) as error:
+        return Exit(1, f"{error}\n")
+
+
+def known_flags() -> list[Flag]:
+    """All flags with their defaults."""
+    actions = ("status", "json", "check", "cleanup", "version")
+    return [
+        *flags_of(
+            FlannelSettings._field_defaults,
+            actions,
+            etcd_endpoints=_read_endpoints,
+            subnet_lease_renew_margin=read_time("m"),
+        ),
+        *(Flag(name, read_text, "", ignored=True) for name in ("vmodule", "log_backtrace_at")),
+        Flag("kube-subnet-mgr", refuse("kube-subnet-mgr"), False, boolean=True),
+        *(Flag(name, refuse(name), "") for name in ("kube-api-url", "kubeconfig-file")),
+    ]
+
+
+def _read_endpoints(text: str) -> tuple[str, ...]:
+    return tuple(endpoint.strip() for endpoint in text.split(","))
+
+
+def _checked(given: FlannelSettings) -> FlannelSettings:
+    """The settings with a complete prefix. Raises what `parse` handles."""
+    if not 1 <= given.subnet_lease_renew_margin <= MAX_MARGIN_MIN:
+        raise FlagValueError(
+            "Invalid subnet-lease-renew-margin option, out of acceptable range: "
+            f"1 to {MAX_MARGIN_MIN} minutes"
+        )
+    if given.healthz_port > _MAX_PORT:
+        raise FlagValueError(f"-healthz-port: {given.healthz_port} is no port")
+    for endpoint in given.etcd_endpoints:
+        if not endpoint.startswith(("http://", "https://")):
+            text = f"{endpoint!r} does not begin with http:// or https://"
+            raise FlagValueError(f"Failed to create SubnetManager: -etcd-endpoints: {text}")
+    actions = [name for name in ("status", "check", "cleanup") if getattr(given, name)]
+    if len(actions) > 1:
+        raise FlagSyntaxError(f"give only one of -{' and -'.join(actions)}")
+    if given.net_config:
+        networkconfig.parse(given.net_config)
+    return given._replace(etcd_prefix="/" + given.etcd_prefix.strip("/"))

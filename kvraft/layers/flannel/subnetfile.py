@@ -1,0 +1,72 @@
+"""The subnet file, which tells container runtimes their subnet.
+
+Its four lines are flanneld's. It outlives the daemon, which takes the same subnet again.
+"""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Interface, IPv4Network
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvraft.lib.files import PosixFiles, write_file
+
+_FILE_MODE: Final = 0o644
+_DIRECTORY_MODE: Final = 0o755
+
+
+class SubnetFile(NamedTuple):
+    """The content; `subnet` is that of this host."""
+
+    network: IPv4Network
+    subnet: IPv4Network
+    mtu: int
+    masquerade: bool
+
+    def text(self) -> str:
+        """The file's text, with the address of the host's bridge for the subnet."""
+        return (
+            f"FLANNEL_NETWORK={self.network}\n"
+            f"FLANNEL_SUBNET={self.subnet.network_address + 1}/{self.subnet.prefixlen}\n"
+            f"FLANNEL_MTU={self.mtu}\n"
+            f"FLANNEL_IPMASQ={'true' if self.masquerade else 'false'}\n"
+        )
+
+
+def parse(text: str) -> SubnetFile:
+    """Read the text, which people may have edited. Raises ValueError."""
+    lines = text.removeprefix("\ufeff").splitlines()
+    pairs = (line.partition("=") for line in lines)
+    fields = {name.strip(): value.strip().strip("\"'") for name, _, value in pairs}
+    subnet = IPv4Interface(fields.get("FLANNEL_SUBNET", "")).network
+    network = IPv4Network(fields.get("FLANNEL_NETWORK") or subnet, strict=False)
+    mtu = fields.get("FLANNEL_MTU", "")
+    return SubnetFile(
+        network, subnet, int(mtu) if mtu.isdecimal() else 0, fields.get("FLANNEL_IPMASQ") == "true"
+    )
+
+
+def read(path: str) -> SubnetFile | None:
+    """Read the file; None if it does not exist. Raises ValueError, OSError."""
+    try:
+        return parse(Path(path).read_text("utf-8", errors="replace"))
+    except FileNotFoundError:
+        return None
+
+
+def write(path: str, content: SubnetFile) -> bool:
+    """Write atomically; False if nothing has changed. Raises OSError, StorageError."""
+    files, text = PosixFiles(), content.text().encode()
+    try:
+        if files.read(path) == text:
+            return False
+    except FileNotFoundError:
+        Path(path).parent.mkdir(_DIRECTORY_MODE, parents=True, exist_ok=True)
+    # Container runtimes of all users read it.
+    write_file(files, path, [text], lambda temporary: files.set_mode(temporary, _FILE_MODE))
+    return True
+
+
+def remove(path: str) -> None:
+    """Forget the subnet. Raises OSError."""
+    Path(path).unlink()

@@ -1,0 +1,8 @@
+"""`python -m kvraft.layers.fleet` is `kvraft-fleetd`."""
+
+from __future__ import annotations
+
+from kvraft.layers.fleet.main import main
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,335 @@
+"""Brings the units of one machine to what the registry wants of it, one pass after the other.
+
+A pass compares and carries out the next steps (see `reconciler`), many units at once; a unit that
+fails or takes long holds up no other one. While the machine is missing from the picture the agent
+does nothing, and its units run on: the registry is away, or does not yet know that this machine is
+back.
+
+Invariant: a unit has ended on its old machine before it begins on the next one. As long as a
+machine has a unit, until its last process has ended, `states/<unit>/<machine>` says so. An agent
+starts a unit only after the picture has shown that key for its own machine, and for no other one.
+
+Must not know how units are run, nor how the picture is kept.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Set
+from typing import Final, NamedTuple
+
+from kvraft.client.refresher import Clock, boot_time
+from kvraft.layers.fleet import limits, reconciler
+from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
+from kvraft.layers.fleet.boundunits import BoundUnits
+from kvraft.layers.fleet.constraints import local_units, reachable
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.model import Fleet, Unit, Wanted
+from kvraft.layers.fleet.origin import Origin
+from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, obstacle
+from kvraft.lib.program.logs import logger
+
+_log = logger("fleet")
+_ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
+_ENDING: Final = frozenset((Action.UNLOAD, Action.STOP))
+_DONE: Final = {
+    Action.UNLOAD: "unloading",
+    Action.LOAD: "loaded",
+    Action.STOP: "stopping",
+    Action.START: "started",
+}
+
+
+class _Failure(NamedTuple):
+    """A task that did not work, and when it is tried again."""
+
+    task: Task
+    text: str
+    retry_s: float
+
+
+class Agent:
+    """The units of one machine."""
+
+    def __init__(
+        self,
+        machine: str,
+        backend: UnitBackend,
+        launched: Iterable[str] = (),
+        *,
+        origin: Origin | None = None,
+        clock: Clock = boot_time,
+    ) -> None:
+        self.loaded: dict[str, str] = {}
+        """What the machine has: names with the hashes of their content."""
+        self.launched = set(launched)
+        """Those of them that were started, whatever became of them."""
+        self.belonging: dict[str, Unit] = {}
+        """The units that belong here, as the registry last had them."""
+        self.gone: set[str] = set()
+        """Units that have ended and are no longer here; the reporter clears it."""
+        self.obstacles: dict[str, str] = {}
+        """Units that cannot start yet, with what they wait for."""
+        self.has_looked = False
+        """Whether `loaded` tells what the machine has."""
+        self.acted = asyncio.Event()
+        """Set after each step; the reporter clears it."""
+        self._machine = machine
+        self._origin = origin or Origin()
+        self._kept: Set[str] = frozenset()  # units that stay though the registry has lost them
+        self._clock = clock
+        self._backend = backend
+        self._look_due_s = 0.0
+        self._loaded_s = -math.inf  # when the last unit was loaded
+        self._busy: dict[str, asyncio.Task[None]] = {}
+        self._failures: dict[str, _Failure] = {}
+        self._bound = BoundUnits(backend)
+        self._gate = asyncio.Semaphore(limits.TASKS_AT_ONCE)
+
+    @property
+    def failures(self) -> Mapping[str, str]:
+        """Units whose last step failed, with the reason."""
+        return {name: failure.text for name, failure in self._failures.items()}
+
+    async def run(self, live: LiveFleet) -> None:
+        """Keep the units as the registry wants them, for ever."""
+        await live.reached(0)
+        while True:
+            seen = live.changes
+            await self.reconcile(live.fleet())
+            changed = asyncio.create_task(live.changed(seen))
+            try:
+                await asyncio.wait(
+                    (changed, *self._busy.values()),
+                    timeout=limits.RECONCILE_INTERVAL_S,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+            finally:
+                changed.cancel()
+            await asyncio.sleep(limits.SETTLE_S)
+
+    async def reconcile(self, fleet: Fleet) -> None:
+        """Do all that can be done now to have the machine's units as the registry wants them."""
+        if self._machine not in fleet.machines:
+            return
+        try:
+            await self._look(fleet)
+            self.belonging = {unit.name: unit for unit in local_units(fleet, self._machine)}
+            self._kept = self._origin.orphans(fleet, self.loaded) | fleet.damaged
+            while tasks := self._due(fleet):
+                await self._carry_out(tasks)
+        except (BackendError, OSError) as error:
+            _log.error("units cannot be looked after (trying again): %s", error)
+
+    async def observe(self, states: Mapping[str, RunState], asked_s: float) -> None:
+        """Learn the states of the units; `asked_s` is the time before they were asked for."""
+        started = self.launched - self._busy.keys()
+        units = [self.belonging[name] for name in sorted(started & self.belonging.keys())]
+        await self._bound.observe(states, units, asked_s, self.belonging)
+
+    async def leave(self) -> bool:
+        """Stop and remove all units; whether all have ended within a bounded time."""
+        await self.close()
+        try:
+            self.loaded |= await self._backend.units()
+            self.has_looked = True
+        except (BackendError, OSError) as error:
+            _log.error("units are left behind: %s", error)
+            return False
+        tasks = [Task(Action.UNLOAD, name, "the agent ends") for name in sorted(self.loaded)]
+        await self._do_all(tasks)
+        deadline_s = asyncio.get_running_loop().time() + limits.LEAVE_S
+        while self._busy and (left_s := deadline_s - asyncio.get_running_loop().time()) > 0:
+            await asyncio.wait(self._busy.values(), timeout=left_s)
+        if self.loaded:
+            _log.error("left behind while they end: %s", ", ".join(sorted(self.loaded)))
+        await self.close()
+        return not self.loaded
+
+    async def close(self) -> None:
+        """Finish the tasks that have begun, and start no others; units keep running."""
+        if self._busy:
+            await asyncio.wait(self._busy.values(), timeout=limits.TASK_PATIENCE_S)
+        if works := list(self._busy.values()):
+            for work in works:
+                work.cancel()
+            await asyncio.wait(works)
+            self._busy.clear()
+
+    async def _look(self, fleet: Fleet) -> None:
+        """Learn what is loaded; when the agent begins, also what an earlier one had started."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s < self._look_due_s:
+            return
+        busy = frozenset(self._busy)  # of these more is known here
+        found = dict(await self._backend.units())
+        if not self.has_looked:
+            found |= await self._find_earlier(fleet, found)
+        known = {name: self.loaded[name] for name in busy & self.loaded.keys()}
+        self.loaded = {name: found[name] for name in found.keys() - busy} | known
+        self.launched &= self.loaded.keys()
+        self.has_looked = True
+        self._look_due_s = now_s + limits.RECONCILE_INTERVAL_S
+
+    async def _find_earlier(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
+        """Find what an earlier agent had started; returns the units that it was just ending."""
+        told = {unit for unit, machine in fleet.states if machine == self._machine}
+        states = await self._backend.states(found.keys() | told)
+        if found:
+            here = {name: states[name] for name in found}
+            units = {
+                name: unit
+                for name, unit in fleet.units.items()
+                if unit.started_by == self._machine
+                if name in here and here[name].at_rest and await self._has_run(name)
+            }
+            self.launched |= reconciler.started_earlier(self._machine, units, here)
+            _log.info("units of an earlier life are here: %s", ", ".join(sorted(found)))
+        return {name: "" for name in told - found.keys() if not states[name].at_rest}
+
+    async def _has_run(self, name: str) -> bool:
+        """Whether a unit has run since the machine booted.
+
+        What the registry says of other units is from before that.
+        """
+        return await self._backend.unchanged_for_s(name) < self._clock()
+
+    # --- tasks ----------------------------------------------------------------------------------
+
+    def _due(self, fleet: Fleet) -> list[Task]:
+        """The next steps that can be made now: not those that have just failed."""
+        tasks = reconciler.steps(self.belonging.values(), self.loaded, self.launched)
+        tasks += self._revivals({task.name for task in tasks})
+        now_s = asyncio.get_running_loop().time()
+        self._failures = {
+            task.name: failure
+            for task in tasks
+            if (failure := self._failures.get(task.name)) is not None and failure.task == task
+        }
+        self._find_obstacles(fleet, tasks)
+        held = {name for name, failure in self._failures.items() if now_s < failure.retry_s}
+        held |= self._busy.keys() | self.obstacles.keys() | self._kept
+        return [task for task in tasks if task.name not in held]
+
+    def _revivals(self, changing: Set[str]) -> list[Task]:
+        """Starts of units that have ended with another one, which runs again."""
+        steady = (self.launched & self.belonging.keys()) - self._busy.keys() - changing
+        return [
+            Task(Action.START, name, f"it ended with {min(others)}, which runs again")
+            for name, others in self._bound.due().items()
+            if name in steady
+            and others & self.loaded.keys() <= steady
+            and self.belonging[name].wanted is Wanted.LAUNCHED
+        ]
+
+    def _find_obstacles(self, fleet: Fleet, tasks: Iterable[Task]) -> None:
+        """Find the units that must not start yet, and log those that wait for others."""
+        leaving = self.loaded.keys() - self.belonging.keys()
+        units = [self.belonging[task.name] for task in tasks if task.action is Action.START]
+        found = {unit.name: obstacle(fleet, self._machine, unit, leaving) for unit in units}
+        if UNSEEN in found.values() and self._loading():
+            found = {name: reason or UNSEEN for name, reason in found.items()}
+        for unit in units:
+            # The backend also starts what a unit needs.
+            needed = reachable(unit.name, self._started_with)
+            blocked = next((name for name in sorted(needed) if found.get(name)), "")
+            if blocked and not found[unit.name]:
+                found[unit.name] = f"{blocked} cannot start yet"
+        for name, reason in found.items():
+            if reason not in ("", UNSEEN) and self.obstacles.get(name) != reason:
+                _log.info("%s waits: %s", name, reason)
+        self.obstacles = {name: reason for name, reason in found.items() if reason}
+
+    def _started_with(self, name: str) -> Iterable[str]:
+        unit = self.belonging.get(name)
+        return () if unit is None else unit.starts()
+
+    def _loading(self) -> bool:
+        """Whether units have just been loaded: they are started together, in their own order."""
+        return asyncio.get_running_loop().time() < self._loaded_s + limits.TOGETHER_S
+
+    async def _carry_out(self, tasks: list[Task]) -> None:
+        """Files first: units that need each other must all be loaded when one starts."""
+        on_files = [task for task in tasks if task.action in _ON_FILES]
+        if on_files:
+            await self._do_all(on_files)
+            await self._backend.reload()
+        await self._do_all([task for task in tasks if task.action not in _ON_FILES])
+
+    async def _do_all(self, tasks: Sequence[Task]) -> None:
+        """Do tasks at the same time; slow ones continue in the background."""
+        for task in tasks:
+            self._busy[task.name] = asyncio.create_task(self._do(task), name=f"fleet {task.name}")
+        if works := [self._busy[task.name] for task in tasks]:
+            await asyncio.wait(works, timeout=limits.TASK_PATIENCE_S)
+
+    async def _do(self, task: Task) -> None:
+        """One step. A unit that was stopped stays busy until it has ended; others do not wait."""
+        if await self._attempt(self._act, task) and task.action in _ENDING:
+            self._busy[task.name] = asyncio.create_task(self._finish(task), name="fleet ending")
+        else:
+            del self._busy[task.name]
+
+    async def _finish(self, task: Task) -> None:
+        await self._attempt(self._await_end, task)
+        del self._busy[task.name]
+
+    async def _attempt(self, step: Callable[[Task], Awaitable[None]], task: Task) -> bool:
+        try:
+            await step(task)
+        except BackendError as error:
+            self._fail(task, str(error))
+        except Exception as error:  # the other units go on
+            self._fail(task, repr(error), error)
+        else:
+            self.acted.set()
+            return True
+        return False
+
+    async def _act(self, task: Task) -> None:
+        name = task.name
+        if task.action in _ENDING:
+            await self._bound.before_stop(name, self.belonging, self.launched)
+        elif name in self.launched:  # it has ended with another one, or is about to
+            await self._await_end(task)
+        async with self._gate:
+            if task.action is Action.START:
+                await self._backend.start(name)
+                self.launched.add(name)
+                self._bound.forget(name)
+            elif task.action is Action.STOP:
+                await self._backend.stop(name)
+                self.launched.discard(name)
+            elif task.file is not None:
+                await self._backend.load(name, task.file)
+                self.loaded[name] = task.file.hash
+                self._loaded_s = asyncio.get_running_loop().time()
+            else:
+                await self._backend.unload(name)
+        _log.info("%s %s: %s", _DONE[task.action], name, task.reason)
+
+    async def _await_end(self, task: Task) -> None:
+        """Wait until a unit that was stopped has ended. Until then the machine has it."""
+        name = task.name
+        clock = asyncio.get_running_loop().time
+        began_s = clock()
+        while not (state := (await self._backend.states((name,)))[name]).at_rest:
+            waited_s = clock() - began_s
+            if state.active != "deactivating" and waited_s > limits.STOP_NOTICE_S:
+                if task.action is Action.UNLOAD:
+                    raise BackendError("it was started again")
+                return  # another unit needs it, and has started it again
+            await asyncio.sleep(min(limits.END_INTERVAL_S, limits.SETTLE_S + waited_s / 4))
+        if task.action is Action.UNLOAD:
+            self.gone.add(name)
+            self.loaded.pop(name, None)
+            self.launched.discard(name)
+
+    def _fail(self, task: Task, text: str, error: Exception | None = None) -> None:
+        """Remember what went wrong; a repeated failure is logged once."""
+        before = self._failures.get(task.name)
+        if before is None or before.text != text:
+            _log.error("could not %s %s: %s", task.action, task.name, text, exc_info=error)
+        retry_s = asyncio.get_running_loop().time() + limits.RECONCILE_INTERVAL_S
+        self._failures[task.name] = _Failure(task, text, retry_s)

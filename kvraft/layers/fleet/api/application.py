@@ -1,0 +1,203 @@
+"""The API over HTTP: requests go to `resources`, the changes that they ask for to the registry.
+
+A client that has changed something gets its answer when this machine's picture of the fleet shows
+the change, so that its next request finds it. While the store is away only this machine's own units
+can be asked about. Must not decide what is allowed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import select
+from collections.abc import Awaitable, Callable, Sequence
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from kvraft.client.errors import ClientError, EtcdError, OutcomeUnknown
+from kvraft.errors import CallerError, KvraftError
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.api import metrics, resources
+from kvraft.layers.fleet.api.limits import MAX_BODY_BYTES, REACH_S
+from kvraft.layers.fleet.api.output import Output
+from kvraft.layers.fleet.api.resources import (
+    JSON,
+    ApiRequest,
+    Change,
+    Destroy,
+    Reply,
+    RequestRefused,
+    Submit,
+    Want,
+)
+from kvraft.layers.fleet.backend import UnitBackend
+from kvraft.layers.fleet.engine import EngineMetrics
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.registry import Registry, UnknownUnit
+from kvraft.lib.program.logs import logger
+from kvraft.lib.versions import FLEET_VERSION
+
+SERVER: Final = f"fleetd/{FLEET_VERSION}"
+AWAY: Final = "fleet server unable to communicate with etcd"
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+_log = logger("fleet")
+
+
+def application(
+    live: LiveFleet,
+    registry: Registry,
+    backend: UnitBackend,
+    token_limit: int,
+    engine: EngineMetrics,
+    machine: str,
+) -> web.Application:
+    api = _Api(live, registry, token_limit)
+    output = Output(machine, backend)
+    fleet_metrics = metrics.FleetMetrics(live, engine)
+
+    async def show_metrics(_request: web.Request) -> web.Response:
+        return web.Response(
+            body=fleet_metrics.exposition(), headers={hdrs.CONTENT_TYPE: metrics.CONTENT_TYPE}
+        )
+
+    app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_refusing])
+    app.on_response_prepare.append(_name_server)
+    app.on_shutdown.append(output.end_followers)
+    unit = "/kvraft/v1/units/{name}"
+    app.router.add_get("/metrics", show_metrics)
+    app.router.add_get("/kvraft/v1/fleet", api.fleet)
+    app.router.add_get(f"{unit}/status", output.status)
+    app.router.add_get(f"{unit}/journal", output.journal)
+    app.router.add_get(f"{unit}/tail", api.tail)
+    app.router.add_route("*", "/{path:.*}", api.original)
+    return app
+
+
+class _Api:
+    """The answers from the registry."""
+
+    def __init__(self, live: LiveFleet, registry: Registry, token_limit: int) -> None:
+        self._live = live
+        self._registry = registry
+        self._token_limit = token_limit
+        self._changing: set[asyncio.Task[int]] = set()
+
+    async def original(self, request: web.Request) -> web.Response:
+        """The API of the original fleetd."""
+        asked = ApiRequest(
+            request.method,
+            request.path,
+            {name: request.query.getall(name) for name in request.query},
+            request.headers.getall(hdrs.CONTENT_TYPE, ()),
+            await request.read(),
+        )
+        await self._check_store()
+        reply = resources.answer(self._live.fleet(), asked, self._token_limit)
+        if reply.changes:
+            if _has_left(request):  # by now others may have done otherwise
+                raise RequestRefused(
+                    HTTPStatus.REQUEST_TIMEOUT, "the client has gone: nothing is done"
+                )
+            # To its end, even if the client leaves: nothing must stay half-done.
+            change = asyncio.create_task(self._carry_out(reply.changes))
+            self._changing.add(change)
+            change.add_done_callback(self._changing.discard)
+            index = await asyncio.shield(change)
+            with contextlib.suppress(TimeoutError):  # it is done, even if it cannot be seen yet
+                await self._reached(index)
+        return _response(reply)
+
+    async def fleet(self, _request: web.Request) -> web.Response:
+        await self._check_store()
+        text = resources.everything(self._live.fleet())
+        return _response(Reply(HTTPStatus.OK, text))
+
+    async def tail(self, request: web.Request) -> web.Response:
+        """The last lines of a unit that failed, on whichever machine."""
+        text = await self._registry.tail(request.match_info["name"])
+        if text is None:
+            raise RequestRefused(HTTPStatus.NOT_FOUND, "no last lines are kept of this unit")
+        return web.Response(text=text)
+
+    async def _check_store(self) -> None:
+        """Raises RequestRefused while the store is away; at first the picture is waited for."""
+        with contextlib.suppress(TimeoutError):
+            await self._reached(0)
+            if self._live.connected:
+                return
+        raise RequestRefused(HTTPStatus.SERVICE_UNAVAILABLE, AWAY)
+
+    async def _reached(self, index: int) -> None:
+        async with asyncio.timeout(REACH_S):
+            await self._live.reached(index)
+
+    async def _carry_out(self, changes: Sequence[Change]) -> int:
+        """Returns the store's index of the last change."""
+        return max([await self._apply(change) for change in changes])
+
+    async def _apply(self, change: Change) -> int:
+        match change:
+            case Submit():
+                return await self._registry.submit(*change)
+            case Want():
+                return await self._registry.want(*change)
+            case Destroy():
+                return await self._registry.destroy(*change)
+        return await self._registry.set_metadata(*change)
+
+
+def _has_left(request: web.Request) -> bool:
+    """Whether the client has closed its connection.
+
+    The event loop learns of it too late if this process has just stood still: the request and the
+    end of the connection both waited for it then.
+    """
+    if request.transport is None:
+        return True
+    connection = select.poll()
+    connection.register(request.transport.get_extra_info("socket"), select.POLLRDHUP)
+    return bool(connection.poll(0))
+
+
+@web.middleware
+async def _refusing(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Answer all errors in one form."""
+    try:
+        if (unit := request.match_info.get("name")) is not None:
+            names.check(unit)  # for every route: it becomes a part of keys and paths
+        return await handler(request)
+    except web.HTTPRequestEntityTooLarge:
+        message = f"the body has more than {MAX_BODY_BYTES} bytes"
+        refused: CallerError = RequestRefused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message)
+    except KvraftError as error:
+        refused = _refused(error)
+    return _response(resources.refusal(refused))
+
+
+def _refused(error: KvraftError) -> CallerError:
+    if isinstance(error, UnknownUnit):  # another client was quicker to destroy it
+        return RequestRefused(HTTPStatus.NOT_FOUND, "unit does not exist")
+    if isinstance(error, CallerError):
+        return error
+    if isinstance(error, OutcomeUnknown):
+        return RequestRefused(
+            HTTPStatus.SERVICE_UNAVAILABLE, f"{AWAY}; the change may have been made"
+        )
+    if isinstance(error, ClientError) and not isinstance(error, EtcdError):
+        return RequestRefused(HTTPStatus.SERVICE_UNAVAILABLE, AWAY)
+    _log.error("a request could not be served: %s", error)
+    return RequestRefused(HTTPStatus.INTERNAL_SERVER_ERROR, str(error))
+
+
+def _response(reply: Reply) -> web.Response:
+    headers = {hdrs.CONTENT_TYPE: JSON} if reply.body else {}
+    return web.Response(status=reply.status, body=reply.body.encode(), headers=headers)
+
+
+async def _name_server(_request: web.Request, response: web.StreamResponse) -> None:
+    """Name the server, except without a store, as the original does."""
+    response.headers[hdrs.SERVER] = SERVER
+    if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
+        del response.headers[hdrs.SERVER]

@@ -1,0 +1,143 @@
+"""The discovery document, from which generators of clients learn this API. Pure.
+
+It is that of the original, byte for byte.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, NamedTuple
+
+from kvraft.layers.fleet.model import Wanted
+
+_TEXT: Final = {"type": "string"}
+_STATE: Final = {"type": "string", "enum": [str(wanted) for wanted in Wanted]}
+_MAP: Final = {"type": "object", "properties": {}, "additionalProperties": _TEXT}
+
+
+def _ref(schema: str) -> dict[str, str]:
+    return {"$ref": schema}
+
+
+def _list(schema: str) -> dict[str, object]:
+    return {"type": "array", "items": _ref(schema)}
+
+
+def _texts(*names: str) -> dict[str, Any]:
+    return dict.fromkeys(names, _TEXT)
+
+
+_SCHEMAS: Final[dict[str, dict[str, Any]]] = {
+    "Machine": {**_texts("id", "primaryIP"), "metadata": _MAP},
+    "MachinePage": {"machines": _list("Machine"), "nextPageToken": _TEXT},
+    "UnitOption": _texts("section", "name", "value"),
+    "Unit": {
+        "name": _TEXT,
+        "options": _list("UnitOption"),
+        "desiredState": _STATE,
+        "currentState": _STATE,
+        "machineID": {"type": "string", "required": True},
+    },
+    "UnitPage": {"units": _list("Unit"), "nextPageToken": _TEXT},
+    "UnitState": _texts(
+        "name", "hash", "machineID", "systemdLoadState", "systemdActiveState", "systemdSubState"
+    ),
+    "UnitStatePage": {"states": _list("UnitState"), "nextPageToken": _TEXT},
+}
+
+
+class _Method(NamedTuple):
+    """One request; names in braces in a path are parameters, too."""
+
+    name: str
+    request: str
+    description: str
+    response: str = ""
+    query: tuple[str, ...] = ()
+    body: str = ""
+
+
+_PAGE: Final = ("nextPageToken",)
+_RESOURCES: Final = {
+    "Machines": (
+        _Method(
+            "Machine.List",
+            "GET machines",
+            "Retrieve a page of Machine objects.",
+            "MachinePage",
+            _PAGE,
+        ),
+    ),
+    "Units": (
+        _Method("Unit.List", "GET units", "Retrieve a page of Unit objects.", "UnitPage", _PAGE),
+        _Method("Unit.Get", "GET units/{unitName}", "Retrieve a single Unit object.", "Unit"),
+        _Method("Unit.Delete", "DELETE units/{unitName}", "Delete the referenced Unit object."),
+        _Method("Unit.Set", "PUT units/{unitName}", "Create or update a Unit.", body="Unit"),
+    ),
+    "UnitState": (
+        _Method(
+            "UnitState.Get",
+            "GET state/{unitName}",
+            "Retrieve a page of a single UnitState object.",
+            "UnitState",
+        ),
+        _Method(
+            "UnitState.List",
+            "GET state",
+            "Retrieve a page of UnitState objects.",
+            "UnitStatePage",
+            (*_PAGE, "unitName", "machineID"),
+        ),
+    ),
+}
+
+
+def document() -> str:
+    found = {
+        "kind": "discovery#restDescription",
+        "discoveryVersion": "v1",
+        "id": "fleet:v1",
+        "name": "schema",
+        "version": "v1",
+        "title": "fleet API",
+        "description": "",
+        "documentationLink": "http://github.com/coreos/fleet",
+        "protocol": "rest",
+        "icons": {"x16": "", "x32": ""},
+        "labels": [],
+        "baseUrl": "$ENDPOINT/fleet/v1/",
+        "basePath": "/fleet/v1/",
+        "rootUrl": "$ENDPOINT/",
+        "servicePath": "fleet/v1/",
+        "batchPath": "batch",
+        "parameters": {},
+        "auth": {},
+        "schemas": {
+            name: {"id": name, "type": "object", "properties": properties}
+            for name, properties in _SCHEMAS.items()
+        },
+        "resources": {
+            name: {"methods": {each.name.partition(".")[2]: _described(each) for each in methods}}
+            for name, methods in _RESOURCES.items()
+        },
+    }
+    return json.dumps(found, indent=2) + "\n"
+
+
+def _described(method: _Method) -> dict[str, Any]:
+    verb, _, path = method.request.partition(" ")
+    found: dict[str, Any] = {
+        "id": f"fleet.{method.name}",
+        "description": method.description,
+        "httpMethod": verb,
+        "path": path,
+        "parameters": {name: {**_TEXT, "location": "query"} for name in method.query},
+    }
+    if "{unitName}" in path:
+        found["parameters"] = {"unitName": {**_TEXT, "location": "path", "required": True}}
+        found["parameterOrder"] = ["unitName"]
+    if method.body:
+        found["request"] = _ref(method.body)
+    if method.response:
+        found["response"] = _ref(method.response)
+    return found

@@ -1,0 +1,190 @@
+"""Units, machines and states as the API writes and reads them. Pure.
+
+The original leaves out empty fields, and sorts fields by name. It refuses what it cannot read in
+the words of Go's reader, which people search for.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+import struct
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet.api.limits import MAX_TOKEN_NUMBER
+from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
+from kvraft.layers.fleet.unitfile import Option
+from kvraft.lib.go import gojson
+
+Document = dict[str, Any]
+T = TypeVar("T")
+_TOKEN: Final = struct.Struct("<HH")  # limit, page
+_ALPHABET: Final = re.compile(r"[\w-]*", re.ASCII)
+
+
+class BadDocument(CallerError):
+    """A body that is not what the request needs."""
+
+
+class UnitBody(NamedTuple):
+    """What a client wants of a unit; "" and () for what it does not say."""
+
+    name: str
+    desired: str
+    options: tuple[Option, ...]
+
+
+class MetadataChange(NamedTuple):
+    """One operation on the metadata of a machine, unchecked."""
+
+    operation: str
+    path: str
+    value: str
+
+
+def listing(name: str, entries: Iterable[Document], next_token: str = "") -> Document:
+    return _without_empty({name: list(entries), "nextPageToken": next_token})
+
+
+def unit_document(fleet: Fleet, unit: Unit) -> Document:
+    fields = {
+        "currentState": fleet.reached(unit),
+        "desiredState": unit.wanted,
+        "machineID": unit.target,
+        "name": unit.name,
+        "options": [_without_empty(option._asdict()) for option in unit.file.options],
+    }
+    return _without_empty(fields)
+
+
+def machine_document(machine: Machine) -> Document:
+    metadata = dict(sorted(machine.metadata.items()))
+    return _without_empty({"id": machine.id, "metadata": metadata, "primaryIP": machine.public_ip})
+
+
+def state_document(state: UnitState) -> Document:
+    fields = {
+        "hash": state.hash,
+        "machineID": state.machine,
+        "name": state.unit,
+        "systemdActiveState": state.active,
+        "systemdLoadState": state.load,
+        "systemdSubState": state.sub,
+    }
+    return _without_empty(fields)
+
+
+def _without_empty(fields: Mapping[str, object]) -> Document:
+    return {name: value for name, value in sorted(fields.items()) if value}
+
+
+def read_unit(body: bytes) -> UnitBody:
+    """Read the body of a PUT. Raises BadDocument."""
+    unit = _Fields(_load(body), "Unit")
+    options = [_Fields(each, "UnitOption") for each in unit.list("options")]
+    return UnitBody(
+        unit.text("name"),
+        unit.text("desiredState"),
+        tuple(Option(*map(option.text, Option._fields)) for option in options),
+    )
+
+
+def read_changes(body: bytes) -> list[MetadataChange]:
+    """Read changes of machines' metadata. Raises BadDocument."""
+    operations = _load(body)
+    if not isinstance(operations, list):
+        raise _wrong_kind(operations, "value of type []machineMetadataOp")
+    found = []
+    for each in operations:
+        fields = _Fields(each, "machineMetadataOp")
+        value = _Fields(fields.get("value"), "machineMetadataOp.value")
+        found.append(MetadataChange(fields.text("op"), fields.text("path"), value.text("value")))
+    return found
+
+
+class _Fields:
+    """The fields of an object, in any case, as Go reads them; `null` is as good as nothing."""
+
+    def __init__(self, value: object, what: str) -> None:
+        if not isinstance(value, dict | None):
+            raise _wrong_kind(value, f"value of type {what}")
+        self._fields = {name.lower(): each for name, each in (value or {}).items()}
+        self._what = what
+
+    def get(self, name: str) -> object:
+        return self._fields.get(name.lower())
+
+    def text(self, name: str) -> str:
+        value = self.get(name)
+        if not isinstance(value, str | None):
+            raise _wrong_kind(value, f"struct field {self._what}.{name} of type string")
+        # A lone surrogate, which only an escape can make, cannot be stored; Go replaces it, too.
+        return (value or "").encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+
+    def list(self, name: str) -> list[object]:
+        value = self.get(name)
+        if not isinstance(value, list | None):
+            raise _wrong_kind(value, f"struct field {self._what}.{name} of type []{name}")
+        return value or []
+
+
+def _wrong_kind(value: object, target: str) -> BadDocument:
+    return BadDocument(f"json: cannot unmarshal {gojson.kind(value)} into Go {target}")
+
+
+def _load(body: bytes) -> object:
+    text = body.decode("utf-8", "replace")
+    try:
+        return gojson.load(text)
+    except gojson.JsonError as error:
+        raise BadDocument(str(error) if text.strip() else "EOF") from None
+
+
+# --- pages of long lists ----------------------------------------------------------------
+
+
+class PageError(CallerError):
+    """There is no such page; says why in the words of fleetd."""
+
+
+def read_token(tokens: Sequence[str], limit: int) -> int:
+    """The page that a request asks for. Raises PageError."""
+    if len(tokens) > 1:
+        raise PageError("too many values for page token")
+    if not tokens or not tokens[0]:
+        return 1
+    try:
+        found = base64.b64decode(tokens[0], b"-_", validate=True)
+    except ValueError:
+        raise PageError(f"illegal base64 data at input byte {_bad_byte(tokens[0])}") from None
+    if len(found) < _TOKEN.size:
+        raise PageError("unexpected EOF")
+    given, page = _TOKEN.unpack_from(found)
+    if given != limit:
+        raise PageError(f"token limit must be {limit}")
+    if page == 0:
+        raise PageError("token page must be greater than zero")
+    return int(page)
+
+
+def write_token(page: int, limit: int) -> str:
+    return base64.urlsafe_b64encode(_TOKEN.pack(limit, page)).decode()
+
+
+def cut(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], str]:
+    """One page, and the token of the next; "" after the last.
+
+    As with the original, a list that fills its last page has an empty one after it.
+    """
+    start, end = (page - 1) * limit, page * limit
+    more = start < len(entries) and end <= len(entries) and page < MAX_TOKEN_NUMBER
+    return entries[start:end], write_token(page + 1, limit) if more else ""
+
+
+def _bad_byte(token: str) -> int:
+    """The place where Go's reader stops: at a bad character, or where the last four begin."""
+    found = _ALPHABET.match(token)
+    assert found is not None
+    return found.end() if token[found.end() :].strip("=") else len(token) // 4 * 4

@@ -1,0 +1,262 @@
+"""The original's API: requests in, answers and changes out. Pure.
+
+    reply = answer(fleet, request, token_limit)
+
+`application` makes the changes before it sends the reply; if that fails, the client gets another
+one. Invariant: a refused request changes nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from http import HTTPStatus
+from types import MappingProxyType
+from typing import Final, NamedTuple, TypeVar
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import names, requirements, unitfile
+from kvraft.layers.fleet.api import discovery, documents
+from kvraft.layers.fleet.model import Fleet, Unit, UnitState, Wanted
+from kvraft.layers.fleet.records import write_json
+from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.go.quoting import quote
+
+T = TypeVar("T")
+ROOTS: Final = ("/fleet/v1", "/v1-alpha")
+JSON: Final = "application/json"
+_METADATA_PATH: Final = (
+    re.compile(  # machine and name become parts of a key, which . and .. are not
+        r"/(?!\.\.?/)([^/]+)/metadata/(?!\.\.?$)([A-Za-z0-9_.-]+)"
+    )
+)
+
+
+class ApiRequest(NamedTuple):
+    """A request: its decoded path, and all values of parameters and of headers that count."""
+
+    method: str
+    path: str
+    query: Mapping[str, Sequence[str]] = MappingProxyType({})
+    content_types: Sequence[str] = ()
+    body: bytes = b""
+
+
+class Submit(NamedTuple):
+    """Create a unit, or give it another content."""
+
+    name: str
+    file: UnitFile
+    wanted: Wanted
+
+
+class Want(NamedTuple):
+    """Change the wanted state of a unit."""
+
+    name: str
+    wanted: Wanted
+
+
+class Destroy(NamedTuple):
+    """Forget a unit."""
+
+    name: str
+
+
+class SetMetadata(NamedTuple):
+    """Set one piece of a machine's metadata; None takes it away."""
+
+    machine: str
+    name: str
+    value: str | None
+
+
+Change = Submit | Want | Destroy | SetMetadata
+
+
+class Reply(NamedTuple):
+    """The answer that is sent once the changes are made."""
+
+    status: int
+    body: str = ""
+    changes: tuple[Change, ...] = ()
+
+
+class RequestRefused(CallerError):
+    """A refused request, with its status; any other CallerError is a 400."""
+
+    def __init__(self, status: int, message: str = "") -> None:
+        super().__init__(message)
+        self.status = status
+
+
+def answer(fleet: Fleet, request: ApiRequest, token_limit: int) -> Reply:
+    try:
+        return _answer(fleet, request, token_limit)
+    except CallerError as error:
+        return refusal(error)
+
+
+def refusal(error: CallerError) -> Reply:
+    status = error.status if isinstance(error, RequestRefused) else HTTPStatus.BAD_REQUEST
+    return Reply(status, write_json({"error": {"code": status, "message": str(error)}}))
+
+
+def everything(fleet: Fleet) -> str:
+    """The whole fleet at once; the original has only pages, which may not fit together."""
+    found = {
+        "leader": fleet.leader,
+        "machines": [
+            {
+                "apiURL": each.api_url,
+                "capabilities": dict(each.capabilities),
+                **documents.machine_document(each),
+            }
+            for each in _sorted(fleet.machines)
+        ],
+        "states": [documents.state_document(state) for state in _states(fleet, {})],
+        "units": [
+            {"hash": unit.file.hash, **documents.unit_document(fleet, unit)}
+            for unit in _sorted(fleet.units)
+        ],
+    }
+    return write_json(found)
+
+
+def _answer(fleet: Fleet, request: ApiRequest, token_limit: int) -> Reply:
+    page = partial(_page, request.query, token_limit)
+    match _parts(request.path):
+        case []:
+            raise RequestRefused(HTTPStatus.METHOD_NOT_ALLOWED)
+        case ["discovery"]:
+            if request.method != "GET":
+                raise CallerError("only HTTP GET supported against this resource")
+            return Reply(HTTPStatus.OK, discovery.document())
+        case ["machines"]:
+            _allow(request, "GET", "PATCH")
+            if request.method == "PATCH":
+                changes = documents.read_changes(request.body)
+                return Reply(HTTPStatus.NO_CONTENT, changes=tuple(map(_metadata_change, changes)))
+            return page("machines", _sorted(fleet.machines), documents.machine_document)
+        case ["units"]:
+            _allow(request, "GET")
+            return page("units", _sorted(fleet.units), partial(documents.unit_document, fleet))
+        case ["units", name] if name:
+            _allow(request, "GET", "PUT", "DELETE")
+            return _unit(fleet, request, name)
+        case ["state"]:
+            _allow(request, "GET")
+            return page("states", _states(fleet, request.query), documents.state_document)
+        case ["state", name] if name:
+            _allow(request, "GET")
+            found = _states(fleet, {"unitName": [name]})
+            if not found:
+                raise RequestRefused(HTTPStatus.NOT_FOUND, "unit state does not exist")
+            return Reply(HTTPStatus.OK, write_json(documents.state_document(found[0])))
+    raise RequestRefused(HTTPStatus.NOT_FOUND)
+
+
+def _parts(path: str) -> list[str]:
+    """The parts of a path below its root. Raises RequestRefused for a path without one."""
+    if path == "/":
+        return []
+    for root in ROOTS:
+        if path == root or path.startswith(f"{root}/"):
+            return path[len(root) :].split("/")[1:]
+    raise RequestRefused(HTTPStatus.NOT_FOUND)
+
+
+def _allow(request: ApiRequest, *methods: str) -> None:
+    if request.method not in methods:
+        *others, last = methods
+        allowed = f"{', '.join(others)} and {last}" if others else last
+        message = f"only {allowed} supported against this resource"
+        raise RequestRefused(HTTPStatus.METHOD_NOT_ALLOWED, message)
+
+
+def _page(
+    query: Mapping[str, Sequence[str]],
+    limit: int,
+    name: str,
+    entries: Sequence[T],
+    write: Callable[[T], documents.Document],
+) -> Reply:
+    page = documents.read_token(query.get("nextPageToken", ()), limit)
+    found, token = documents.cut(entries, page, limit)
+    return Reply(HTTPStatus.OK, write_json(documents.listing(name, map(write, found), token)))
+
+
+def _sorted(entries: Mapping[str, T]) -> list[T]:
+    return [entries[name] for name in sorted(entries)]
+
+
+def _states(fleet: Fleet, query: Mapping[str, Sequence[str]]) -> list[UnitState]:
+    """The states that a request asks for, by unit and machine."""
+    unit, machine = (query.get(name, ("",))[0] for name in ("unitName", "machineID"))
+    found = (key for key in fleet.states if unit in ("", key[0]) and machine in ("", key[1]))
+    return [fleet.states[key] for key in sorted(found)]
+
+
+def _metadata_change(change: documents.MetadataChange) -> SetMetadata:
+    if change.operation not in ("add", "replace", "remove"):
+        raise CallerError("invalid op: expect add, remove, or replace")
+    place = _METADATA_PATH.fullmatch(change.path)
+    if place is None:
+        raise CallerError("machine metadata path invalid")
+    if change.operation == "remove":
+        return SetMetadata(place[1], place[2], None)
+    if not change.value:
+        raise CallerError("invalid value: add and replace require a value")
+    return SetMetadata(place[1], place[2], change.value)
+
+
+def _unit(fleet: Fleet, request: ApiRequest, name: str) -> Reply:
+    unit = fleet.units.get(name)
+    if request.method == "PUT":
+        _check_content_type(request.content_types)
+        try:
+            body = documents.read_unit(request.body)
+        except documents.BadDocument as error:
+            raise CallerError(f"unable to decode body: {error}") from None
+        return _put(unit, name, body)
+    if unit is None:
+        raise RequestRefused(HTTPStatus.NOT_FOUND, "unit does not exist")
+    if request.method == "DELETE":
+        return Reply(HTTPStatus.NO_CONTENT, changes=(Destroy(name),))
+    return Reply(HTTPStatus.OK, write_json(documents.unit_document(fleet, unit)))
+
+
+def _check_content_type(given: Sequence[str]) -> None:
+    if len(given) != 1:
+        problem = f"expected 1 Content-Type, got {len(given)}"
+    elif given[0].partition(";")[0].strip().lower() != JSON:
+        problem = f"only acceptable Content-Type is {JSON}"
+    else:
+        return
+    raise RequestRefused(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, problem)
+
+
+def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> Reply:
+    """Create a unit, replace it, or bring it further; checked in the order of the original."""
+    if body.name not in ("", name):
+        raise CallerError(
+            f"name in URL {quote(name)} differs from unit name in request body {quote(body.name)}"
+        )
+    names.check(name)
+    if unit is None and not body.options:
+        raise RequestRefused(HTTPStatus.CONFLICT, "unit does not exist and options field empty")
+    file = UnitFile.of(body.options)
+    unitfile.check(file)
+    requirements.check(file)
+    if body.desired not in ("", *Wanted):
+        raise CallerError(f"invalid value {quote(body.desired)} for JobState")
+    wanted = Wanted(body.desired or Wanted.INACTIVE)
+    if unit is None or (body.options and file != unit.file):
+        return Reply(HTTPStatus.CREATED, changes=(Submit(name, file, wanted),))
+    if not body.desired:
+        message = "must provide DesiredState to update existing unit"
+        raise RequestRefused(HTTPStatus.CONFLICT, message)
+    if names.split(name).is_template and wanted is not Wanted.INACTIVE:
+        raise CallerError(f"cannot activate template {quote(name)}")
+    return Reply(HTTPStatus.NO_CONTENT, changes=(Want(name, wanted),))

@@ -1,0 +1,128 @@
+"""Finds units that ended only because another one did; the agent starts them again.
+
+systemd ends a unit together with the one that it is bound to, but does not start it again when the
+other one runs again a moment later. The other one may be a service of the machine, such as docker,
+which no fleet controls.
+
+Must not start anything itself. Invariant: a unit that has ended by itself stays as it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping, Set
+
+from kvraft.layers.fleet.backend import NOT_FOUND, RunState, UnitBackend
+from kvraft.layers.fleet.constraints import reachable
+from kvraft.layers.fleet.limits import CLOCK_ERROR_S, LATEST_RESTART_S, SAMPLE_INTERVAL_S
+from kvraft.layers.fleet.model import Unit
+
+_ACTIVE = "active"
+
+
+class BoundUnits:
+    """Learns of each stop, and once a second the states of all units."""
+
+    def __init__(self, backend: UnitBackend) -> None:
+        self._backend = backend
+        self._ended: dict[str, set[str]] = {}  # units, with those whose end has ended them
+        self._active_s: dict[str, float] = {}  # when a bound unit was last seen to be active
+        self._states: Mapping[str, RunState] = {}
+        self._ended_before: set[str] | None = None  # at rest at the first look
+
+    def due(self) -> dict[str, set[str]]:
+        """Those that can start again, with the units that they ended with."""
+        return {
+            name: others
+            for name, others in self._ended.items()
+            if all(self._is_active(other) for other in others)
+        }
+
+    def forget(self, name: str) -> None:
+        """Called when a unit was started again, or is to be stopped itself."""
+        self._ended.pop(name, None)
+        self._active_s.pop(name, None)
+
+    async def before_stop(
+        self, name: str, units: Mapping[str, Unit], launched: Collection[str]
+    ) -> None:
+        """Remember which units end with one that is to be stopped.
+
+        If that one had ended by itself, they had ended with it, except for oneshot units.
+        """
+        self.forget(name)
+
+        def leaders_of(each: str) -> Iterable[str]:
+            return units[each].bound_to() if each in units else ()
+
+        bound = [
+            unit
+            for unit in units.values()
+            if unit.name in launched and name in reachable(unit.name, leaders_of)
+        ]
+        if not bound:
+            return
+        states = await self._backend.states((name, *(unit.name for unit in bound)))
+        self._states = {**self._states, name: states[name]._replace(active="deactivating")}
+        for unit in bound:
+            once = "oneshot" in unit.file.values("Service", "Type")
+            if not states[unit.name].at_rest or (states[name].at_rest and not once):
+                self._ended.setdefault(unit.name, set()).add(name)
+
+    async def observe(
+        self,
+        states: Mapping[str, RunState],
+        units: Iterable[Unit],
+        asked_s: float,
+        expected: Collection[str] = (),
+    ) -> None:
+        """Find the units that ended with another one which the agent has not stopped.
+
+        `expected` are the units that belong on this machine. `asked_s` is the time before the
+        states were asked for: they do not show what ended later. If a unit had ended before the
+        first look, the other one must have started again soon after that end.
+        """
+        bound = [
+            (unit, others) for unit in units if unit.name in states and (others := unit.bound_to())
+        ]
+        machines_own = frozenset().union(*(others for _, others in bound)) - states.keys()
+        if machines_own:
+            states = {**states, **await self._backend.states(machines_own)}
+        self._states = states
+        if self._ended_before is None:
+            self._ended_before = {unit.name for unit, _ in bound if states[unit.name].at_rest}
+        found = self._ended_before
+        for unit, others in bound:
+            # Take unknown units for parts of the machine, unless they belong to the fleet here.
+            others = frozenset(
+                name for name in others if states[name] != NOT_FOUND or name in expected
+            )
+            causes: set[str] = set()
+            if states[unit.name].active == _ACTIVE:
+                self._active_s[unit.name] = asked_s
+                found.discard(unit.name)
+            elif states[unit.name].at_rest and unit.name in self._active_s:
+                causes = await self._started_since(self._active_s.pop(unit.name), others)
+            elif unit.name in found and all(map(self._is_active, others)):
+                found.remove(unit.name)
+                ended_s = await self._changed_s(unit.name)
+                late = await self._started_since(ended_s + LATEST_RESTART_S, others)
+                causes = await self._started_since(ended_s - SAMPLE_INTERVAL_S, others) - late
+            if causes:
+                self._ended.setdefault(unit.name, set()).update(causes)
+
+    async def _started_since(self, moment_s: float, names: Set[str]) -> set[str]:
+        """The units that are not active, or were started since then."""
+        return {
+            name
+            for name in names
+            if not self._is_active(name) or await self._changed_s(name) >= moment_s - CLOCK_ERROR_S
+        }
+
+    async def _changed_s(self, name: str) -> float:
+        unchanged_s = await self._backend.unchanged_for_s(name)
+        return asyncio.get_running_loop().time() - unchanged_s
+
+    def _is_active(self, name: str) -> bool:
+        state = self._states.get(name)
+        return state is not None and state.active == _ACTIVE

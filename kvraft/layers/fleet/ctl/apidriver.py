@@ -1,0 +1,262 @@
+"""A fleet through the HTTP API of a fleetd: ours, or the original.
+
+Errors have the words of the original fleetctl, which scripts and people know.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+from collections.abc import Collection, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.layers.fleet import requirements
+from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
+from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.unitfile import Option, UnitFile
+from kvraft.lib.cli.endpoints import Url, encode_form
+from kvraft.lib.cli.errors import RequestError, TransportError
+from kvraft.lib.cli.http import JSON
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.tunnel import Tunnel
+    from kvraft.lib.cli.http import Reply, Transport
+
+ROOT: Final = "/fleet/v1"
+OUR_ROOT: Final = "/kvraft/v1"  # what the original does not have
+PARTS: Final = ("units", "machines", "states")
+BAD_REQUEST: Final = 400
+NOT_FOUND: Final = 404
+EXIT_STATUS: Final = "x-exit-status"  # headers of our fleetd
+MACHINE_ID: Final = "x-machine-id"
+NOT_HERE: Final = 4  # the exit code of `systemctl status` for an unknown unit
+PERMISSION_DENIED: Final = os.strerror(errno.EACCES).lower()
+
+
+class ApiError(DriverError):
+    """A fleetd refused; `status` is that of its answer."""
+
+    def __init__(self, text: str, status: int) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class ApiDriver:
+    """A fleet as one of its fleetd knows it; `endpoint` is what people call that."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        server: Url,
+        endpoint: str,
+        timeout_s: float,
+        tunnel: Tunnel | None = None,
+    ) -> None:
+        self._endpoint = endpoint
+        self._tunnel = tunnel
+        self._transport = transport
+        self._server = server
+        self._timeout_s = timeout_s
+
+    def fleet(self, *parts: str, names: Collection[str] | None = None) -> Fleet:
+        found = None if parts or names is not None else self._whole()
+        if found is None:
+            found = {part: list(self._listed(part, names)) for part in parts or PARTS}
+        return Fleet(
+            {unit.name: unit for unit in map(_unit, found.get("units", ()))},
+            {machine.id: machine for machine in map(_machine, found.get("machines", ()))},
+            {state[:2]: state for state in map(_state, found.get("states", ()))},
+            _text(found, "leader"),
+        )
+
+    def create(self, name: str, file: UnitFile, wanted: Wanted) -> None:
+        options = [
+            {"section": option.section, "name": option.name, "value": option.value}
+            for option in file.options
+        ]
+        self._put(name, {"name": name, "desiredState": wanted, "options": options})
+
+    def want(self, name: str, wanted: Wanted) -> None:
+        self._put(name, {"name": name, "desiredState": wanted})
+
+    def destroy(self, name: str) -> None:
+        self._ask("DELETE", _unit_path(name))
+
+    def set_metadata(self, machine: str, name: str, value: str | None) -> None:
+        change: dict[str, object] = {"op": "remove", "path": f"/{machine}/metadata/{name}"}
+        if value is not None:
+            change |= {"op": "add", "value": {"value": value}}
+        self._ask("PATCH", "/machines", body=[change])
+
+    def tail(self, name: str) -> str | None:
+        """GET what our fleetd has kept; the original answers as if there were nothing."""
+        reply = self._exchange("GET", f"{OUR_ROOT}{_unit_path(name)}/tail")
+        if reply.status == NOT_FOUND:
+            return None
+        _check(reply)
+        return reply.body.decode("utf-8", "replace")
+
+    def status_here(self, name: str) -> UnitStatus | None:
+        """GET the status from our fleetd; the original has no such thing."""
+        reply = self._exchange("GET", f"{OUR_ROOT}{_unit_path(name)}/status")
+        code = reply.headers.get(EXIT_STATUS, "")
+        if reply.status >= BAD_REQUEST or not code.isdecimal() or int(code) == NOT_HERE:
+            return None
+        text = reply.body.decode("utf-8", "replace")
+        return UnitStatus(text, int(code), reply.headers.get(MACHINE_ID, ""))
+
+    def journal_here(self, name: str, query: Mapping[str, str], write: Write) -> None:
+        """GET the journal, to its end."""
+        path = f"{OUR_ROOT}{_unit_path(name)}/journal"
+        _check(self._exchange("GET", path, encode_form(list(query.items())), write=write))
+
+    def close(self) -> None:
+        self._transport.close()
+        if self._tunnel is not None:
+            self._tunnel.close()
+
+    def _whole(self) -> dict[str, Any] | None:
+        """All at once and with what is ours, which the original cannot tell."""
+        reply = self._exchange("GET", f"{OUR_ROOT}/fleet")
+        # if anything is wrong, the original's requests say what
+        return None if reply.status >= BAD_REQUEST else _document(reply)
+
+    def _listed(self, part: str, names: Collection[str] | None) -> Iterator[Mapping[str, Any]]:
+        path = "state" if part == "states" else part
+        if names is None or part == "machines":
+            yield from self._all(path, part)
+            return
+        for name in names:
+            if part == "states":
+                yield from self._all(path, part, ("unitName", name))
+                continue
+            try:
+                yield self._ask("GET", _unit_path(name))
+            except ApiError as error:
+                if error.status != NOT_FOUND:
+                    raise
+
+    def _all(self, path: str, field: str, *query: tuple[str, str]) -> Iterator[Mapping[str, Any]]:
+        """Everything that a list has, page by page."""
+        token = ""
+        while True:
+            pages = [("nextPageToken", token)] if token else []
+            page = self._ask("GET", f"/{path}", *pages, *query)
+            yield from page.get(field) or ()
+            if not (token := page.get("nextPageToken", "")):
+                return
+
+    def _put(self, name: str, body: object) -> None:
+        self._ask("PUT", _unit_path(name), body=body)
+
+    def _ask(
+        self, method: str, path: str, *query: tuple[str, str], body: object = None
+    ) -> dict[str, Any]:
+        form = encode_form([("alt", "json"), *query])
+        return _document(self._exchange(method, ROOT + path, form, body))
+
+    def _exchange(
+        self,
+        method: str,
+        path: str,
+        query: str = "",
+        body: object = None,
+        write: Write | None = None,
+    ) -> Reply:
+        url = self._server.with_path(self._server.path.rstrip("/") + path, query)
+        data = None if body is None else json.dumps(body).encode()
+        deadline = None if write else self._transport.now_s() + self._timeout_s
+        headers = [("Content-Type", JSON)] if data else []
+        try:
+            return self._transport.exchange(
+                method, url, headers=headers, body=data, deadline=deadline, receive=write
+            )
+        except RequestError as error:
+            if isinstance(error, TransportError) and error.dialing:
+                raise NoFleetd(
+                    f"no kvraft-fleetd answers: {error.text}; {_advice(error)}"
+                ) from None
+            text = f"no answer from the kvraft-fleetd at {self._endpoint}: {error.text}"
+            raise DriverError(text) from None
+
+
+def _advice(error: TransportError) -> str:
+    if PERMISSION_DENIED in error.text:
+        return "it may be there for root, or another user"
+    return "start one there with --api-listen, or say with --endpoint where one is"
+
+
+def _document(reply: Reply) -> dict[str, Any]:
+    """The JSON object of an answer. Raises DriverError."""
+    _check(reply)
+    if not reply.body:
+        return {}
+    try:
+        found = json.loads(reply.body)
+    except (ValueError, RecursionError):
+        found = None
+    if not isinstance(found, dict):
+        raise DriverError("the answer is not that of a fleetd: no JSON object")
+    return found
+
+
+def _check(reply: Reply) -> None:
+    """Raises ApiError for a refusal, as the original tells of it."""
+    if reply.status < BAD_REQUEST:
+        return
+    text = reply.body.decode("utf-8", "replace")
+    try:
+        message = json.loads(text)["error"]["message"]
+    except (ValueError, RecursionError, LookupError, TypeError):
+        raise ApiError(
+            f"googleapi: got HTTP response code {reply.status} with body: {text}", reply.status
+        ) from None
+    raise ApiError(f"googleapi: Error {reply.status}: {message}", reply.status)
+
+
+def _unit_path(name: str) -> str:
+    return f"/units/{name}"
+
+
+def _text(document: Mapping[str, Any], name: str) -> str:
+    value = document.get(name)  # empty fields are left out
+    return value if isinstance(value, str) else ""
+
+
+def _machine(document: Mapping[str, Any]) -> Machine:
+    return Machine(
+        _text(document, "id"),
+        _text(document, "primaryIP"),
+        document.get("metadata") or {},
+        document.get("capabilities") or {},
+        api_url=_text(document, "apiURL"),
+    )
+
+
+def _unit(document: Mapping[str, Any]) -> Unit:
+    name, target = _text(document, "name"), _text(document, "machineID")
+    options = document.get("options") or ()
+    file = UnitFile.of(
+        tuple(Option(*(_text(option, field) for field in Option._fields)) for option in options)
+    )
+    launched = _text(document, "currentState") == Wanted.LAUNCHED
+    return Unit(
+        name,
+        file,
+        requirements.read(file, name),
+        WANTED.get(_text(document, "desiredState")),
+        target,
+        target if launched else "",
+    )
+
+
+def _state(document: Mapping[str, Any]) -> UnitState:
+    return UnitState(
+        _text(document, "name"),
+        _text(document, "machineID"),
+        _text(document, "systemdLoadState"),
+        _text(document, "systemdActiveState"),
+        _text(document, "systemdSubState"),
+        _text(document, "hash"),
+    )

@@ -1,0 +1,96 @@
+"""The lists of fleetctl: columns set with tabs, and JSON.
+
+Pure, but for `print_list`. Scripts cut these lines at their tabs, so the number of tabs is part of
+the interface: a column is one character wider than its longest cell, rounded up to a tab stop.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from kvraft.layers.fleet.model import SHORT_ID
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+from kvraft.lib.go.quoting import quote
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.layers.fleet.model import Machine
+    from kvraft.lib.cli.flags import Flags
+
+TAB: Final = 8
+NOTHING: Final = "-"
+SHORT_HASH: Final = 7
+
+Row = TypeVar("Row")
+Columns = Mapping[str, Callable[[Row, bool], str]]
+"""How each column shows a row; the second argument says whether it may be long."""
+
+
+def tabulated(rows: Sequence[Sequence[str]]) -> str:
+    """Lines of cells, one under the other."""
+    widths = [(max(map(len, column)) // TAB + 1) * TAB for column in zip(*rows, strict=True)]
+    lines = []
+    for *cells, last in rows:
+        filled = [
+            cell + "\t" * -((len(cell) - width) // TAB)
+            for cell, width in zip(cells, widths, strict=False)
+        ]
+        lines.append("".join([*filled, last, "\n"]))
+    return "".join(lines)
+
+
+def short_id(machine_id: str) -> str:
+    return f"{machine_id[:SHORT_ID]}..."
+
+
+def label_of(machine_id: str, machines: Mapping[str, Machine], *, full: bool = False) -> str:
+    """The id of a machine with its address, if that is known."""
+    if not machine_id:
+        return NOTHING
+    shown = machine_id if full else short_id(machine_id)
+    machine = machines.get(machine_id)
+    return f"{shown}/{machine.public_ip}" if machine and machine.public_ip else shown
+
+
+def pairs(metadata: Mapping[str, str]) -> str:
+    return ",".join(f"{key}={value}" for key, value in sorted(metadata.items())) or NOTHING
+
+
+def print_list(
+    context: Context,
+    flags: Flags,
+    columns: Columns[Row],
+    read: Callable[[], Iterable[Row]],
+    described: Callable[[Row], Mapping[str, object]],
+) -> int:
+    """Print what `read` returns as the flags of a list want it: `described` is for JSON.
+
+    Nothing is read for a list that cannot be printed. Raises Failure.
+    """
+    names = _chosen(flags.string("fields"), columns)
+    kind = flags.string("output")
+    if kind not in ("table", "json"):
+        raise Failure(f"Unknown output {quote(kind)}: it is table or json\n", BAD_ARGUMENTS)
+    rows = read()
+    if kind == "json":
+        context.stdout.write(json.dumps([described(row) for row in rows], indent=2) + "\n")
+        return 0
+    full = flags.boolean("full")
+    lines = [[columns[name](row, full) for name in names] for row in rows]
+    if not flags.boolean("no-legend"):
+        lines.insert(0, [name.upper() for name in names])
+    context.stdout.write(tabulated(lines))
+    return 0
+
+
+def _chosen(fields: str, columns: Columns[Row]) -> list[str]:
+    if not fields:
+        raise Failure("Must define output format\n", BAD_ARGUMENTS)
+    names = fields.split(",")
+    for name in names:
+        if name not in columns:
+            raise Failure(f"Invalid key in output format: {quote(name)}\n", BAD_ARGUMENTS)
+    return names

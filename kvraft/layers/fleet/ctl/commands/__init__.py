@@ -1,0 +1,1 @@
+"""The commands of kvraft-fleetctl; `kvraft.layers.fleet.ctl.table` names them."""

@@ -1,0 +1,48 @@
+"""`version`, `completion`, and `verify`, which says that it is gone."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, HELP, PROGRAM, VERSION
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import OWN_USAGE, SUCCESS
+from kvraft_cli.commands import completion as scripts
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.lib.cli.flags import Flags
+
+MAKERS: Final = {"bash": scripts.bash, "zsh": scripts.zsh, "fish": scripts.fish}
+
+
+def version(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
+    context.say(f"fleetctl version {VERSION}")
+    return SUCCESS
+
+
+def verify(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
+    """Units are not signed any more."""
+    context.warn('Command "verify" is deprecated, DEPRECATED - No longer works')
+    context.warn("WARNING: The signed/verified units feature is DEPRECATED and cannot be used.")
+    return OWN_USAGE
+
+
+def completion(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
+    make = MAKERS.get(arguments[0]) if len(arguments) == 1 else None
+    if make is None:
+        raise Failure(f"Give one shell: {', '.join(MAKERS)}\n", OWN_USAGE)
+    commands = [
+        scripts.CompletedCommand(
+            command.name,
+            command.summary,
+            tuple(map(scripts.flag_of, (*command.flags, HELP))),
+            files=any(word in command.arguments for word in ("UNIT", "FILE")),
+            choices=tuple(MAKERS) if command.name == "completion" else (),
+        )
+        for command in COMMANDS
+    ]
+    globals_ = tuple(map(scripts.flag_of, GLOBAL_FLAGS))
+    context.stdout.write(make(PROGRAM, globals_, commands))
+    return SUCCESS

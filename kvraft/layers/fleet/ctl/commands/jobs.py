@@ -1,0 +1,196 @@
+"""`wait`, `run`, `roll` and `tail`: units whose outcome a script wants to know."""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import names, requirements
+from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.ctl.polling import (
+    NOT_DONE,
+    Polling,
+    ProgressLine,
+    ProgressReports,
+    changing,
+    copies,
+    is_everywhere,
+    read_fleet,
+    the_unit,
+    unit_in,
+    wait_failed,
+    wait_for_state,
+)
+from kvraft.layers.fleet.ctl.submission import new_files
+from kvraft.layers.fleet.ctl.unitoutput import SIGNALLED, OutputReader
+from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE, SUCCESS
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.lib.cli.flags import Flags
+
+STATES: Final = frozenset(
+    "active inactive failed activating deactivating reloading "
+    "running exited dead waiting listening elapsed mounted".split()
+)
+REPORTED_S: Final = 3.0  # machines look at their units each second, and a job may take less
+STEADY_S: Final = 5.0  # a program that cannot read its settings or reach its port ends sooner
+SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
+_MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
+_ENDED: Final = re.compile(r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)")
+
+
+def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    word = flags.string("for")
+    if word not in STATES:
+        raise Failure(f"--for {word}: it is one of {', '.join(sorted(STATES))}\n", OWN_USAGE)
+    if not arguments:
+        raise Failure("Give the units to wait for\n", OWN_USAGE)
+    for name in map(names.complete, arguments):
+        wait_for_state(context, name, word, flags.seconds("timeout"))
+    return SUCCESS
+
+
+def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
+    name = the_unit(arguments)
+    try:
+        lines = context.driver.tail(name)
+    except DriverError as error:
+        raise Failure(f"Error reading the last lines of {name}: {error}\n", BAD_ARGUMENTS) from None
+    if lines is None:
+        text = "it has not failed within the hour, or its fleetd has no --log-tail"
+        raise Failure(f"No lines are kept of {name}: {text}\n", NOT_DONE)
+    context.say(lines.removesuffix("\n"))
+    return SUCCESS
+
+
+# --- roll -------------------------------------------------------------------------------
+
+
+def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    """Give units the content of their files, one after the other, as long as they stay active."""
+    if not arguments:
+        raise Failure("Give the units to replace\n", OWN_USAGE)
+    for argument in arguments:
+        name = names.complete(argument)
+        if (file := _file(context, argument, replace=True)) is None:
+            continue
+        with changing(name):
+            context.driver.create(name, file, Wanted.LAUNCHED)
+        wait_until_steady(context, flags, name, flags.seconds("wait"))
+        context.say(f"{name} is active with the new content")
+    return SUCCESS
+
+
+def _file(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
+    """The new content of a unit, None if the fleet's is to stay. Raises Failure."""
+    name = names.complete(argument)
+    try:
+        return new_files(context, [argument], Wanted.LAUNCHED, replace=replace).get(name)
+    except (CallerError, DriverError) as error:
+        raise Failure(f"{name}: {error}\n", BAD_ARGUMENTS) from None
+
+
+def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: float) -> None:
+    """Wait until a unit is active, and then has stayed so for some seconds. Raises Failure."""
+    wait_for_state(context, name, "active", timeout_s)
+    processes = _processes(context, flags, name)
+    progress = ProgressLine(context)
+    for fleet in Polling(context, STEADY_S).fleets("units", "states", only=[name]):
+        progress.show("")
+        if not is_everywhere(fleet, unit_in(fleet, name), "active"):
+            raise wait_failed(context, name, "active no more")
+        progress.show(f"{name} is active; for {STEADY_S:g} s it has to stay so")
+    progress.show("")
+    later = _processes(context, flags, name)
+    if any(later.get(machine, process) != process for machine, process in processes.items()):
+        # machines tell of their units each second, and a restart takes less
+        text = f"{name} has died and was started again within {STEADY_S:g} s\n"
+        raise Failure(text, NOT_DONE)
+
+
+def _processes(context: Context, flags: Flags, name: str) -> dict[str, str]:
+    """The main process of a unit on each machine whose fleetd tells of it."""
+    fleet = read_fleet(context)
+    reader = OutputReader(context, flags)
+    found = {}
+    for copy in copies(fleet, unit_in(fleet, name)):
+        if process := _MAIN_PID.search(reader.fleetd_status(fleet, copy)):
+            found[copy.target] = process[1]
+    return found
+
+
+# --- run --------------------------------------------------------------------------------
+
+
+def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    """Start a unit, and end with its exit status."""
+    name = the_unit(arguments)
+    fleet = read_fleet(context, "units", only=[name])
+    before = fleet.units.get(name)
+    if before is not None and before.wanted is not Wanted.INACTIVE:
+        raise Failure(
+            f"{name} is {before.wanted} already: fleetctl destroy {name}\n", BAD_ARGUMENTS
+        )
+    file = _file(context, arguments[0], replace=False)
+    if requirements.read(file or unit_in(fleet, name).file).everywhere:
+        raise Failure(f"{name} would run on every machine: leave out Global\n", BAD_ARGUMENTS)
+    with changing(name):
+        if file is None:
+            context.driver.want(name, Wanted.LAUNCHED)
+        else:
+            context.driver.create(name, file, Wanted.LAUNCHED)
+    try:
+        _wait_until_ended(context, name, flags.seconds("timeout"))
+        fleet = read_fleet(context)
+        unit = unit_in(fleet, name)
+        reader = OutputReader(context, flags)
+        code = _exit_status(fleet, name, reader.status_text(fleet, unit))
+        reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
+    finally:  # also after Ctrl-C
+        if flags.boolean("rm"):
+            with changing(name):
+                context.driver.destroy(name)
+    return code
+
+
+def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
+    """Wait until a unit has run to its end. Raises Failure."""
+    progress, reports = ProgressLine(context), ProgressReports(context)
+    launched_s = None
+    has_run = False
+    for fleet in Polling(context, timeout_s).fleets("units", "states", "machines", only=[name]):
+        unit = unit_in(fleet, name)
+        if fleet.reached(unit) is not Wanted.LAUNCHED:
+            progress.show("")
+            reports.tell(fleet, [name])
+            continue
+        now_s = context.now_s()
+        launched_s = now_s if launched_s is None else launched_s
+        state = fleet.states[name, unit.target]
+        progress.show(f"{name} is {state.active} {state.sub}")
+        over = state.active in ("inactive", "failed") or state.sub == "exited"
+        has_run = has_run or not over
+        if over and (has_run or state.active != "inactive" or now_s >= launched_s + REPORTED_S):
+            progress.show("")
+            return
+    progress.show("")
+    raise wait_failed(context, name, f"not over after {timeout_s:g} s")
+
+
+def _exit_status(fleet: Fleet, name: str, status: str) -> int:
+    """The main process's exit status, as shells have it; without it, whether the unit failed."""
+    if found := _ENDED.search(status):
+        how, what = found.groups()
+        if how == "exited" and what.isdecimal():
+            return int(what)
+        if what in SIGNALS:
+            return SIGNALLED + SIGNALS[what]
+    state = fleet.states[name, fleet.units[name].target]
+    return NOT_DONE if state.active == "failed" or state.load != "loaded" else SUCCESS

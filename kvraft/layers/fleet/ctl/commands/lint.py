@@ -1,0 +1,211 @@
+"""`lint`: what is wrong with unit files, before a fleet gets them.
+
+Systemd says whether [Service] and the like make sense. This is about what fleet reads, and about
+units that will never be placed, or not together, though no fleet refuses them.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.layers.fleet import names, requirements, unitfile
+from kvraft.layers.fleet.ctl import sources
+from kvraft.layers.fleet.requirements import SECTION, Requirements
+from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE, SUCCESS
+from kvraft.lib.go.globs import PatternError, translate
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.lib.cli.flags import Flags
+
+WHOLE_FILE: Final = 0
+_STARTING: Final = ("timer", "socket", "path")  # units that start a service
+_TRAILING_COMMENT: Final = re.compile(r"(^|\s)[#;]")
+SYSTEMD_S: Final = 20.0  # it loads the units of this machine, too
+
+
+class Finding(NamedTuple):
+    """Something that is wrong, at a line counted from 1, or with the whole file."""
+
+    line: int
+    text: str
+
+
+def lint(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
+    """Print all findings as FILE:LINE: TEXT."""
+    if not arguments:
+        raise Failure("Give the files to check\n", OWN_USAGE)
+    clean = True
+    for path in arguments:
+        for line, text in _findings(path):
+            clean = False
+            context.say(f"{path}:{line}: {text}" if line != WHOLE_FILE else f"{path}: {text}")
+    return SUCCESS if clean else BAD_ARGUMENTS
+
+
+def _findings(path: str) -> list[Finding]:
+    directory, name = os.path.split(path)
+
+    def text_of(other: str) -> str | None:
+        other_path = os.path.join(directory, other)
+        data = sources.load(other_path)
+        return None if data is None else sources.decode(data, other_path)
+
+    try:
+        text = text_of(name)
+        if text is None:
+            return [Finding(WHOLE_FILE, "there is no such file")]
+        found = findings(name, text, text_of)
+    except sources.BadSource as error:
+        return [Finding(WHOLE_FILE, str(error))]
+    return sorted([*found, *_ask_systemd(os.path.abspath(path))])
+
+
+def _ask_systemd(path: str) -> list[Finding]:
+    """The findings of systemd, if it is here."""
+    command = ["systemd-analyze", "--man=no", "verify", path]
+    try:
+        ran = subprocess.run(command, capture_output=True, timeout=SYSTEMD_S, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return []
+    return from_systemd(path, ran.stderr.decode("utf-8", "replace").splitlines())
+
+
+# --- one file ---------------------------------------------------------------------------
+
+
+def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[Finding]:
+    """All findings about a unit; `other` gives the text of another unit, if there is one."""
+    found = []
+    try:
+        names.check(name)
+        file = unitfile.parse(text)
+    except names.UnitNameError as error:
+        return [Finding(WHOLE_FILE, str(error))]
+    except unitfile.UnitFileError as error:
+        return [Finding(error.line, str(error))]
+    if not file.options:
+        return [Finding(WHOLE_FILE, "it has no options: a section in brackets comes first")]
+    try:
+        requirements.check(file)
+    except requirements.RequirementsError as error:
+        found.append(Finding(_section(text), str(error)))
+    for option, complaint in _complaints(file):
+        found.append(Finding(_line(text, option), complaint))
+    found += _partner(name, file, other)
+    return sorted(found)
+
+
+def _complaints(file: UnitFile) -> Iterator[tuple[str, str]]:
+    """Options of [X-Fleet] that have no effect, or another one than it seems."""
+    for option in requirements.unknown_options(file):
+        yield option, f"{option}: fleet knows no such option in [{SECTION}]"
+    for section in dict.fromkeys(option.section for option in file.options):
+        if section != SECTION and section.lower() == SECTION.lower():
+            yield f"[{section}]", f"[{section}] has to be written [{SECTION}]"
+    fleet = [option for option in file.options if option.section == SECTION]
+    commented = [option for option in fleet if _TRAILING_COMMENT.search(option.value)]
+    for _, option, value in commented:
+        advice = "the comment is read as part of the value; put it on a line of its own"
+        yield option, f"{option}={value}: {advice}"
+    # Other advice about those lines would be about the words of the comment.
+    file = UnitFile(tuple(option for option in fleet if option not in commented))
+    for value in file.values(SECTION, "Global"):
+        if not _is_boolean(value):
+            yield "Global", f"Global={value}: this counts as false; write true or false"
+    needs = requirements.read(file)
+    for pair in file.values(SECTION, "MachineMetadata"):
+        if not pair.startswith('"') and (pair.count("=") != 1 or not all(pair.split("="))):
+            yield "MachineMetadata", f"MachineMetadata={pair}: it has no effect; write KEY=VALUE"
+    for peer in needs.peers:
+        if not _is_complete(peer):
+            yield "MachineOf", f"MachineOf={peer}: no unit is called so; write {peer}.service"
+    for option, globs in (("Conflicts", needs.conflicts), ("Replaces", needs.replaces)):
+        for glob in globs:
+            try:
+                translate(glob.pattern)
+            except PatternError:
+                yield option, f"{option}={glob.pattern}: this pattern fits nothing"
+                continue
+            if not _is_complete(glob.pattern):
+                advice = f"write {glob.pattern}.service or {glob.pattern}*"
+                yield option, f"{option}={glob.pattern}: it has to fit a whole name; {advice}"
+
+
+def _is_boolean(value: str) -> bool:
+    return value.strip('"').lower() in (*requirements.TRUE, "false", "no", "0", "off", "f")
+
+
+def _is_complete(name: str) -> bool:
+    """Whether a name or pattern may fit a name with its type."""
+    return name.endswith(("*", "]", "%n")) or name.rpartition(".")[2] in names.TYPES
+
+
+def _partner(name: str, file: UnitFile, other: Callable[[str], str | None]) -> list[Finding]:
+    """A timer does nothing without its service, and has to be on the same machine."""
+    own = names.split(name)
+    kind = name.rpartition(".")[2]
+    if kind not in _STARTING:
+        return []
+    given = file.values(kind.capitalize(), "Service" if kind == "socket" else "Unit")
+    partner = given[-1] if given else f"{own.stem}.service"
+    text = other(partner)
+    if text is None and own.instance:
+        text = other(names.split(partner).template)
+    if text is None:
+        return [Finding(WHOLE_FILE, f"it starts {partner}, which is not beside it")]
+    try:
+        theirs = requirements.read(unitfile.parse(text), partner)
+    except unitfile.UnitFileError:
+        return []  # that file has its own findings
+    mine = requirements.read(file, name)
+    if _are_together(mine, theirs, name, partner):
+        return []
+    return [
+        Finding(
+            WHOLE_FILE,
+            f"{partner} may be on another machine: write MachineOf={partner} into [{SECTION}]",
+        )
+    ]
+
+
+def _are_together(mine: Requirements, theirs: Requirements, name: str, partner: str) -> bool:
+    return (
+        partner in mine.peers
+        or name in theirs.peers
+        or theirs.everywhere
+        or (mine.machine_id != "" and mine.machine_id == theirs.machine_id)
+    )
+
+
+# --- line numbers -----------------------------------------------------------------------
+
+
+def _line(text: str, option: str) -> int:
+    pattern = re.escape(option) + ("" if option.startswith("[") else r"\s*=")
+    return _line_of(text, pattern)
+
+
+def _section(text: str) -> int:
+    return _line_of(text, re.escape(f"[{SECTION}]"))
+
+
+def _line_of(text: str, pattern: str) -> int:
+    found = re.search(rf"^\s*{pattern}", text, re.MULTILINE)
+    return text.count("\n", 0, found.end()) + 1 if found else WHOLE_FILE
+
+
+def from_systemd(path: str, said: Sequence[str]) -> list[Finding]:
+    """The lines of `systemd-analyze verify` about the file itself.
+
+    The others are about this machine, where the unit may never run: a program that is not
+    installed, a unit that is not there.
+    """
+    begins = re.compile(re.escape(path) + r":(\d+): (.+)")
+    return [Finding(int(match[1]), match[2]) for line in said if (match := begins.match(line))]

@@ -1,0 +1,132 @@
+"""`list-units`, `list-unit-files` and `list-machines`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.layers.fleet.ctl.columns import (
+    NOTHING,
+    SHORT_HASH,
+    Columns,
+    label_of,
+    pairs,
+    print_list,
+    short_id,
+)
+from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd
+from kvraft.layers.fleet.ctl.polling import read_fleet
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
+    from kvraft.lib.cli.flags import Flags
+
+
+class _Running(NamedTuple):
+    """A unit on a machine."""
+
+    state: UnitState
+    machines: Mapping[str, Machine]
+
+
+class _Known(NamedTuple):
+    """A unit that was submitted."""
+
+    unit: Unit
+    fleet: Fleet
+
+
+def _hash(text: str, full: bool) -> str:
+    return (text if full else text[:SHORT_HASH]) or NOTHING
+
+
+def _target(row: _Known, full: bool) -> str:
+    everywhere = row.unit.needs.everywhere
+    return "global" if everywhere else label_of(row.unit.target, row.fleet.machines, full=full)
+
+
+_UNIT: Final[Columns[_Running]] = {
+    "unit": lambda row, _: row.state.unit,
+    "machine": lambda row, full: label_of(row.state.machine, row.machines, full=full),
+    "load": lambda row, _: row.state.load or NOTHING,
+    "active": lambda row, _: row.state.active or NOTHING,
+    "sub": lambda row, _: row.state.sub or NOTHING,
+    "hash": lambda row, full: _hash(row.state.hash, full),
+}
+_FILE: Final[Columns[_Known]] = {
+    "unit": lambda row, _: row.unit.name,
+    "hash": lambda row, full: _hash(row.unit.file.hash, full),
+    "dstate": lambda row, _: row.unit.wanted or NOTHING,
+    "state": lambda row, _: row.fleet.reached(row.unit) or NOTHING,
+    "target": _target,
+    "tmachine": _target,
+    "global": lambda row, _: "true" if row.unit.needs.everywhere else "false",
+    "desc": lambda row, _: row.unit.file.description or NOTHING,
+}
+_MACHINE: Final[Columns[Machine]] = {
+    "machine": lambda machine, full: machine.id if full else short_id(machine.id),
+    "ip": lambda machine, _: machine.public_ip or NOTHING,
+    "metadata": lambda machine, _: pairs(machine.metadata),
+}
+
+
+def units(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
+
+    def read() -> list[_Running]:
+        fleet = read_fleet(context, "states", "machines")
+        return [_Running(state, fleet.machines) for _, state in sorted(fleet.states.items())]
+
+    def described(row: _Running) -> Mapping[str, object]:
+        machine = row.machines.get(row.state.machine)
+        return {**row.state._asdict(), "ip": machine.public_ip if machine else ""}
+
+    return print_list(context, flags, _UNIT, read, described)
+
+
+def unit_files(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
+    if "tmachine" in flags.string("fields").split(","):
+        context.warn('WARNING: The "tmachine" field is deprecated. Use "target" instead')
+
+    def read() -> list[_Known]:
+        fleet = read_fleet(context)
+        return [_Known(unit, fleet) for _, unit in sorted(fleet.units.items())]
+
+    def described(row: _Known) -> Mapping[str, object]:
+        return {
+            "unit": row.unit.name,
+            "hash": row.unit.file.hash,
+            "dstate": row.unit.wanted,
+            "state": row.fleet.reached(row.unit),
+            "target": row.unit.target,
+            "global": row.unit.needs.everywhere,
+            "desc": row.unit.file.description,
+        }
+
+    return print_list(context, flags, _FILE, read, described)
+
+
+def machines(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
+
+    def read() -> list[Machine]:
+        try:
+            found = context.driver.fleet("machines").machines
+        except NoFleetd as error:
+            raise Failure(f"Error retrieving list of machines: {error}\n", BAD_ARGUMENTS) from None
+        except DriverError as error:
+            raise Failure(
+                f"Error retrieving list of active machines from fleet API ({error})\n"
+                "Possible issues:\n"
+                "  etcd is unhealthy and/or lost quorum\n"
+                "  connection cannot be established to any etcd servers\n",
+                BAD_ARGUMENTS,
+            ) from None
+        return [machine for _, machine in sorted(found.items())]
+
+    def described(machine: Machine) -> Mapping[str, object]:
+        metadata = dict(sorted(machine.metadata.items()))
+        return {"machine": machine.id, "ip": machine.public_ip, "metadata": metadata}
+
+    return print_list(context, flags, _MACHINE, read, described)

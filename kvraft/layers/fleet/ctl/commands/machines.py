@@ -1,0 +1,184 @@
+"""`ssh`, `status`, `journal` and `fd-forward`: commands that ask machines themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from queue import Queue
+from threading import Thread
+from typing import TYPE_CHECKING, Final
+
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.ctl import ssh as ssh_commands
+from kvraft.layers.fleet.ctl.columns import label_of
+from kvraft.layers.fleet.ctl.polling import copies, read_fleet, unit_in
+from kvraft.layers.fleet.ctl.unitoutput import OutputReader
+from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.layers.fleet.ctl.driver import Write
+    from kvraft.lib.cli.flags import Flags
+
+MAX_WAITING_LINES: Final = 1000  # a slow terminal slows the readers down, and fills no memory
+FOR_PROGRAMS: Final = ("json", "export")  # formats of journals, whose entries name their machine
+
+Reader = Callable[["Write"], int]
+"""Hands over bytes as they come, and returns an exit status. May raise Failure."""
+
+
+def ssh(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    by_machine, by_unit = flags.string("machine"), flags.string("unit")
+    if by_machine and by_unit:
+        text = "Both machine and unit flags provided, please specify only one."
+        raise Failure(text + "\n", BAD_ARGUMENTS)
+    words = list(arguments)
+    try:
+        if not (by_machine or by_unit or words):
+            raise ssh_commands.Unreachable("one machine or unit must be provided")
+        fleet = read_fleet(context, "units", "machines")
+        if by_machine:
+            machine = ssh_commands.machine_by_id(fleet, by_machine)
+        elif by_unit:
+            machine = ssh_commands.machine_of_unit(fleet, by_unit)
+        else:
+            machine = ssh_commands.machine_or_unit(fleet, words.pop(0))
+    except ssh_commands.Unreachable as error:
+        raise Failure(f"Unable to proceed: {error}\n", BAD_ARGUMENTS) from None
+    if words[:1] == ["--"]:
+        del words[0]
+    return OutputReader(context, flags).ssh(
+        machine, words, forward_agent=flags.boolean("forward-agent")
+    )
+
+
+def status(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    units = [names.complete(argument) for argument in arguments]
+    fleet = read_fleet(context) if units else Fleet()
+    reader = OutputReader(context, flags)
+    for number, name in enumerate(units):
+        found = _loaded(fleet, name, flags, "Unit {} does not appear to be loaded.")
+        codes: list[int] = []
+        for copy in found:
+            if number or codes:
+                context.say("")
+            if len(found) > 1:
+                context.say(f"{name} on {label_of(copy.target, fleet.machines)}:")
+            codes.append(reader.status(fleet, copy))
+        if code := next(filter(None, codes), SUCCESS):
+            return code
+    return SUCCESS
+
+
+def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    if len(arguments) != 1:
+        raise Failure("One unit file must be provided.\n", BAD_ARGUMENTS)
+    name = names.complete(arguments[0])
+    fleet = read_fleet(context)
+    found = _loaded(fleet, name, flags, "Unit {} does not appear to be running.")
+    follow = flags.boolean("follow")
+    query = {
+        "lines": str(flags.number("lines")),
+        "output": flags.string("output"),
+        "follow": str(follow).lower(),
+    }
+    sudo = flags.boolean("sudo")
+    if len(found) == 1:
+        return OutputReader(context, flags).journal(fleet, found[0], query, sudo=sudo)
+
+    def read(copy: Unit, write: Write) -> int:
+        with closing(context.for_thread()) as own:
+            return OutputReader(own, flags).journal(fleet, copy, query, sudo=sudo, write=write)
+
+    marks = not query["output"].startswith(FOR_PROGRAMS)
+    readers = [
+        (f"{copy.target[:SHORT_ID]} | " if marks else "", partial(read, copy)) for copy in found
+    ]
+    return _print_merged(context, readers, at_once=follow)
+
+
+def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
+    """The copies of a unit, or that which `--machine` asks for. Raises Failure if there is none."""
+    found = copies(fleet, unit_in(fleet, name))
+    if not found:
+        raise Failure(nowhere.format(name) + "\n", BAD_ARGUMENTS)
+    if not (word := flags.string("machine")):
+        return found
+    try:
+        machine = ssh_commands.machine_by_id(fleet, word).id
+    except ssh_commands.Unreachable as error:
+        raise Failure(f"{word}: {error}\n", BAD_ARGUMENTS) from None
+    chosen = [copy for copy in found if copy.target == machine]
+    if not chosen:
+        raise Failure(f"{name} is not on {machine[:SHORT_ID]}.\n", BAD_ARGUMENTS)
+    return chosen
+
+
+def fd_forward(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
+    """Join stdin and stdout with a socket. If no process listens there, it says so and succeeds."""
+    import socket
+
+    from kvraft.layers.fleet.ctl.tunnel import join
+
+    if len(arguments) != 1:
+        raise Failure("Provide a single argument\n", BAD_ARGUMENTS)
+    with socket.socket(socket.AF_UNIX) as connection:
+        try:
+            connection.connect(arguments[0])
+        except OSError as error:
+            where = f"dial unix {arguments[0]}: connect: {str(error.strerror or error).lower()}"
+            context.warn(f"Failed dialing remote address: {where}")
+            return SUCCESS
+        join(connection)
+    return SUCCESS
+
+
+# --- several journals -------------------------------------------------------------------
+
+
+def _print_merged(context: Context, readers: Sequence[tuple[str, Reader]], *, at_once: bool) -> int:
+    """Print everything, one reader after the other or all `at_once`; the first bad exit status.
+
+    With each reader stands what its lines begin with.
+    """
+    groups = [readers] if at_once else [[reader] for reader in readers]
+    codes = []
+    for group in groups:
+        found: Queue[str | int] = Queue(MAX_WAITING_LINES)
+        for head, reader in group:
+            # Ctrl-C ends the process, whatever these threads are doing.
+            Thread(target=_read_lines, args=(context, head, reader, found), daemon=True).start()
+        running = len(group)
+        while running:
+            line = found.get()
+            if isinstance(line, str):
+                context.say(line)
+            else:
+                codes.append(line)
+                running -= 1
+    return next(filter(None, codes), SUCCESS)
+
+
+def _read_lines(context: Context, head: str, reader: Reader, found: Queue[str | int]) -> None:
+    """Put each whole line into the queue, and the exit status after the last."""
+    rest = b""
+
+    def take(data: bytes) -> None:
+        nonlocal rest
+        *lines, rest = (rest + data).split(b"\n")
+        for line in lines:
+            found.put(head + line.decode("utf-8", "replace"))
+
+    code = BAD_ARGUMENTS
+    try:
+        code = reader(take)
+        if rest:
+            take(b"\n")
+    except Failure as failure:
+        context.warn(head + failure.text.rstrip("\n"))
+        code = failure.code
+    finally:
+        found.put(code)

@@ -1,0 +1,167 @@
+"""`why`, `drain` and `rebalance`: the machines of units, and how to change them.
+
+Reasons and moves are those of the engine: the same code, run here on the same picture.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from kvraft.layers.fleet import constraints, scheduler
+from kvraft.layers.fleet.ctl import ssh
+from kvraft.layers.fleet.ctl.columns import label_of
+from kvraft.layers.fleet.ctl.commands.jobs import wait_until_steady
+from kvraft.layers.fleet.ctl.polling import (
+    NOT_DONE,
+    Polling,
+    ProgressLine,
+    changing,
+    read_fleet,
+    the_unit,
+    unit_in,
+)
+from kvraft.layers.fleet.model import SHORT_ID, WEIGHTED, Fleet, Machine, Unit, Wanted
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE, SUCCESS
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.lib.cli.flags import Flags
+
+
+# --- why --------------------------------------------------------------------------------
+
+
+def why(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
+    fleet = read_fleet(context)
+    unit = unit_in(fleet, the_unit(arguments))
+    for line in reasons(fleet, unit):
+        context.say(line)
+    if unit.needs.avoids:
+        _warn_of_leader(context, fleet, "heeds Avoid")
+    return SUCCESS if unit.target or unit.needs.everywhere else NOT_DONE
+
+
+def reasons(fleet: Fleet, unit: Unit) -> list[str]:
+    """A line for each machine, or one that says why none matters."""
+    if unit.wanted not in (Wanted.LOADED, Wanted.LAUNCHED):
+        return [f"nobody has asked for it: fleetctl start {unit.name}"]
+    if not fleet.machines:
+        return ["the fleet has no machines"]
+    found = []
+    against = constraints.objections(fleet, unit)
+    if unit.target and unit.target not in fleet.machines:
+        found.append(f"{unit.target[:SHORT_ID]} has it, and is gone")
+    for machine in sorted(fleet.machines):
+        state = fleet.states.get((unit.name, machine))
+        if machine == unit.target or (unit.needs.everywhere and state):
+            text = f"has it: {state.active} {state.sub}" if state else "has it, and is to start it"
+        elif reason := against.get(machine):
+            text = reason
+        elif unit.target:
+            text = "could take it"
+        else:
+            text = "can take it: the engine has not given it out yet"
+        found.append(f"{machine[:SHORT_ID]} {text}")
+    return found
+
+
+def _warn_of_leader(context: Context, fleet: Fleet, what: str) -> None:
+    """Warn if the engine that leads is not ours, as only ours can do some things."""
+    leader = fleet.machines.get(fleet.leader)
+    if leader and not leader.is_ours:
+        context.warn(f"{leader.id[:SHORT_ID]} leads: only kvraft-fleetd {what}")
+
+
+# --- drain ------------------------------------------------------------------------------
+
+
+def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    if len(arguments) != 1:
+        raise Failure("Give one machine: fleetctl list-machines shows them\n", OWN_USAGE)
+    fleet = read_fleet(context)
+    try:
+        machine = ssh.machine_by_id(fleet, arguments[0])
+    except ssh.Unreachable as error:
+        raise Failure(f"{arguments[0]}: {error}\n", BAD_ARGUMENTS) from None
+    undo = flags.boolean("undo")
+    with changing(f"the metadata of {machine.id[:SHORT_ID]}"):
+        context.driver.set_metadata(machine.id, constraints.DRAIN, None if undo else "true")
+    if undo:
+        context.say(f"{machine.id[:SHORT_ID]} takes units again")
+        return SUCCESS
+    _warn_of_leader(context, fleet, "moves units away")
+    return _wait_until_empty(context, machine, Polling(context, flags.seconds("timeout")))
+
+
+def _wait_until_empty(context: Context, machine: Machine, polling: Polling) -> int:
+    """Each unit that leaves gives the next one as much time."""
+    progress = ProgressLine(context)
+    left: set[str] = set()
+    for fleet in polling.fleets():
+        progress.show("")
+        here = {unit.name for unit in fleet.units.values() if unit.target == machine.id}
+        for name in sorted(left - here):
+            unit = fleet.units.get(name)
+            if unit and not unit.target and unit.wanted is not Wanted.INACTIVE:
+                continue  # it is on the way to its next machine
+            left.remove(name)
+            polling.extend()
+            if unit and unit.target:
+                context.say(f"{name} is on {label_of(unit.target, fleet.machines)}")
+        left |= here
+        if not left:
+            context.say(f"{machine.id[:SHORT_ID]} is empty; drain --undo lets it take units again")
+            return SUCCESS
+        progress.show(f"{machine.id[:SHORT_ID]} still has {', '.join(sorted(left))}")
+    progress.show("")
+    raise Failure(_stuck(fleet, machine.id, sorted(left)), NOT_DONE)
+
+
+def _stuck(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
+    """The units that are left, with the reasons against other machines."""
+    lines = [f"{machine[:SHORT_ID]} is not empty, and gets nothing new until drain --undo:"]
+    for name in left:
+        against = constraints.objections(fleet, fleet.units[name])
+        others = [f"{each[:SHORT_ID]} {reason}" for each, reason in against.items()]
+        lines.append(f"  {name}: {'; '.join(others) or 'no engine has moved it yet'}")
+    return "\n".join(lines) + "\n"
+
+
+# --- rebalance --------------------------------------------------------------------------
+
+
+def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
+    """Move units from the machines with the most to those with the fewest, one by one."""
+    fleet = read_fleet(context)
+    leader = fleet.machines.get(fleet.leader)
+    weighted = leader is not None and leader.capabilities.get(WEIGHTED, False)
+    moves = scheduler.rebalance(fleet, flags.number("max"), weighted=weighted)
+    if not moves:
+        context.say("nothing to move")
+    for move in moves:
+        where = f"{move.source[:SHORT_ID]} to {move.target[:SHORT_ID]}"
+        state = fleet.states.get((move.unit, move.source))
+        if state is None or state.active != "active":
+            context.say(f"{move.unit} stays: it does not run, and would be started again")
+            continue
+        context.say(f"{move.unit} from {where}")
+        if not flags.boolean("dry-run"):
+            _move(context, flags, move.unit)
+    return SUCCESS
+
+
+def _move(context: Context, flags: Flags, name: str) -> None:
+    """Unload a unit and start it again: any engine gives it to the machine with the fewest."""
+    timeout_s = flags.seconds("wait")
+    try:
+        with changing(name):
+            context.driver.want(name, Wanted.INACTIVE)
+        for fleet in Polling(context, timeout_s).fleets("units", only=[name]):
+            if not unit_in(fleet, name).target:
+                break
+    finally:  # also after Ctrl-C
+        with changing(name):
+            context.driver.want(name, Wanted.LAUNCHED)
+    wait_until_steady(context, flags, name, timeout_s)

@@ -1,0 +1,69 @@
+"""The context of a command: options, streams, and the fleet."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
+
+from kvraft.lib.cli.flags import Flags
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.driver import Driver
+
+Connect = Callable[[Flags, Callable[[str], None]], "Driver"]
+"""Makes the driver that the options name; the function prints warnings."""
+
+
+class Clock(NamedTuple):
+    """The time, and a way to let it pass."""
+
+    now_s: Callable[[], float]
+    sleep: Callable[[float], None]
+
+
+REAL_TIME: Final = Clock(time.monotonic, time.sleep)
+
+
+class Context:
+    """One run of the program. The fleet is connected to when it is first asked for something."""
+
+    def __init__(
+        self,
+        options: Flags,
+        environ: Mapping[str, str],
+        streams: tuple[TextIO, TextIO, TextIO],
+        connect: Connect,
+        clock: Clock = REAL_TIME,
+    ) -> None:
+        self.options = options
+        self.environ = environ
+        self.stdin, self.stdout, self.stderr = streams
+        self.now_s, self.sleep = self._clock = clock
+        self._connect = connect
+        self._driver: Driver | None = None
+
+    @property
+    def driver(self) -> Driver:
+        """The fleet. Raises Failure if the options name none."""
+        if self._driver is None:
+            self._driver = self._connect(self.options, self.warn)
+        return self._driver
+
+    def for_thread(self) -> Context:
+        """A copy with a connection of its own, for another thread; to be closed."""
+        streams = self.stdin, self.stdout, self.stderr
+        return Context(self.options, self.environ, streams, self._connect, self._clock)
+
+    def say(self, line: str) -> None:
+        """Print a line, at once: the next one may take long."""
+        self.stdout.write(line + "\n")
+        self.stdout.flush()
+
+    def warn(self, line: str) -> None:
+        self.stderr.write(line + "\n")
+        self.stderr.flush()
+
+    def close(self) -> None:
+        if self._driver is not None:
+            self._driver.close()

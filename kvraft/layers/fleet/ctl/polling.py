@@ -1,0 +1,300 @@
+"""Waits for a state of a fleet: reads it again and again until a timeout.
+
+Meanwhile it prints which rule keeps a unit from every machine, on a terminal also what units do.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.ctl.columns import label_of, short_id
+from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, UnitState, Wanted
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE
+from kvraft.lib.cli.sanitize import drawing_on
+from kvraft.lib.go.quoting import visible
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+
+NOT_DONE: Final = 1  # exit code: what was waited for has not happened
+ATTEMPT_S: Final = 2.0  # what --block-attempts counts
+FIRST_PAUSE_S: Final = 0.05  # a fleet that follows its store is that quick
+PAUSE_S: Final = 0.25  # as the original
+QUIET_S: Final = 1.5  # units that are up by then are no news
+AWAY_S: Final = 10.0  # a fleetd that is started again takes less
+SHOWN_REASONS: Final = 4
+_CLEAR: Final = "\r\x1b[K"
+
+
+# --- one look ---------------------------------------------------------------------------
+
+
+def read_fleet(context: Context, *parts: str, only: Collection[str] | None = None) -> Fleet:
+    """The fleet, once. Raises Failure."""
+    try:
+        return context.driver.fleet(*parts, names=only)
+    except DriverError as error:
+        raise _unreadable(error) from None
+
+
+def _unreadable(error: DriverError) -> Failure:
+    text = f"Error retrieving list of units from repository: {error}\n"
+    return Failure(text, BAD_ARGUMENTS)
+
+
+@contextmanager
+def changing(what: str) -> Iterator[None]:
+    """Around calls that change the fleet: says what could not be changed. Raises Failure."""
+    try:
+        yield
+    except DriverError as error:
+        raise Failure(f"Error changing {what}: {error}\n", BAD_ARGUMENTS) from None
+
+
+def the_unit(arguments: Sequence[str]) -> str:
+    """The name of the one unit that a command is about. Raises Failure."""
+    if len(arguments) != 1:
+        raise Failure("Give one unit\n", OWN_USAGE)
+    return names.complete(arguments[0])
+
+
+def unit_in(fleet: Fleet, name: str) -> Unit:
+    """A unit that has to exist. Raises Failure."""
+    if (unit := fleet.units.get(name)) is None:
+        raise Failure(f"Unit {name} does not exist.\n", BAD_ARGUMENTS)
+    return unit
+
+
+def states_of(fleet: Fleet, unit: Unit) -> list[UnitState]:
+    """The states of a unit on its machines; a global one may have many."""
+    if unit.needs.everywhere:
+        return [state for (name, _), state in sorted(fleet.states.items()) if name == unit.name]
+    state = fleet.states.get((unit.name, unit.target))
+    return [state] if state else []
+
+
+def copies(fleet: Fleet, unit: Unit) -> list[Unit]:
+    """The unit for each machine that has it, with that as its target; a global one is on many."""
+    return [replace(unit, target=state.machine) for state in states_of(fleet, unit)]
+
+
+def is_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
+    """Whether a word of systemd is true of a unit on all its machines.
+
+    A machine that still has other content is about to replace it, whatever its state is.
+    """
+    words = [
+        {state.active, state.sub} if state.hash == unit.file.hash else set()
+        for state in states_of(fleet, unit)
+    ]
+    return all(word in each for each in words or [{"inactive"}])
+
+
+# --- many looks -------------------------------------------------------------------------
+
+
+class Polling:
+    """Reads a fleet until a time is over."""
+
+    def __init__(
+        self,
+        context: Context,
+        timeout_s: float,
+        unreadable: Callable[[DriverError], Failure] = _unreadable,
+    ) -> None:
+        self._context = context
+        self._timeout_s = timeout_s
+        self._unreadable = unreadable
+        self.extend()
+
+    def extend(self) -> None:
+        """Begin the timeout anew, as something has happened."""
+        self._deadline_s = self._context.now_s() + self._timeout_s
+
+    def fleets(self, *parts: str, only: Collection[str] | None = None) -> Iterator[Fleet]:
+        """The fleet, read now and then; the last one when the time is over.
+
+        A fleetd may be away for a moment: the next picture comes late then.
+        """
+        context = self._context
+        answered_s = warned_s = context.now_s()
+        pause_s = FIRST_PAUSE_S
+        while True:
+            left_s = self._deadline_s - context.now_s()
+            try:
+                fleet = context.driver.fleet(*parts, names=only)
+            except DriverError as error:
+                now_s = context.now_s()
+                if left_s <= 0 or now_s >= answered_s + AWAY_S:
+                    raise self._unreadable(error) from None
+                if context.stderr.isatty() and now_s >= max(answered_s, warned_s) + QUIET_S:
+                    warned_s = now_s
+                    context.warn(f"the fleet does not answer: {error}")
+            else:
+                answered_s = context.now_s()
+                yield fleet
+            if left_s <= 0:
+                return
+            context.sleep(min(pause_s, left_s))
+            pause_s = min(2 * pause_s, PAUSE_S)
+
+
+def wait(
+    context: Context, units: Collection[str], goals: Sequence[Wanted], attempts: int = 0
+) -> None:
+    """Wait until each unit is at one of its goals, or for so many attempts. Raises Failure.
+
+    Each is printed when it gets there.
+    """
+    timeout_s = attempts * ATTEMPT_S if attempts > 0 else math.inf
+    polling = Polling(context, timeout_s, lambda error: _not_reached([str(error)]))
+    reports = ProgressReports(context)
+    pending = list(units)
+    for fleet in polling.fleets("units", "states", "machines", only=pending):
+        pending[:] = _print_arrived(context, fleet, pending, goals)
+        if not pending:
+            return
+        reports.tell(fleet, pending)
+    late = "timed out waiting for unit {} to report state " + goals[0]
+    raise _not_reached([late.format(name) for name in pending])
+
+
+def _print_arrived(
+    context: Context, fleet: Fleet, units: Collection[str], goals: Sequence[Wanted]
+) -> list[str]:
+    """Print the units that have come so far; returns the others."""
+    others = []
+    for name in units:
+        unit = fleet.units.get(name)
+        if unit is None:
+            raise _not_reached([f"unit {name} has been destroyed meanwhile"])
+        reached = fleet.reached(unit)
+        if (unit.wanted if reached is None else reached) not in goals:
+            others.append(name)
+            continue
+        where = "" if reached in (None, Wanted.INACTIVE) else label_of(unit.target, fleet.machines)
+        context.say(f"Unit {name} {reached or ''}" + (f" on {where}" if where else ""))
+        for state in states_of(fleet, unit):
+            if state.load != "loaded":
+                context.warn(f"{name} cannot run there: {state.load}; see `status {name}`")
+    return others
+
+
+def _not_reached(reasons: list[str]) -> Failure:
+    lines = [f"Error waiting for units: {reason}\n" for reason in reasons]
+    lines.append(f"Error waiting for unit states, exit status: {reasons[0]}\n")
+    return Failure("".join(lines), BAD_ARGUMENTS)
+
+
+def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> None:
+    """Wait until a word of systemd is true of a unit on all its machines. Raises Failure."""
+    progress = ProgressLine(context)
+    for fleet in Polling(context, timeout_s).fleets("units", "states", only=[name]):
+        unit = unit_in(fleet, name)
+        progress.show("")
+        if is_everywhere(fleet, unit, word):
+            return
+        now = ", ".join(f"{state.active} {state.sub}" for state in states_of(fleet, unit))
+        progress.show(f"{name} is {now or 'on no machine'}")
+    progress.show("")
+    raise wait_failed(context, name, f"not {word} after {timeout_s:g} s")
+
+
+def wait_failed(context: Context, name: str, what: str) -> Failure:
+    """The failure of a wait: what has not happened, and what the unit does instead."""
+    fleet = read_fleet(context)
+    unit = unit_in(fleet, name)
+    everywhere = [f"{state.machine[:SHORT_ID]} {state.active}" for state in states_of(fleet, unit)]
+    now = ", ".join(everywhere) if unit.needs.everywhere else describe(fleet, unit)
+    return Failure(f"{name} is {what}: {now}\n", NOT_DONE)
+
+
+# --- what people see meanwhile ----------------------------------------------------------
+
+
+class ProgressLine:
+    """One line on a terminal that tells what is waited for; nothing in a log."""
+
+    def __init__(self, context: Context) -> None:
+        self._terminal = drawing_on(context.stderr) if context.stderr.isatty() else None
+
+    def show(self, text: str) -> None:
+        """Put this in place of what was there; "" for nothing."""
+        if self._terminal is not None:
+            self._terminal.write(_CLEAR + visible(text))
+            self._terminal.flush()
+
+
+def warn_of_unplaceable(context: Context, units: Collection[str]) -> None:
+    """Warn of global units that no machine can have: no command waits for them."""
+    try:
+        fleet = context.driver.fleet()
+    except DriverError:
+        return
+    for unit in (fleet.units[name] for name in units if name in fleet.units):
+        if _reasons(fleet, unit):
+            context.warn(f"{unit.name}: {describe(fleet, unit)}")
+
+
+class ProgressReports:
+    """Warns of units that no machine can have; on a terminal also says what the others are doing.
+
+    Each is told again when it is something else.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._next_s = context.now_s() + QUIET_S
+        self._reported: dict[str, str] = {}
+
+    def tell(self, fleet: Fleet, units: Collection[str]) -> None:
+        """`fleet` needs no more than these units, their states, and all machines."""
+        now_s = self._context.now_s()
+        if now_s < self._next_s:
+            return
+        self._next_s = now_s + QUIET_S
+        found = [fleet.units[name] for name in units if name in fleet.units]
+        if unplaced := [unit for unit in found if not unit.target]:
+            try:
+                fleet = self._context.driver.fleet()  # the reason may be any other unit
+            except DriverError:
+                return  # the next look says it if that lasts
+        for unit in found if self._context.stderr.isatty() else unplaced:
+            if self._reported.get(unit.name) != (text := describe(fleet, unit)):
+                self._reported[unit.name] = text
+                self._context.warn(f"{unit.name}: {text}")
+
+
+def describe(fleet: Fleet, unit: Unit) -> str:
+    """The state of a unit, or the reasons why no machine has it."""
+    if unit.target:
+        where = label_of(unit.target, fleet.machines)
+        state = fleet.states.get((unit.name, unit.target))
+        return f"on {where}, " + (f"{state.active} ({state.sub})" if state else "not loaded yet")
+    if not fleet.machines:
+        return "waits for a machine: there is none"
+    reasons = _reasons(fleet, unit)
+    return "no machine can have it:" + reasons if reasons else "waits for an engine to place it"
+
+
+def _reasons(fleet: Fleet, unit: Unit) -> str:
+    """The reasons against a unit on all machines, a line for each; "" if one machine suits."""
+    from kvraft.layers.fleet.constraints import objections
+
+    found = objections(fleet, unit)
+    if len(found) < len(fleet.machines):
+        return ""
+    machines = defaultdict(list)
+    for machine, reason in found.items():
+        machines[reason].append(short_id(machine))
+    told = [f"{', '.join(some)}: {reason}" for reason, some in machines.items()]
+    more = [f"and {len(told) - SHOWN_REASONS} more reasons"] if len(told) > SHOWN_REASONS else []
+    return "".join(f"\n  {line}" for line in told[:SHOWN_REASONS] + more)

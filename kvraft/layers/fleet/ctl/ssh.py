@@ -1,0 +1,129 @@
+"""The command lines of `ssh` for other machines, and the machines that words mean.
+
+Pure: settings and a fleet in, argument vectors out, or the reason why there is none. Keys, agents,
+prompts and `~/.ssh/config` are ssh's own affair. Addresses come from the registry, so they stand
+after `--` and are never read as options.
+"""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.model import Fleet, Machine
+from kvraft.lib.go.urls import UrlError, split_host_port
+
+PROGRAM: Final = "ssh"
+FAILED: Final = 255  # the exit code of ssh when it could not connect
+DEFAULT_PORT: Final = 22
+
+
+class Unreachable(CallerError):
+    """No machine can be reached with what was given; says why in the words of fleetctl."""
+
+
+class Access(NamedTuple):
+    """The global options about ssh."""
+
+    username: str = "core"
+    timeout_s: float = 10.0
+    strict: bool = True  # whether a machine has to show the key that is known of it
+    known_hosts: str = ""  # a file; "" leaves it to ssh
+    tunnel: str = ""  # HOST or HOST:PORT through which everything goes
+
+
+def command(
+    access: Access,
+    host: str,
+    words: Sequence[str] = (),
+    *,
+    port: int = DEFAULT_PORT,
+    forward_agent: bool = False,
+) -> list[str]:
+    """The command line that runs a command on a host, or a shell.
+
+    Its shell gets the words joined by blanks.
+    """
+    agent = ["-A"] if forward_agent else []
+    through = []
+    if access.tunnel:
+        jump = shlex.join(_to_tunnel(access, ["-W", "[%h]:%p"]))
+        through = ["-o", f"ProxyCommand={jump}"]
+    return [PROGRAM, *_options(access, port), *agent, *through, "--", host, *words]
+
+
+def forward(access: Access, local: str, remote: str) -> list[str]:
+    """The command line that makes a local socket lead to an endpoint, as the tunnel's host sees it.
+
+    The endpoint is the path of a socket or `HOST:PORT`. The command prints a line once the socket
+    works, and ends with its input, however that comes about.
+    """
+    options = ["-o", "ExitOnForwardFailure=yes", "-L", f"{local}:{remote}"]
+    return _to_tunnel(access, options, "echo; exec cat")
+
+
+def _to_tunnel(access: Access, options: Sequence[str], *words: str) -> list[str]:
+    host, port = access.tunnel, str(DEFAULT_PORT)
+    try:
+        host, port = split_host_port(access.tunnel)
+    except UrlError:
+        host = host.removeprefix("[").removesuffix("]")
+    if not host or not port.isdecimal():
+        raise Unreachable(f"--tunnel {access.tunnel}: give HOST or HOST:PORT")
+    return [PROGRAM, *_options(access, int(port)), *options, "--", host, *words]
+
+
+def _options(access: Access, port: int) -> list[str]:
+    known = "/dev/null" if not access.strict else access.known_hosts
+    settings = [
+        f"ConnectTimeout={max(1, math.ceil(access.timeout_s))}",
+        f"StrictHostKeyChecking={'ask' if access.strict else 'no'}",
+        *([f'UserKnownHostsFile="{known}"'] if known else []),
+        *([] if access.strict else ["LogLevel=ERROR"]),  # it would warn of each host again
+    ]
+    options = [word for setting in settings for word in ("-o", setting)]
+    return ["-l", access.username, "-p", str(port), *options]
+
+
+# --- which machine ----------------------------------------------------------------------
+
+
+def machine_by_id(fleet: Fleet, word: str) -> Machine:
+    """The machine whose id begins like this."""
+    found = [machine for machine in fleet.machines.values() if machine.id.startswith(word)]
+    if not found:
+        raise Unreachable("machine does not exist")
+    if len(found) > 1:
+        raise Unreachable("found more than one machine")
+    return found[0]
+
+
+def machine_of_unit(fleet: Fleet, word: str) -> Machine:
+    unit = fleet.units.get(names.complete(word))
+    if unit is None:
+        raise Unreachable("unit does not exist")
+    if unit.needs.everywhere:
+        raise Unreachable("global units unsupported")
+    machine = fleet.machines.get(unit.target)
+    if machine is None:
+        raise Unreachable(f"unit {unit.name} is on no machine")
+    return machine
+
+
+def machine_or_unit(fleet: Fleet, word: str) -> Machine:
+    """The machine that a word means, be it a machine's id or a unit's name."""
+    found = []
+    for look in (machine_by_id, machine_of_unit):
+        try:
+            found.append(look(fleet, word))
+        except Unreachable:
+            pass
+    if not found:
+        raise Unreachable("could not find matching unit or machine")
+    if len(found) > 1:
+        raise Unreachable(f"{word} is both a machine and a unit: give --machine or --unit")
+    return found[0]

@@ -1,0 +1,134 @@
+"""A fleet through its registry in the store: works without any fleetd.
+
+Each call reads all that it needs at once, so that it fits together. A change that a fleetd would
+refuse has to be refused here, too.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
+
+from kvraft.client.client import Client
+from kvraft.client.errors import KeyNotFound
+from kvraft.client.loopthread import Portal
+from kvraft.client.model import Resync
+from kvraft.errors import KvraftError
+from kvraft.layers.fleet import names as unit_names
+from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus, Write
+from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.registryview import RegistryView
+from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.versions import FLEET_VERSION
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.tunnel import Tunnel
+
+_VERSION: Final = re.compile(r"v?([0-9]+)\.([0-9]+)\.([0-9]+)")
+_FRAME: Final = "#" * 68
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class StoreDriver:
+    """A fleet as the store has it. `warn` prints that machines are newer than this program."""
+
+    def __init__(
+        self, client: Client, keys: Keys, warn: Callable[[str], None], tunnel: Tunnel | None = None
+    ) -> None:
+        self._client = client
+        self._tunnel = tunnel
+        self._keys = keys
+        self._registry = Registry(client, keys)
+        self._portal = Portal()
+        self._warn: Callable[[str], None] | None = warn
+
+    def fleet(self, *_parts: str, names: Collection[str] | None = None) -> Fleet:
+        """All of it, whatever is asked for: it is one read."""
+        fleet = self._call(self._read)
+        if self._warn is not None:
+            if newer := newest([machine.version for machine in fleet.machines.values()]):
+                self._warn(banner(newer))
+            self._warn = None
+        return fleet
+
+    def create(self, name: str, file: UnitFile, wanted: Wanted) -> None:
+        if not file.options:
+            raise DriverError("the unit has no options")
+        _check(name, wanted)
+        self._call(self._registry.submit, name, file, wanted)
+
+    def want(self, name: str, wanted: Wanted) -> None:
+        _check(name, wanted)
+        self._call(self._registry.want, name, wanted)
+
+    def destroy(self, name: str) -> None:
+        self._call(self._registry.destroy, name)
+
+    def set_metadata(self, machine: str, name: str, value: str | None) -> None:
+        self._call(self._registry.set_metadata, machine, name, value)
+
+    def tail(self, name: str) -> str | None:
+        return self._call(self._registry.tail, name)
+
+    def status_here(self, name: str) -> UnitStatus | None:
+        """The store runs no units."""
+        return None
+
+    def journal_here(self, name: str, query: Mapping[str, str], write: Write) -> None:
+        """Never called, as `status_here` knows no units."""
+
+    def close(self) -> None:
+        self._portal.call(self._client.close)
+        self._portal.close()
+        if self._tunnel is not None:
+            self._tunnel.close()
+
+    async def _read(self) -> Fleet:
+        try:
+            result = await self._client.get(self._keys.root, recursive=True, quorum=True)
+        except KeyNotFound:
+            return Fleet()  # nothing has been written yet
+        view = RegistryView(self._keys)
+        view.take(Resync(result.node, result.etcd_index, "read"))
+        return view.fleet()
+
+    def _call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return self._portal.call(function, *args, **kwargs)
+        except KvraftError as error:
+            raise DriverError(str(error)) from None
+
+
+def _check(name: str, wanted: Wanted) -> None:
+    if wanted is not Wanted.INACTIVE and unit_names.split(name).is_template:
+        raise DriverError(f"cannot activate template {quote(name)}")
+
+
+def newest(versions: Iterable[str]) -> str:
+    """The highest of these versions, if that is above this program's; "" otherwise."""
+    found = [(_numbers(version), version) for version in versions if _numbers(version)]
+    highest, text = max(found, default=((), ""))
+    return text if highest > _numbers(FLEET_VERSION) else ""
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    """A version to compare, () for what is none."""
+    found = _VERSION.match(version)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def banner(newer: str) -> str:
+    """The warning of the original when machines are newer than itself."""
+    return (
+        f"{_FRAME}\n"
+        f"WARNING: fleetctl ({FLEET_VERSION}) is older than the latest registered\n"
+        f"version of fleet found in the cluster ({newer}). You are strongly\n"
+        "recommended to upgrade fleetctl to prevent incompatibility issues.\n"
+        f"{_FRAME}"
+    )

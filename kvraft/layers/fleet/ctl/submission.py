@@ -1,0 +1,155 @@
+"""Chooses what to submit: which files are meant, and whether the fleet has them already.
+
+The caller creates what `new_files` returns. Invariant: errors are found before anything has been
+created.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import names, requirements, unitfile
+from kvraft.layers.fleet.ctl import sources
+from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.ctl.sources import BadSource, path_of, template_path
+from kvraft.layers.fleet.model import Fleet, Unit, Wanted
+from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.go.quoting import quote
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+
+# The states from which `--replace` of a command may take a unit, by the state that it orders.
+_REPLACEABLE: Final = {
+    Wanted.INACTIVE: (Wanted.INACTIVE,),
+    Wanted.LOADED: (Wanted.INACTIVE, Wanted.LOADED),
+    Wanted.LAUNCHED: tuple(Wanted),
+}
+
+
+class SubmissionRefused(CallerError):
+    """An argument from which no unit comes; the text is what people see."""
+
+
+def new_files(
+    context: Context, arguments: Sequence[str], wanted: Wanted, *, replace: bool
+) -> dict[str, UnitFile]:
+    """The files to create, by name, for units that are to get to this state.
+
+    Prints what is left alone. Raises SubmissionRefused, UnitNameError, or DriverError.
+    """
+    given = {names.complete(argument): argument for argument in arguments}
+    for name in given:
+        names.check(name)
+    templates = (names.split(name).template for name in given)
+    asked = list(dict.fromkeys([*given, *filter(None, templates)]))
+    try:
+        fleet = context.driver.fleet("units", "states", names=asked)
+    except DriverError as error:
+        raise DriverError(f"error retrieving Unit({asked[0]}) from Registry: {error}") from None
+    submission = Submission(fleet, wanted, replace=replace)
+    files = {name: submission.choose(argument) for name, argument in given.items()}
+    for line in submission.warnings:
+        context.warn(line)
+    for line in submission.notes:
+        context.say(line)
+    return {name: file for name, file in files.items() if file is not None}
+
+
+class Submission:
+    """Decides for one command: where it brings units, and whether it may replace some."""
+
+    def __init__(self, fleet: Fleet, wanted: Wanted, *, replace: bool) -> None:
+        self._fleet = fleet
+        self._wanted = wanted
+        self._replace = replace
+        self.notes: list[str] = []
+        """What people may want to know, for stdout."""
+        self.warnings: list[str] = []
+
+    def choose(self, argument: str) -> UnitFile | None:
+        """What to create for an argument, None if the fleet's unit is to stay.
+
+        Raises SubmissionRefused.
+        """
+        path = path_of(argument)
+        name = names.complete(argument)
+        if unit := self._fleet.units.get(name):
+            return self._replacement(unit, path)
+        file = self._new(name, path)
+        self._check(name, file)
+        return file
+
+    def _new(self, name: str, path: str) -> UnitFile:
+        """The file of a unit that the fleet does not have."""
+        if file := self._local(path, name, "file"):
+            return file
+        if not (template_file := template_path(path)):
+            raise SubmissionRefused(f"unable to find Unit({name}) in Registry or on filesystem")
+        template = names.split(name).template
+        if unit := self._fleet.units.get(template):
+            return unit.file
+        if file := self._local(template_file, name, "template"):
+            return file
+        raise SubmissionRefused(
+            f"failed getting Unit({name}) from template: "
+            f"unable to find template Unit({template}) in Registry or on filesystem"
+        )
+
+    def _replacement(self, unit: Unit, path: str) -> UnitFile | None:
+        """The new content for a unit that the fleet has; None if that is to stay."""
+        name = unit.name
+        try:
+            file = sources.read(path)
+            if file is None and (template_file := template_path(path)):
+                file = sources.read(template_file)
+        except BadSource:
+            if self._replace:
+                self._local(path, name, "file")
+            file = UnitFile(())  # it differs in any case
+        if not self._replace:
+            if file is not None and file.hash != unit.file.hash:
+                self.warnings.append(
+                    f"WARNING: Unit {name} in registry differs from local unit file {path}. "
+                    "Add --replace to override."
+                )
+            return None
+        if file is None:
+            raise SubmissionRefused(f"unable to find Unit({name}) on filesystem")
+        if file.hash == unit.file.hash:
+            self.notes.append(f"Found same Unit({name}) in Registry, nothing to do")
+            return None
+        state = self._fleet.reached(unit) or unit.wanted
+        if state not in _REPLACEABLE[self._wanted]:
+            self.warnings.append(
+                f"Warning: can not replace Unit({name}) in state '{state}', "
+                "use the appropriate command"
+            )
+            return None
+        self._check(name, file)
+        return file
+
+    def _local(self, path: str, name: str, kind: str) -> UnitFile | None:
+        try:
+            return sources.read(path)
+        except BadSource as error:
+            place = f"\n{error.place}" if error.place else ""
+            raise SubmissionRefused(
+                f"failed getting Unit({name}) from {kind}: {error}{place}"
+            ) from None
+
+    def _check(self, name: str, file: UnitFile) -> None:
+        """Refuse what every fleet would refuse."""
+        if self._wanted is not Wanted.INACTIVE and names.split(name).is_template:
+            raise SubmissionRefused(f"cannot activate template {quote(name)}")
+        try:
+            requirements.check(file)
+            unitfile.check(file)
+        except CallerError as error:
+            raise SubmissionRefused(str(error)) from None
+        self.warnings += [
+            f"WARNING: Unit {name}: unrecognized requirement in [X-Fleet] section: {quote(option)}"
+            for option in requirements.unknown_options(file)
+        ]

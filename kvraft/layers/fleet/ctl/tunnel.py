@@ -1,0 +1,134 @@
+"""Connections through other hosts: `--tunnel`, and `fd-forward` for the tunnels of others.
+
+The original's tunnel runs `fleetctl fd-forward` on the host. This one has ssh itself forward a
+socket, so that the host needs no fleetctl.
+"""
+
+from __future__ import annotations
+
+import os
+import selectors
+import shutil
+import socket
+import subprocess
+import tempfile
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from kvraft.layers.fleet.ctl import ssh
+
+if TYPE_CHECKING:
+    from kvraft.lib.cli.flags import Flags
+
+CHUNK_BYTES: Final = 64 << 10
+ANSWER_S: Final = 10.0  # for an answer to begin once the input has ended; fleetd needs 2
+STDIN: Final = 0
+STDOUT: Final = 1
+
+
+def access(options: Flags) -> ssh.Access:
+    """The global options about ssh; the directory of known hosts is made, as ssh makes none."""
+    strict = options.boolean("strict-host-key-checking")
+    known_hosts = os.path.expanduser(options.string("known-hosts-file"))
+    if strict and known_hosts:
+        try:
+            os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)
+        except OSError:
+            pass  # ssh says that it cannot write there, and goes on
+    return ssh.Access(
+        options.string("ssh-username"),
+        options.seconds("ssh-timeout"),
+        strict,
+        known_hosts,
+        options.string("tunnel"),
+    )
+
+
+class Tunnel:
+    """A local address that leads to an endpoint, as the host of the tunnel sees that.
+
+    It is the path of a socket that only this user can reach, or with `tcp` a `HOST:PORT`. Made when
+    there is a connection to the host, however long people take to answer ssh's questions. Raises
+    Unreachable. It ends with this process, if it is not closed before.
+    """
+
+    def __init__(self, settings: ssh.Access, endpoint: str, *, tcp: bool = False) -> None:
+        self._directory = tempfile.mkdtemp(prefix="fleetctl-")
+        self.address = _free_port() if tcp else f"{self._directory}/fleet.sock"
+        pipe = subprocess.PIPE
+        try:
+            command = ssh.forward(settings, self.address, endpoint)
+            self._ssh = subprocess.Popen(command, stdin=pipe, stdout=pipe)
+        except (OSError, ssh.Unreachable) as error:
+            shutil.rmtree(self._directory, ignore_errors=True)
+            raise ssh.Unreachable(str(error)) from None
+        assert self._ssh.stdout is not None
+        connected = b""
+        try:
+            connected = self._ssh.stdout.readline()
+        finally:  # also after Ctrl-C at a question of ssh
+            if not connected:
+                self.close()
+        if not connected:
+            raise ssh.Unreachable(f"no connection to {settings.tunnel}")
+
+    def close(self) -> None:
+        self._ssh.terminate()  # the network may be gone, and nothing is under way any more
+        self._ssh.communicate()
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+
+def _free_port() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as found:
+        return f"127.0.0.1:{found.getsockname()[1]}"
+
+
+def join(connection: socket.socket) -> None:
+    """Join stdin and stdout with a connection until that ends.
+
+    The end of the input is passed on once the answer to it has begun, or does not come: a server
+    may take it for a client that has left.
+    """
+    with selectors.PollSelector() as selector:  # stdin may be a file, which epoll does not take
+        selector.register(STDIN, selectors.EVENT_READ)
+        selector.register(connection, selectors.EVENT_READ)
+        unanswered = ended = False
+        while True:
+            found = selector.select(ANSWER_S if ended else None)
+            for key, _ in found:
+                if key.fileobj is connection:
+                    if not (data := _receive(connection)):
+                        return
+                    _write(data)
+                    unanswered = False
+                elif _pass_on(os.read(STDIN, CHUNK_BYTES), connection):
+                    unanswered = True
+                else:
+                    selector.unregister(STDIN)
+                    ended = True
+            if ended and not (unanswered and found):
+                ended = False
+                with suppress(OSError):  # the other side has ended, too
+                    connection.shutdown(socket.SHUT_WR)
+
+
+def _pass_on(data: bytes, connection: socket.socket) -> bool:
+    """Whether there was data, and the other side could take it."""
+    try:
+        connection.sendall(data)
+    except OSError:  # the other side has ended, perhaps with an answer that is still to be read
+        return False
+    return bool(data)
+
+
+def _receive(connection: socket.socket) -> bytes:
+    try:
+        return connection.recv(CHUNK_BYTES)
+    except ConnectionResetError:  # it has ended without reading everything
+        return b""
+
+
+def _write(data: bytes) -> None:
+    left = memoryview(data)
+    while left:
+        left = left[os.write(STDOUT, left) :]

@@ -1,0 +1,225 @@
+"""Status texts and journals of units, and ssh to their machines.
+
+Our fleetd answers for its own units. Without one, the tools of systemd do: here, or by ssh on the
+machine that has the unit.
+"""
+
+from __future__ import annotations
+
+import codecs
+import shlex
+import subprocess
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.layers.fleet.ctl import ssh
+from kvraft.layers.fleet.ctl.driver import DriverError, fleetd_at
+from kvraft.layers.fleet.ctl.tunnel import access
+from kvraft.layers.fleet.model import LAB_VARIABLE, Fleet, Machine, Unit
+from kvraft.lib.cli.errors import Failure
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.ctl.context import Context
+    from kvraft.layers.fleet.ctl.driver import Driver, UnitStatus, Write
+    from kvraft.lib.cli.flags import Flags
+
+MACHINE_ID: Final = "/etc/machine-id"
+NO_PROGRAM: Final = 127  # as shells say that there is no such program
+SIGNALLED: Final = 128  # and that a signal has ended one
+
+
+class _Found(NamedTuple):
+    """A fleetd that knows a unit, and its answer."""
+
+    driver: Driver
+    status: UnitStatus
+
+
+class OutputReader:
+    """Reads the output of units, with the options of one run of the program.
+
+    It asks the machine that is the unit's target; a global one has to be given one for that.
+    """
+
+    def __init__(self, context: Context, flags: Flags) -> None:
+        self._context = context
+        self._flags = flags
+
+    def status(self, fleet: Fleet, unit: Unit) -> int:
+        """Print the status of a unit; returns the exit status of `systemctl status`."""
+        with self._fleetd_with(fleet, unit) as found:
+            if found:
+                self._context.say(found.status.text.removesuffix("\n"))
+                return found.status.code
+        return self._run_there(fleet, unit, _status(unit))
+
+    def status_text(self, fleet: Fleet, unit: Unit) -> str:
+        """The same as text, "" if no machine can tell."""
+        if text := self.fleetd_status(fleet, unit):
+            return text
+        command = self._command_there(fleet, unit, _status(unit))
+        try:
+            ran = subprocess.run(
+                command, stdin=subprocess.DEVNULL, capture_output=True, check=False
+            )
+        except OSError:
+            return ""
+        return ran.stdout.decode("utf-8", "replace")
+
+    def fleetd_status(self, fleet: Fleet, unit: Unit) -> str:
+        """The status text of its fleetd, "" if that is none of ours."""
+        with self._fleetd_with(fleet, unit) as found:
+            return found.status.text if found else ""
+
+    def journal(
+        self,
+        fleet: Fleet,
+        unit: Unit,
+        query: Mapping[str, str],
+        *,
+        sudo: bool = False,
+        write: Write | None = None,
+    ) -> int:
+        """Print what a unit has put out: `lines`, `output` as of journalctl, perhaps `follow`.
+
+        With `write`, that gets it instead.
+        """
+        with self._fleetd_with(fleet, unit) as found:
+            if found:
+                try:
+                    found.driver.journal_here(unit.name, query, write or self._writer())
+                except DriverError as error:
+                    text = f"Error reading the journal of {unit.name}: {error}\n"
+                    raise Failure(text, BAD_ARGUMENTS) from None
+                return SUCCESS
+        command = ["sudo"] if sudo else []
+        command += ["journalctl", "--unit", unit.name, "--no-pager"]
+        command += ["-n", query["lines"], "--output", query["output"]]
+        if query.get("follow") == "true":
+            command.append("-f")
+        return self._run_there(fleet, unit, command, write)
+
+    def ssh(self, machine: Machine, words: Sequence[str], *, forward_agent: bool) -> int:
+        """Run a command on a machine, or a shell; its exit status."""
+        return self._run(self._over_ssh(machine, words, forward_agent=forward_agent))
+
+    @contextmanager
+    def _fleetd_with(self, fleet: Fleet, unit: Unit) -> Iterator[_Found | None]:
+        """The fleetd that runs a unit, if it can be asked."""
+        with closing(self._fleetds(fleet.machines.get(unit.target))) as fleetds:
+            for driver in fleetds:
+                try:
+                    status = driver.status_here(unit.name)
+                except DriverError:
+                    continue  # the tools of systemd need no fleetd
+                if status and _is_from(status, unit):
+                    yield _Found(driver, status)
+                    return
+            yield None
+
+    def _fleetds(self, machine: Machine | None) -> Generator[Driver]:
+        """The fleetd that the options name, then that of the machine."""
+        yield self._context.driver
+        # With a tunnel, the machine's address may lead somewhere else from here.
+        url = machine.api_url if machine and not self._flags.string("tunnel") else ""
+        if url and (driver := fleetd_at(self._flags, url)):
+            with closing(driver):
+                yield driver
+
+    def _writer(self) -> Write:
+        """Print bytes as they come; a character may come in two pieces."""
+        decode = codecs.getincrementaldecoder("utf-8")("replace").decode
+        out = self._context.stdout
+
+        def write(data: bytes) -> None:
+            out.write(decode(data))
+            out.flush()
+
+        return write
+
+    # --- other programs -----------------------------------------------------------------
+
+    def _run_there(
+        self, fleet: Fleet, unit: Unit, command: Sequence[str], write: Write | None = None
+    ) -> int:
+        command_line = self._command_there(fleet, unit, command)
+        code = self._run(command_line, write)
+        if code == ssh.FAILED and command_line[0] == ssh.PROGRAM:
+            self._context.warn(f"Unable to SSH to remote host: {unit.name} is there")
+        return code
+
+    def _command_there(self, fleet: Fleet, unit: Unit, command: Sequence[str]) -> Sequence[str]:
+        """The command line that runs a command on the unit's machine."""
+        if unit.target in _local_ids(self._context.environ):
+            return command
+        return self._over_ssh(fleet.machines.get(unit.target), [shlex.join(command)])
+
+    def _over_ssh(
+        self, machine: Machine | None, words: Sequence[str], *, forward_agent: bool = False
+    ) -> list[str]:
+        if machine is None or not machine.public_ip:
+            raise Failure("Could not determine address of machine.\n", BAD_ARGUMENTS)
+        if machine.is_in_lab and LAB_VARIABLE not in self._context.environ:
+            # Outside of the lab another machine may have the address.
+            advice = "ask from there: kvraft lab enter central1 fleetctl ..."
+            raise Failure(f"{machine.public_ip} is a host of a lab; {advice}\n", BAD_ARGUMENTS)
+        port = self._flags.number("ssh-port")
+        try:
+            return ssh.command(
+                access(self._flags),
+                machine.public_ip,
+                words,
+                port=port,
+                forward_agent=forward_agent,
+            )
+        except ssh.Unreachable as error:
+            raise Failure(f"Failed building SSH client: {error}\n", BAD_ARGUMENTS) from None
+
+    def _run(self, command: Sequence[str], write: Write | None = None) -> int:
+        """Run a program on this process's own streams; `write` may get its output instead."""
+        self._context.stdout.flush()
+        try:
+            code = (
+                _run_into(command, write)
+                if write
+                else subprocess.run(command, check=False).returncode
+            )
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+            raise Failure(
+                f"{command[0]}: {reason}; install it, or see PATH\n", NO_PROGRAM
+            ) from None
+        return code if code >= 0 else SIGNALLED - code
+
+
+def _run_into(command: Sequence[str], write: Write) -> int:
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as program:
+        assert program.stdout is not None
+        for line in program.stdout:
+            write(line)
+    return program.returncode
+
+
+def _is_from(status: UnitStatus, unit: Unit) -> bool:
+    """Whether the unit's own machine has answered: others have a global unit, too."""
+    if not status.machine:
+        return not unit.needs.everywhere
+    return status.machine == unit.target
+
+
+def _status(unit: Unit) -> list[str]:
+    return ["systemctl", "status", "-l", unit.name]
+
+
+def _local_ids(environ: Mapping[str, str]) -> list[str]:
+    """The ids of this machine: several if it stands for several, as in a test."""
+    given = environ.get("FLEET_MACHINE_ID", "")
+    if not given.strip():
+        try:
+            with open(MACHINE_ID, encoding="utf-8") as file:
+                given = file.read()
+        except (OSError, ValueError):
+            return []
+    return given.replace(",", " ").split()

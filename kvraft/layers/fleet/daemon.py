@@ -1,0 +1,176 @@
+"""One machine of a fleet: its registration, agent, reporter, engine and API.
+
+All parts share one picture of the registry and one backend. There are two ways to end: `leave`
+takes the machine out of the fleet, with its units; `close` only ends the daemon, and the next one
+finds units and heartbeats as they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Collection, Iterable
+
+from aiohttp import web
+
+from kvraft.client.operations import KeyOperations
+from kvraft.client.refresher import Clock, boot_time
+from kvraft.layers.fleet import limits
+from kvraft.layers.fleet.agent import Agent
+from kvraft.layers.fleet.api.application import application
+from kvraft.layers.fleet.api.sockets import advertised
+from kvraft.layers.fleet.backend import UnitBackend
+from kvraft.layers.fleet.engine import Engine
+from kvraft.layers.fleet.heartbeats import Heartbeats
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.lostmachines import LostMachines
+from kvraft.layers.fleet.machine import Registration, local_address
+from kvraft.layers.fleet.model import LEAVING, WEIGHTED, Machine
+from kvraft.layers.fleet.origin import Origin
+from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.settings import FleetSettings
+from kvraft.layers.fleet.statereporter import StateReporter
+from kvraft.lib.program.logs import logger
+from kvraft.lib.versions import FLEET_VERSION
+
+_log = logger("fleet")
+
+
+class Daemon:
+    """A machine of the fleet, as long as `run` runs."""
+
+    def __init__(
+        self,
+        settings: FleetSettings,
+        machine: str,
+        store: KeyOperations,
+        backend: UnitBackend,
+        launched: Iterable[str] = (),
+        *,
+        origin: Origin | None = None,
+        clock: Clock = boot_time,
+    ) -> None:
+        keys = Keys(settings.etcd_key_prefix)
+        self._leaving = False
+        self._settings = settings
+        self._machine = machine
+        self._backend = backend
+        self._live = LiveFleet(store, keys)
+        self._registry = Registry(store, keys)
+        self._registration = Registration(
+            store, keys.machine(machine), settings.ttl, self._described, clock=clock
+        )
+        self._origin = origin or Origin()
+        self._agent = Agent(machine, backend, launched, origin=self._origin, clock=clock)
+        heartbeats = Heartbeats(store, settings.ttl * limits.HEARTBEAT_TTLS, clock=clock)
+        self._reporter = StateReporter(
+            machine, keys, store, heartbeats, self._agent, backend, self._live, settings.log_tail
+        )
+        self._engine = Engine(
+            self._live,
+            self._registry,
+            machine,
+            store,
+            keys,
+            interval_s=settings.engine_reconcile_interval,
+            lost=LostMachines(settings.ttl, settings.move_after, settings.max_lost),
+            weighted=settings.weighted,
+            steady_s=self._registration.steady_s,
+            clock=clock,
+        )
+
+    @property
+    def ready(self) -> bool:
+        """The fleet has this machine, and this machine has seen the fleet."""
+        return self._registration.registered and self._live.connected
+
+    @property
+    def launched(self) -> Collection[str]:
+        """The units that were started, for the next `Daemon`."""
+        return self._agent.launched
+
+    def application(self) -> web.Application:
+        return application(
+            self._live,
+            self._registry,
+            self._backend,
+            self._settings.token_limit,
+            self._engine.metrics,
+            self._machine,
+        )
+
+    async def run(self) -> None:
+        """Take part, for ever. Raises unexpected errors."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._live.run())
+            group.create_task(self._registration.run())
+            group.create_task(self._agent.run(self._live))
+            group.create_task(self._reporter.run())
+            if not self._settings.disable_engine:
+                group.create_task(self._engine.run())
+
+    async def leave(self) -> None:
+        """Stop and remove all units, then be no machine of the fleet; within a bounded time.
+
+        Until a unit has ended the fleet knows that it is here, and does not start it elsewhere. If
+        one takes too long, that is left to the TTL of the machine's key.
+        """
+        self._leaving = True
+        reporting = asyncio.create_task(self._reporter.run())
+        ending = asyncio.create_task(self._agent.leave())
+        while not await self._registration.renew() and not ending.done():
+            await asyncio.wait((ending,), timeout=limits.RETRY_S)
+        all_ended = await ending
+        reporting.cancel()
+        await asyncio.wait((reporting,))
+        if all_ended:
+            self._origin.forget()
+            await asyncio.gather(self._reporter.leave(), self._registration.leave())
+        else:
+            self._registration.close()
+
+    async def close(self) -> None:
+        """Do nothing more, and leave everything as it is."""
+        await self._agent.close()
+        self._registration.close()
+
+    def _described(self) -> Machine:
+        settings = self._settings
+        public_ip = settings.public_ip or local_address()
+        capabilities = {
+            "DISABLE_ENGINE": settings.disable_engine,
+            "GRPC": False,
+            WEIGHTED: settings.weighted,
+        }
+        if self._leaving:
+            capabilities[LEAVING] = True
+        return Machine(
+            self._machine,
+            public_ip,
+            settings.metadata,
+            capabilities,
+            FLEET_VERSION,
+            advertised(settings.api_listen, public_ip, os.environ),
+        )
+
+    def state(self) -> dict[str, object]:
+        """The inner state, for people who look for a fault."""
+        agent = self._agent
+        return {
+            "machine": self._machine,
+            "registered": self._registration.registered,
+            "connected": self._live.connected,
+            "index": self._live.index,
+            "leads": self._engine.leads,
+            "units": {
+                name: {
+                    "hash": file_hash,
+                    "launched": name in agent.launched,
+                    "state": "/".join(self._reporter.states.get(name, ())),
+                }
+                for name, file_hash in sorted(agent.loaded.items())
+            },
+            "failures": agent.failures,
+            "waiting": agent.obstacles,
+        }

@@ -1,0 +1,264 @@
+"""Gives the units of a fleet to its machines, as long as it is the engine that leads.
+
+Every machine has an engine, and one of them holds the lease. Whenever the fleet has changed, and
+every few seconds, that one plans and carries the plan out. Engines of other makes take part: they
+know each other by the lease and by `engine/version`, and one of a lower version yields.
+
+Invariant: a change is sent only while the lease is certainly held, and after the picture has shown
+that it was taken. What is sent too late all the same does no harm: each change is made only if the
+unit's target is still what the plan has assumed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import groupby
+
+from kvraft.client.claim import Claim
+from kvraft.client.errors import ClientError, LockLost
+from kvraft.client.operations import KeyOperations
+from kvraft.client.readmodifywrite import rewrite
+from kvraft.client.refresher import Clock, boot_time
+from kvraft.layers.fleet import records
+from kvraft.layers.fleet.limits import (
+    CONTENT_PATIENCE_S,
+    LEASE_INTERVALS,
+    PLANNED_INLINE,
+    SETTLE_S,
+    START_PATIENCE_S,
+    WRITES_AT_ONCE,
+)
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.lostmachines import LostMachines
+from kvraft.layers.fleet.model import SHORT_ID
+from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.scheduler import Patience, Schedule, Unschedule, orphans, plan, starting
+from kvraft.lib.program.logs import logger
+
+_log = logger("fleet")
+
+
+@dataclass(slots=True)
+class EngineMetrics:
+    """Numbers since the process began, for `/metrics`."""
+
+    leader_since_s: float = 0.0
+    """When it began to lead, in seconds since 1970; 0 while another one does."""
+    passes: int = 0
+    done: Counter[str] = field(default_factory=Counter)  # tasks that were carried out, by kind
+    failed: Counter[str] = field(default_factory=Counter)
+
+
+class Engine:
+    """The engine of one machine."""
+
+    def __init__(
+        self,
+        live: LiveFleet,
+        registry: Registry,
+        machine: str,
+        store: KeyOperations,
+        keys: records.Keys,
+        *,
+        interval_s: float = 2.0,
+        lost: LostMachines | None = None,
+        weighted: bool = False,
+        steady_s: Callable[[], float] = lambda: math.inf,
+        clock: Clock = boot_time,
+    ) -> None:
+        self.metrics = EngineMetrics()
+        self._live = live
+        self._registry = registry
+        self._store = store
+        self._keys = keys
+        self._interval_s = interval_s
+        self._lost = lost or LostMachines()
+        self._starting = Patience(START_PATIENCE_S)
+        self._unused = Patience(CONTENT_PATIENCE_S)
+        self._weighted = weighted
+        self._steady_s = steady_s
+        self._clock = clock
+        self._lease = Claim(
+            store,
+            keys.lease,
+            records.write_lease(machine),
+            ttl=max(1, int(interval_s * LEASE_INTERVALS)),
+            outranks=lambda holder: records.read_lease(holder)[1] < records.ENGINE_VERSION,
+            clock=clock,
+        )
+        self._gate = asyncio.Semaphore(WRITES_AT_ONCE)
+        self._running: asyncio.Task[object] | None = None
+        self._homes: Mapping[str, str] = {}  # where units run that the registry did not know
+        self._logged: Set[str] = frozenset()  # absent machines that were logged
+        self._troubles: dict[str, type[ClientError]] = {}
+
+    @property
+    def leads(self) -> bool:
+        return self._lease.held
+
+    async def run(self) -> None:
+        """Lead whenever no other engine does, for ever."""
+        self._running = asyncio.current_task()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._watch_machines())
+            group.create_task(self._lead_when_possible())
+
+    async def stop(self) -> None:
+        """Lead no more, and let another engine do so at once."""
+        if self._running is not None:
+            self._running.cancel()
+            await asyncio.wait((self._running,))
+
+    async def _watch_machines(self) -> None:
+        """Keep track of silent machines, also before leading."""
+        await self._live.reached(0)
+        while True:
+            self._silent_machines()
+            await asyncio.sleep(self._interval_s)
+
+    def _silent_machines(self) -> frozenset[str]:
+        live = self._live
+        steady_s = min(live.steady_s(), self._steady_s())
+        return self._lost.look(live.fleet(), live.view.departed, self._clock(), steady_s)
+
+    # --- leading --------------------------------------------------------------------------------
+
+    async def _lead_when_possible(self) -> None:
+        while True:
+            try:
+                if await self._is_current():
+                    async with self._lease:
+                        _log.info("this engine leads")
+                        self.metrics.leader_since_s = time.time()
+                        await self._lead()
+            except LockLost as error:
+                _log.warning("this engine leads no more: %s", error)
+            except ClientError as error:
+                self._warn("this engine cannot lead", error)
+            finally:
+                self.metrics.leader_since_s = 0.0
+            await asyncio.sleep(self._interval_s)
+
+    async def _is_current(self) -> bool:
+        """Whether no engine of the fleet is newer. Announces this one if all are older."""
+        newest = 0
+
+        def raised(version: str | None) -> str | None:
+            nonlocal newest
+            newest = int(version) if version and version.isdecimal() else 0
+            return str(records.ENGINE_VERSION) if newest < records.ENGINE_VERSION else None
+
+        await rewrite(self._store, self._keys.engine_version, raised)
+        return newest <= records.ENGINE_VERSION
+
+    async def _lead(self) -> None:
+        """Keep all units where they can run; ends by being interrupted."""
+        # The last leader may have worked until the lease was ours.
+        await self._live.reached(self._lease.fencing_index)
+        while True:
+            await self._name_registry()
+            seen, began_s = self._live.changes, self._clock()
+            tasks = await self._planned()
+            planned_s = self._clock() - began_s
+            index = await self._carry_out(tasks)
+            await self._remove_unused()
+            self.metrics.passes += 1
+            # Wait until our own writes are visible, or the next plan repeats them.
+            await _within(self._interval_s * LEASE_INTERVALS, self._live.reached(index))
+            await _within(self._interval_s, self._live.changed(seen))
+            # With thousands of units a plan takes a while: it must not be all that is done.
+            await asyncio.sleep(SETTLE_S + 4 * planned_s)
+
+    async def _name_registry(self) -> None:
+        """Give the registry an id if it has none, see `origin`."""
+        if self._live.fleet().registry:
+            return
+        try:
+            index = await self._registry.name_registry()
+        except ClientError as error:
+            self._warn("cannot give the registry an id", error)
+        else:
+            await _within(self._interval_s, self._live.reached(index))
+
+    async def _planned(self) -> list[Schedule | Unschedule]:
+        fleet, absent = self._live.fleet(), self._silent_machines()
+        log_lines = self._lost.log_lines(fleet, self._clock())
+        for machine in log_lines.keys() - self._logged:
+            _log.warning("%s", log_lines[machine])
+        self._logged = log_lines.keys()
+        given_up = self._starting.exceeded(starting(fleet), self._clock())
+        planning = partial(
+            plan,
+            fleet,
+            absent=absent,
+            given_up=given_up,
+            homes=self._homes,
+            weighted=self._weighted,
+        )
+        self._homes = orphans(fleet)
+        if len(fleet.units) <= PLANNED_INLINE:
+            return planning()
+        # Here, it would keep the loop from refreshing the lease.
+        return await asyncio.to_thread(planning)
+
+    async def _remove_unused(self) -> None:
+        """Remove the contents of units that are gone: there may be passwords in them."""
+        found = self._unused.exceeded(self._live.view.unused(), self._clock())
+        await asyncio.gather(*(self._remove_content(*each) for each in sorted(found)))
+
+    async def _remove_content(self, file_hash: str, version: int) -> None:
+        async with self._gate:
+            try:
+                if self._lease.held:
+                    await self._registry.remove_content(file_hash, version)
+            except ClientError as error:
+                self._warn(f"cannot remove the content {file_hash}", error)
+
+    # --- tasks ----------------------------------------------------------------------------------
+
+    async def _carry_out(self, tasks: Sequence[Schedule | Unschedule]) -> int:
+        """Do what can be done, each unit on its own; the index of the last change."""
+        units = [list(group) for _, group in groupby(tasks, key=lambda task: task.unit)]
+        return max(await asyncio.gather(*(self._move(unit) for unit in units)), default=0)
+
+    async def _move(self, tasks: Sequence[Schedule | Unschedule]) -> int:
+        """Take one unit from its machine, or give it to another, or both."""
+        index = 0
+        async with self._gate:
+            for task in tasks:
+                if not self._lease.held:
+                    break
+                given = isinstance(task, Schedule)
+                kind = "schedule" if given else "unschedule"
+                change = self._registry.schedule if given else self._registry.unschedule
+                try:
+                    index = await change(task.unit, task.machine)
+                except ClientError as error:
+                    self.metrics.failed[kind] += 1
+                    self._warn(f"cannot {kind} {task.unit}", error)
+                    break
+                self.metrics.done[kind] += 1
+                self._troubles.pop(f"cannot {kind} {task.unit}", None)
+                verb = "goes to" if given else "leaves"
+                _log.info("%s %s %s: %s", task.unit, verb, task.machine[:SHORT_ID], task.reason)
+        return index
+
+    def _warn(self, what: str, error: ClientError) -> None:
+        """Log what does not work; once, as long as it fails in the same way."""
+        if self._troubles.get(what) is not type(error):
+            self._troubles[what] = type(error)
+            _log.warning("%s: %s", what, error)
+
+
+async def _within(limit_s: float, event: Awaitable[None]) -> None:
+    try:
+        async with asyncio.timeout(limit_s):
+            await event
+    except TimeoutError:
+        pass

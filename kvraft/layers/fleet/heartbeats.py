@@ -1,0 +1,148 @@
+"""The keys by which a machine tells the registry of its units. Used by `statereporter`.
+
+Each heartbeat is a key with a TTL. `keep` gets all heartbeats that should be there now, and writes
+the difference: new and changed ones at once, the others when they are due, as refreshes that wake
+no watcher. A write that failed is due again with the next call.
+
+Invariant: a key that others may write, too, is deleted only while it has the value that was written
+here: another writer keeps what it has taken over. Must not know what the values mean.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from kvraft.client.errors import (
+    ClientError,
+    CompareFailed,
+    DidNotHappen,
+    KeyNotFound,
+    OutcomeUnknown,
+)
+from kvraft.client.operations import KeyOperations
+from kvraft.client.refresher import Clock, boot_time
+from kvraft.layers.fleet import limits
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+_log = logger("fleet")
+
+
+class Heartbeat(NamedTuple):
+    """The value of a key; a `shared` key is left to its last writer."""
+
+    value: str
+    shared: bool = False
+
+
+class _Written(NamedTuple):
+    value: str | None  # None: the key is ours, whatever its value is
+    version: int  # its index; 0 if it is not known which one is ours
+    due_s: float
+
+
+class Heartbeats:
+    """The heartbeats of one machine, kept by calling `keep` about once a second."""
+
+    def __init__(self, store: KeyOperations, ttl: int, *, clock: Clock = boot_time) -> None:
+        self._store = store
+        self._ttl = ttl
+        self._interval_s = heartbeat_interval_s(ttl)
+        self._clock = clock
+        self._written: dict[str, _Written] = {}
+        self._gate = asyncio.Semaphore(limits.WRITES_AT_ONCE)
+        self._away = False
+        self._refusals = TroubleLog(_log, logging.ERROR)
+
+    async def keep(self, wanted: Mapping[str, Heartbeat]) -> None:
+        """Have exactly these in the registry, as far as it can be reached."""
+        now_s = self._clock()
+        self._away = False
+        works = [partial(self._remove, key) for key in sorted(self._written.keys() - wanted.keys())]
+        for key, heartbeat in wanted.items():
+            written = self._written.get(key)
+            if written is None or written.value != heartbeat.value or not written.version:
+                works.append(partial(self._set, key, heartbeat))
+            elif now_s >= written.due_s:
+                works.append(partial(self._refresh, key, heartbeat, written))
+        await asyncio.gather(*(self._attempt(work) for work in works))
+
+    def adopt(self, found: Mapping[str, str | None]) -> None:
+        """Take over keys that an earlier daemon or a late request has left.
+
+        A key with a value is ours only as long as it has that value.
+        """
+        for key, value in found.items():
+            self._written.setdefault(key, _Written(value, 0, 0.0))
+
+    def mark_missing(self, keys: Iterable[str], index: int) -> None:
+        """Write these keys again with the next call: the store lacked them at this index."""
+        for key in keys:
+            if (written := self._written.get(key)) and written.version <= index:
+                self._written[key] = written._replace(version=0)
+
+    async def _attempt(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        async with self._gate:
+            if self._away:
+                return
+            try:
+                await work()
+            except (DidNotHappen, OutcomeUnknown):
+                self._away = True  # the others would only wait for the same
+            except ClientError as error:
+                self._refusals.update(f"the registry refuses what this machine reports: {error}")
+
+    async def _set(self, key: str, heartbeat: Heartbeat) -> None:
+        sent_s = self._clock()
+        # Until there is an answer it is unknown which version stands there.
+        self._written[key] = _Written(heartbeat.value, 0, sent_s)
+        result = await self._store.set(key, heartbeat.value, ttl=self._ttl)
+        self._remember(key, heartbeat, result.node.modified_index, sent_s)
+
+    async def _refresh(self, key: str, heartbeat: Heartbeat, written: _Written) -> None:
+        sent_s = self._clock()
+        try:
+            result = await self._store.refresh(key, self._ttl, prev_index=written.version)
+        except KeyNotFound:
+            await self._set(key, heartbeat)
+        except CompareFailed:
+            await self._settle_conflict(key, heartbeat, written)
+        else:
+            self._remember(key, heartbeat, result.node.modified_index, sent_s)
+
+    async def _settle_conflict(self, key: str, heartbeat: Heartbeat, written: _Written) -> None:
+        """Another version is there: perhaps by a refresh of ours whose answer was lost."""
+        sent_s = self._clock()
+        try:
+            result = await self._store.compare_and_swap(
+                key, heartbeat.value, prev_value=heartbeat.value, ttl=self._ttl
+            )
+        except (KeyNotFound, CompareFailed):
+            if heartbeat.shared:
+                self._remember(key, heartbeat, written.version, sent_s)
+            else:
+                await self._set(key, heartbeat)
+        else:
+            self._remember(key, heartbeat, result.node.modified_index, sent_s)
+
+    def _remember(self, key: str, heartbeat: Heartbeat, version: int, sent_s: float) -> None:
+        self._written[key] = _Written(heartbeat.value, version, sent_s + self._interval_s)
+
+    async def _remove(self, key: str) -> None:
+        value = self._written[key].value
+        with contextlib.suppress(KeyNotFound, CompareFailed):
+            if value is None:
+                await self._store.delete(key)
+            else:
+                await self._store.compare_and_delete(key, prev_value=value)
+        del self._written[key]
+
+
+def heartbeat_interval_s(ttl: int) -> float:
+    """The seconds between two writes of the same value, as in fleet."""
+    return ttl * 4 / 5 if ttl > 10 else ttl / 2

@@ -1,0 +1,144 @@
+"""The fleet as the store has it. One watch keeps it current for a whole process.
+
+    await live.reached(0)                   # until there is a picture at all
+    while True:
+        seen = live.changes
+        act(live.fleet())
+        await live.changed(seen)            # at once if something came meanwhile
+
+While the store is away the picture stays as it was, and tells its age. A silent store is asked
+every few seconds whether it is there: an idle fleet is silent, and so is a broken connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+
+from kvraft.client.errors import ClientError, EtcdError
+from kvraft.client.model import Resync, WatchEvent
+from kvraft.client.operations import KeyOperations, Watching
+from kvraft.layers.fleet import records
+from kvraft.layers.fleet.limits import RETRY_S, SILENCE_S
+from kvraft.layers.fleet.model import Fleet
+from kvraft.layers.fleet.registryview import RegistryView
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+_log = logger("fleet")
+
+
+class LiveFleet:
+    """A picture of the fleet, kept current by `run`."""
+
+    def __init__(self, store: KeyOperations, keys: records.Keys) -> None:
+        self.changes = 0
+        """How often the picture has changed; 0 as long as there is none."""
+        self.view = RegistryView(keys)
+        """The registry, for what is not in `fleet()`."""
+        self._store = store
+        self._keys = keys
+        self._fleet: Fleet | None = None  # made on demand
+        self._heard_s = -math.inf
+        self._answering: bool | None = None  # None: not known yet
+        self._since_s = 0.0  # when that began
+        self._skipped_keys = TroubleLog(_log)
+        self._news = asyncio.Event()
+
+    def fleet(self) -> Fleet:
+        """The fleet as it was last seen; what is returned never changes."""
+        assert self.changes, "an unknown fleet is no empty one: await reached(0) first"
+        if self._fleet is None:
+            self._fleet = self.view.fleet()
+        return self._fleet
+
+    @property
+    def connected(self) -> bool:
+        """There is a picture, and the store has answered the last question."""
+        return self.changes > 0 and self._answering is True
+
+    @property
+    def index(self) -> int:
+        """The store's index up to which the picture is complete."""
+        return self.view.index
+
+    def age_s(self) -> float:
+        """Seconds since the store was last heard: later changes may be missing here."""
+        return asyncio.get_running_loop().time() - self._heard_s
+
+    def steady_s(self) -> float:
+        """Seconds for which the store has answered all questions."""
+        return asyncio.get_running_loop().time() - self._since_s if self._answering else 0.0
+
+    async def reached(self, index: int) -> None:
+        """Wait until the picture shows the change with this index; with 0, until there is one."""
+        while not self.changes or self.index < index:
+            await self._news.wait()
+
+    async def changed(self, seen: int | None = None) -> None:
+        """Wait until the picture is newer than when `changes` was `seen`; by default than now."""
+        if seen is None:
+            seen = self.changes
+        while self.changes <= seen:
+            await self._news.wait()
+
+    async def run(self) -> None:
+        """Keep the picture current, for ever."""
+        while True:
+            try:
+                async with self._store.watch(
+                    self._keys.root, recursive=True, initial=True
+                ) as changes:
+                    await self._follow(changes)
+            except ClientError as error:
+                if self._answering is not False:
+                    _log.warning("the store refuses to show the fleet (trying again): %s", error)
+                self._away()
+            await asyncio.sleep(RETRY_S)
+
+    async def _follow(self, changes: Watching) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(SILENCE_S if self._answering else RETRY_S):
+                    change = await anext(changes)
+            except TimeoutError:
+                before = self._answering
+                await self._ask()
+                if self._answering is not before:
+                    # A quiet watch notices an outage late, and tries again ever more seldom. A new
+                    # one asks at once, and the client says in the log how it stands.
+                    return
+            except StopAsyncIteration:
+                return
+            else:
+                self._take(change)
+
+    async def _ask(self) -> None:
+        """Ask whether the store is there."""
+        try:
+            await self._store.get(self._keys.engine_version, quorum=True)
+        except EtcdError:
+            self._heard()  # a refusal is an answer, too
+        except ClientError:
+            self._away()
+        else:
+            self._heard()
+
+    def _take(self, change: WatchEvent | Resync) -> None:
+        self._heard()
+        if self.view.take(change) or not self.changes:
+            self.changes += 1
+            self._fleet = None
+            skipped = self.view.skipped.items()
+            self._skipped_keys.update(*(f"{key} is skipped: {reason}" for key, reason in skipped))
+        self._news.set()
+        self._news = asyncio.Event()
+
+    def _heard(self) -> None:
+        now_s = self._heard_s = asyncio.get_running_loop().time()
+        if not self._answering:
+            self._answering, self._since_s = True, now_s
+
+    def _away(self) -> None:
+        if self._answering is not False:
+            self._answering, self._since_s = False, asyncio.get_running_loop().time()

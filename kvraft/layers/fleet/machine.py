@@ -1,0 +1,188 @@
+"""The id and address of this machine, and its key in the registry.
+
+The key has a TTL: when it expires, the units of the machine are started elsewhere. So the daemon
+writes it as soon as it begins, whatever an earlier one has left there, refreshes it three times
+within the TTL, and writes it again after it was lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import re
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import IPv4Address
+from typing import Final
+
+from kvraft.client.errors import ClientError
+from kvraft.client.lease import Lease
+from kvraft.client.operations import KeyOperations
+from kvraft.client.refresher import Clock, boot_time
+from kvraft.errors import KvraftError
+from kvraft.layers.fleet import limits
+from kvraft.layers.fleet.model import Machine
+from kvraft.layers.fleet.records import write_machine
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+ID_FILE: Final = "/etc/machine-id"
+_ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
+_ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
+_ROUTES: Final = "/proc/net/route"
+_UP: Final = 1  # RTF_UP of linux/route.h
+_GET_ADDRESS: Final = 0x8915  # SIOCGIFADDR, of netdevice(7)
+_ADDRESS_AT: Final = 20  # in its answer: a name of 16 bytes, family and port before it
+
+_log = logger("fleet")
+
+
+class NoMachineId(KvraftError):
+    """Nothing says which machine this is."""
+
+
+def local_id(given: str = "") -> str:
+    """The id of this machine, unless one is given. Raises NoMachineId."""
+    text, source = given.strip(), "FLEET_MACHINE_ID"
+    if not text:
+        source = ID_FILE
+        try:
+            with open(ID_FILE, encoding="utf-8") as file:
+                text = file.read().strip()
+        except (OSError, ValueError) as error:
+            raise NoMachineId(f"unable to determine local machine ID: {error}; {_ADVICE}") from None
+    if not _ID.fullmatch(text):
+        what = f"{quote(text)} in {source} is none" if text else f"{source} is empty"
+        raise NoMachineId(f"unable to determine local machine ID: {what}; {_ADVICE}")
+    return text
+
+
+def default_device(routes: str) -> str:
+    """The interface of the default route, from the kernel's table; "" if there is none."""
+    rows = [line.split() for line in routes.splitlines()[1:]]
+    found = [
+        (int(metric), name)
+        for name, destination, _gateway, flags, _uses, _users, metric, mask, *_ in rows
+        if int(destination, 16) == int(mask, 16) == 0 and int(flags, 16) & _UP
+    ]
+    return min(found)[1] if found else ""
+
+
+def local_address() -> str:
+    """The IPv4 address of that interface, as others may reach it; "" if there is none."""
+    try:
+        with open(_ROUTES, encoding="ascii") as file:
+            device = default_device(file.read())
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
+            answer = fcntl.ioctl(any_socket, _GET_ADDRESS, struct.pack("256s", device.encode()))
+    except OSError:
+        return ""  # no such file, no such interface, or it has no address
+    address = IPv4Address(answer[_ADDRESS_AT : _ADDRESS_AT + 4])
+    unusable = address.is_loopback or address.is_link_local or address.is_multicast
+    return "" if unusable else str(address)
+
+
+class Registration:
+    """The key of this machine. `describe` gives its value, and is called again now and then."""
+
+    def __init__(
+        self,
+        store: KeyOperations,
+        key: str,
+        ttl: int,
+        describe: Callable[[], Machine],
+        *,
+        clock: Clock = boot_time,
+    ) -> None:
+        self._store = store
+        self._lease = Lease(store, ttl, clock=clock)
+        self._describe = describe
+        self._key = key
+        self._written = ""
+        self._clock = clock
+        self._overdue_s = clock()  # when the key was last overdue
+
+    @property
+    def registered(self) -> bool:
+        """The fleet has this machine, as far as is known."""
+        return self._key in self._lease.keys
+
+    def steady_s(self) -> float:
+        """Seconds for which the store took each refresh of the key in time, up to the last one.
+
+        If this machine could not be heard, others could not, either, however short that was. The
+        time since the last refresh does not count: the store may be away since.
+        """
+        refreshed_s = self._clock() + self._lease.remaining_s(self._key) - self._lease.ttl
+        return refreshed_s - self._overdue_s
+
+    async def run(self) -> None:
+        """Keep the key for ever."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._watch_refreshes())
+            group.create_task(self._keep())
+
+    async def _watch_refreshes(self) -> None:
+        while True:
+            # It is refreshed every third of the TTL; an outage in which one ends takes two of them.
+            if self._lease.remaining_s(self._key) < self._lease.ttl / 2:
+                self._overdue_s = self._clock()
+            await asyncio.sleep(self._lease.ttl / limits.LOOKS_PER_TTL)
+
+    async def _keep(self) -> None:
+        while True:
+            if self._written and not self.registered:
+                await self._warn_of_twin()
+            value = write_machine(self._describe())
+            if value != self._written or not self.registered:
+                await self._write(value)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(limits.ADDRESS_INTERVAL_S):
+                    await self._lease.lost.wait()
+
+    async def _warn_of_twin(self) -> None:
+        """Copies of a disk have the same id, and would take the key from each other for ever."""
+        with suppress(ClientError):
+            there = (await self._store.get(self._key, quorum=True)).value
+            if there != self._written:
+                advice = (
+                    "each machine needs its own: run systemd-machine-id-setup, or set machine_id"
+                )
+                _log.error("another machine has this one's id, and says %s; %s", there, advice)
+
+    async def _write(self, value: str) -> None:
+        failures = TroubleLog(_log, logging.ERROR)
+        while True:
+            try:
+                await self._lease.set(self._key, value)
+            except ClientError as error:
+                failures.update(f"this machine cannot be registered (trying again): {error}")
+                await asyncio.sleep(limits.RETRY_S)
+            else:
+                self._written = value
+                _log.info("registered as %s", value)
+                return
+
+    async def renew(self) -> bool:
+        """Write the key at once; False if it may expire, as the store did not take it."""
+        try:
+            await self._lease.set(self._key, write_machine(self._describe()))
+        except ClientError:
+            return False
+        return True
+
+    async def leave(self) -> None:
+        """Leave the fleet."""
+        try:
+            await self._lease.revoke()
+        except ClientError as error:
+            _log.warning("this machine stays registered for a while: %s", error)
+
+    def close(self) -> None:
+        """Leave the key to the next daemon, or to its TTL."""
+        for key in self._lease.keys:
+            self._lease.detach(key)

@@ -1,0 +1,265 @@
+"""Runs a fleet's units without systemd: each has a small process, its runner.
+
+Runners outlive fleetd, and no process supervises them. All that this module knows is in the
+directory of each unit (see `unitdirectory`), so a new fleetd finds everything as it is. After the
+machine has started again all units count as stopped.
+
+A unit may depend on others of the same machine. Any other service that it names, such as
+`docker.service`, has to be there already: `present` lists those that count as there, by default the
+services of CoreOS and all units that are no services. Invariant: a unit never runs twice, whichever
+process was killed before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import json
+import os
+import subprocess
+import time
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Final, ParamSpec, TypeVar
+
+from kvraft.layers.fleet import unitfile
+from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, statustext
+from kvraft.layers.fleet.process.host import this_host
+from kvraft.layers.fleet.process.journal import SYSTEMD, Journal, JournalReader
+from kvraft.layers.fleet.process.lifecycle import AT_REST
+from kvraft.layers.fleet.process.limits import FOLLOW_S, STATUS_LINES
+from kvraft.layers.fleet.process.plan import Relations
+from kvraft.layers.fleet.process.status import Status
+from kvraft.layers.fleet.process.unitdirectory import (
+    PLAN,
+    REFUSAL,
+    RELATIONS,
+    STATUS,
+    UNIT,
+    UnitDirectory,
+)
+from kvraft.layers.fleet.requirements import Glob
+from kvraft.layers.fleet.unitfile import UnitFile
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+PRESENT: Final = tuple(
+    "docker.service etcd.service etcd2.service flanneld.service fleet.service *.target *.socket "
+    "*.mount *.path *.device *.slice".split()
+)
+"""What units may depend on although the fleet does not run it."""
+_INHERITED: Final = ("PATH", "LANG", "HOME")  # what programs need, and systemd gives them
+
+
+class ProcessBackend:
+    """The units of one machine, below a directory. See `backend.UnitBackend`."""
+
+    def __init__(
+        self, directory: str, machine_id: str, *, present: Iterable[str] = PRESENT
+    ) -> None:
+        self._directory = os.path.abspath(directory)
+        self._host = this_host(machine_id, self._directory)
+        self._present = tuple(map(Glob, present))
+        self._environ = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        self._attended: set[str] = set()  # units that have had a runner since this backend began
+        self._has_renewed = False
+
+    async def units(self) -> dict[str, str]:
+        return await _in_thread(self._units)
+
+    async def load(self, name: str, file: UnitFile) -> None:
+        await _in_thread(self._load, name, file)
+
+    async def unload(self, name: str) -> None:
+        """See `UnitBackend.unload`; a runner ends the unit by itself."""
+        await _in_thread(functools.partial(jobs.stop, self._directory, name, forget=True))
+
+    async def reload(self) -> None:
+        """Plans are made when units are loaded."""
+
+    async def start(self, name: str) -> None:
+        """See `UnitBackend.start`; what the unit depends on is started before."""
+        await _in_thread(self._start, name)
+
+    async def stop(self, name: str) -> None:
+        await _in_thread(jobs.stop, self._directory, name)
+
+    async def states(self, names: Iterable[str]) -> dict[str, RunState]:
+        return await _in_thread(self._states, names)
+
+    async def unchanged_for_s(self, name: str) -> float:
+        return time.time() - (await _in_thread(self._unit(name).status)).since
+
+    async def close(self) -> None:
+        """Nothing is open."""
+
+    async def status(self, name: str) -> tuple[str, int]:
+        return await _in_thread(self._status, name)
+
+    async def journal(
+        self, name: str, lines: int, *, follow: bool = False, output: str = "short"
+    ) -> AsyncIterator[str]:
+        write = statustext.formatter(output, statustext.Source(self._host.name, name))
+        reader = JournalReader(self._unit(name).journal)
+        try:
+            found = await _in_thread(reader.last, lines)
+            if not found and not follow and output.startswith("short"):
+                yield statustext.NO_ENTRIES
+            for entry in found:
+                yield write(entry)
+            while follow:
+                await asyncio.sleep(FOLLOW_S)
+                for entry in reader.new():
+                    yield write(entry)
+        finally:
+            reader.close()
+
+    # --- the same, waiting for the disk
+
+    def _unit(self, name: str) -> UnitDirectory:
+        return UnitDirectory(self._directory, name)
+
+    def _units(self) -> dict[str, str]:
+        self._renew_plans()
+        found = {}
+        for name in self._names():
+            unit = self._unit(name)
+            with contextlib.suppress(FileNotFoundError):  # removed since
+                if not unit.is_loaded():
+                    jobs.remove_forgotten(unit)
+                elif self._is_intact(unit):
+                    found[name] = _hash(unit.read(UNIT) or "")
+        return found
+
+    def _names(self) -> list[str]:
+        """All directories; `.registry` and the like belong to the daemon."""
+        try:
+            return sorted(name for name in os.listdir(self._directory) if name[0] != ".")
+        except FileNotFoundError:
+            return []
+
+    def _is_intact(self, unit: UnitDirectory) -> bool:
+        """Whether a unit is as it was left; one that has only lost its runner gets another.
+
+        After a start of the machine, or if a unit has ended together with fleetd, the unit is no
+        longer loaded. Another machine may have it by now, and the agent knows.
+        """
+        if self._ensure_runner(unit):
+            return True
+        with unit.locked():
+            if unit.has_runner():  # started since
+                return True
+            unit.forget()
+            unit.write(STATUS, Status().to_json())
+        return False
+
+    def _ensure_runner(self, unit: UnitDirectory) -> bool:
+        """Give a unit another runner if its own was killed; False if the agent has to decide."""
+        if unit.has_runner():
+            self._attended.add(unit.name)
+            return True
+        return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._attended)
+
+    def _load(self, name: str, file: UnitFile) -> None:
+        """Also load what can never run, as systemd does; the unit's journal tells why."""
+        unit = self._unit(name)
+        lines = list(directives.without_effect(file))
+        with unit.locked(create=True):
+            refusal = self._plan(unit, file)
+            if unit.read(UNIT) != file.text:
+                _warn(unit, [refusal] if refusal else lines)
+            unit.write(UNIT, file.text)
+
+    def _plan(self, unit: UnitDirectory, file: UnitFile) -> str:
+        """Write the plan, or the reason why there can be none, which is returned."""
+        try:
+            plan = service.translate(unit.name, file, self._host, self._environ, self._is_present)
+        except BackendError as error:
+            unit.write(REFUSAL, str(error))
+            unit.write(RELATIONS, "")
+            unit.write(PLAN, "")
+            return str(error)
+        names_others = plan.relations != Relations()
+        unit.write(RELATIONS, json.dumps(plan.relations._asdict()) if names_others else "")
+        unit.write(PLAN, plan.to_json())
+        return ""
+
+    def _is_present(self, name: str) -> bool:
+        return any(glob.fits(name) for glob in self._present)
+
+    def _start(self, name: str) -> None:
+        self._renew_plans()
+        jobs.start(self._directory, name)
+        self._attended.add(name)
+
+    def _renew_plans(self) -> None:
+        """Make plans of other releases anew: they may ignore what this one obeys or refuses."""
+        if self._has_renewed:
+            return
+        for unit in map(self._unit, self._names()):
+            with contextlib.suppress(FileNotFoundError, unitfile.UnitFileError):
+                text = unit.read(UNIT)
+                if text is not None and not unit.is_planned():
+                    with unit.locked():
+                        if refusal := self._plan(unit, unitfile.parse(text)):
+                            _warn(unit, [refusal])
+        self._has_renewed = True
+
+    def _states(self, names: Iterable[str]) -> dict[str, RunState]:
+        return {name: self._state(name) for name in names}
+
+    def _state(self, name: str) -> RunState:
+        unit = self._unit(name)
+        if not unit.is_loaded() and not unit.has_runner():
+            return NOT_FOUND
+        self._ensure_runner(unit)
+        state = unit.status().state
+        if state in AT_REST and not unit.can_run():
+            return BAD
+        return RunState("loaded", lifecycle.ACTIVE[state], statustext.shown_state(state))
+
+    def _status(self, name: str) -> tuple[str, int]:
+        unit = self._unit(name)
+        text = unit.read(UNIT)
+        if text is None:
+            return f"Unit {name} could not be found.\n", statustext.NOT_FOUND_CODE
+        refusal = unit.refusal()
+        description = "" if refusal else unit.plan().description
+        title = f"{name} - {description}" if description else name
+        path = f"{unit.path}/{UNIT}"
+        about, code = statustext.describe(title, path, unit.status(), time.time(), refusal)
+        write = statustext.formatter("short", statustext.Source(self._host.name, name))
+        reader = JournalReader(unit.journal)
+        last = "".join(f"{write(entry)}\n" for entry in reader.last(STATUS_LINES))
+        reader.close()
+        return f"{about}\n{last}" if last else about, code
+
+
+async def _in_thread(function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
+    """Run what waits for the disk in a thread.
+
+    An error, such as a full disk, concerns one unit only.
+    """
+    try:
+        return await asyncio.to_thread(function, *arguments, **named)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise BackendError(str(error)) from error
+
+
+def _hash(text: str) -> str:
+    """The hash of a unit file; "" for a spoilt one, so that it is loaded again."""
+    try:
+        return unitfile.parse(text).hash
+    except unitfile.UnitFileError:
+        return ""
+
+
+def _warn(unit: UnitDirectory, lines: list[str]) -> None:
+    """Say in the journal what will not be obeyed."""
+    if lines:
+        journal = Journal(unit.journal)
+        told = [line.encode("utf-8", "replace") for line in lines]
+        journal.write(time.time(), SYSTEMD, os.getpid(), told)
+        journal.close()

@@ -1,0 +1,173 @@
+"""The processes of one unit: started by its plan, and ended by its KillMode.
+
+Those that were started here are known one by one; their own children, and processes that an earlier
+runner has left, count as the rest. Must not know in which order anything happens.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import select
+import signal
+from collections.abc import Collection, Iterator, Mapping
+
+from kvraft.layers.fleet.process import commandline, environment, execution, folders, processes
+from kvraft.layers.fleet.process.exitstatus import Exit
+from kvraft.layers.fleet.process.journal import Outputs
+from kvraft.layers.fleet.process.leftovers import Leftovers
+from kvraft.layers.fleet.process.plan import Command, Plan
+
+
+class Children:
+    """The processes below a runner; `mark` is what a later runner knows them by."""
+
+    def __init__(self, plan: Plan, outputs: Outputs, mark: str, poll: select.poll) -> None:
+        self._plan = plan
+        self._outputs = outputs
+        self._mark = mark
+        self._leftovers = Leftovers(mark, poll)
+        self._started: dict[int, Command] = {}
+        self._has_any = False
+
+    def start(
+        self, directive: str, command: Command, variables: Mapping[str, str], private: str
+    ) -> tuple[int, int]:
+        """Start a command, with these variables on top. Raises OSError if a file is missing.
+
+        `private` is the name of the run's own directories. Returns the process id, and the pipe to
+        read complaints from: see `execution.become`.
+        """
+        plan = self._plan
+        environ = environment.without({**self._environ(), **variables}, plan.unset)
+        environ[processes.MARK] = self._mark
+        words = commandline.arguments(command, environ)
+        arguments = words[command.renamed :]
+        program = execution.Program(
+            words[0], arguments, environ, directive, command, folders.private_paths(plan, private)
+        )
+        output, writing = os.pipe()
+        errors, complaining = os.pipe()
+        try:
+            if self._all_end_with_unit():
+                # A process that can also read from the pipe can write while there is no runner.
+                both = os.open(f"/proc/self/fd/{writing}", os.O_RDWR)
+                os.close(writing)
+                writing = both
+            pid = processes.fork(lambda: execution.become(program, plan, writing, complaining))
+        except OSError:
+            os.close(output)
+            os.close(errors)
+            raise
+        finally:
+            os.close(writing)
+            os.close(complaining)
+        self._outputs.add(output, plan.author or os.path.basename(words[0]), pid)
+        self._started[pid] = command
+        self._has_any = True
+        return pid, errors
+
+    def find(self, main: int, command: Command) -> bool:
+        """Take over what an earlier runner has left, with its output.
+
+        Whether the main process is still among them.
+        """
+        self._leftovers.find()
+        for pipe, pid in self._leftovers.outputs():
+            with open(f"/proc/{pid}/comm", encoding="utf-8", errors="replace") as file:
+                self._outputs.add(pipe, self._plan.author or file.read().strip(), pid)
+        if main not in self._leftovers:
+            return False
+        self._started[main] = command
+        return True
+
+    def leftover_ended(self, descriptor: int) -> int | None:
+        """The process of an earlier runner that has ended, if this descriptor tells of one."""
+        pid = self._leftovers.ended(descriptor)
+        if pid is not None:
+            self._leftovers.find()  # what it has started has no parent now
+            self._started.pop(pid, None)
+        return pid
+
+    def ended(self) -> Iterator[tuple[int, Command, Exit]]:
+        """Those started here that have ended."""
+        try:
+            for pid, how in processes.ended():
+                if (command := self._started.pop(pid, None)) is not None:
+                    yield pid, command, how
+        except ChildProcessError:
+            self._has_any = False
+
+    def notifiers(self, main: int) -> Collection[int]:
+        """The processes whose word about the unit counts."""
+        if self._plan.heard == "all":
+            return self._all()
+        return self._started if self._plan.heard == "exec" else (main,)
+
+    def terminate(self) -> None:
+        """Ask the processes to end that the KillMode names."""
+        plan = self._plan
+        if plan.kill_mode == "none":
+            return
+        for pid in self._all() if plan.kill_mode == "control-group" else list(self._started):
+            processes.send(pid, plan.kill_signal)
+            processes.send(pid, signal.SIGCONT)  # one that was halted could not obey
+            if plan.hangs_up:
+                processes.send(pid, signal.SIGHUP)
+
+    def kill(self) -> None:
+        """End them, unless the unit does not want that."""
+        plan = self._plan
+        if plan.kill_mode == "none" or not plan.final_signal:
+            return
+        if plan.kill_mode == "process":
+            for pid in self._started:
+                processes.send(pid, plan.final_signal)
+        elif plan.final_signal != signal.SIGKILL:
+            for pid in self._all():
+                processes.send(pid, plan.final_signal)
+        else:
+            processes.kill_all(os.getpid())
+            if self._leftovers:
+                processes.kill_marked(self._mark)
+
+    def are_gone(self) -> bool:
+        """The processes that the KillMode names have ended."""
+        if self._plan.kill_mode == "process":
+            return not self._started
+        return self._plan.kill_mode == "none" or not (self._has_any or self._leftovers)
+
+    def may_be_killed(self) -> bool:
+        """The rest gets no time to end: `mixed` asks only those that were started here."""
+        return self._plan.kill_mode == "mixed" and not self._started
+
+    def _all(self) -> dict[int, None]:
+        """Each once, and parents first."""
+        return dict.fromkeys((*self._leftovers, *processes.descendants(os.getpid())))
+
+    def _all_end_with_unit(self) -> bool:
+        """All processes end with the unit."""
+        return self._plan.kill_mode in ("control-group", "mixed") and bool(self._plan.final_signal)
+
+    def _environ(self) -> dict[str, str]:
+        plan = self._plan
+        found = {
+            name: value
+            for name, value in os.environ.items()
+            if name in plan.passed or name.startswith(processes.TRIGGER)
+        }
+        found |= plan.environ
+        for pattern in plan.environ_files:
+            try:
+                for path in _files(pattern.removeprefix("-")):
+                    with open(path, encoding="utf-8", errors="replace") as file:
+                        found.update(environment.read_file(file.read()))
+            except OSError:
+                if not pattern.startswith("-"):
+                    raise
+        return found
+
+
+def _files(path: str) -> list[str]:
+    """The files that EnvironmentFile= names, in order; the pattern itself if there are none."""
+    return (sorted(glob.glob(path)) if glob.has_magic(path) else []) or [path]

@@ -1,0 +1,146 @@
+"""Command lines as systemd reads them: no shell, but words, quotes, escapes and variables.
+
+`parse` reads a line of a unit file, once; `arguments` turns the result into the words to start a
+program with, at each start, because variables may have changed. Pure.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet.process.plan import Command
+
+_PREFIXES: Final = re.compile(r"[-@:+!]*")
+_CONTINUED: Final = re.compile(r"\\\r?\n(?:[ \t]*[#;][^\n]*(?:\n|$))*")
+_PIECE: Final = re.compile(
+    r"""(?P<blank>\s+)|"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>(?:[^'\\]|\\.)*)'"""
+    r"""|(?P<plain>(?:[^\s"'\\]|\\.|\\$)+)""",
+    re.DOTALL,
+)
+_ESCAPE: Final = re.compile(
+    r"\\(?:x(?P<hex>(?!00)[0-9a-fA-F]{2})|(?P<octal>(?!000)[0-3][0-7]{2})"
+    r"|u(?P<short>[0-9a-fA-F]{4})|U(?P<long>00(?:0[0-9a-fA-F]|10)[0-9a-fA-F]{4})"
+    r"|(?P<named>[abfnrtvs\\\"']))"
+)
+_NAMED: Final = dict(zip("abfnrtvs", "\a\b\f\n\r\t\v ", strict=True))
+_SPECIFIER: Final = re.compile(r"%(.)", re.DOTALL)
+_VARIABLE: Final = re.compile(r"\$(?:\$|\{([^}:]*)\})")
+_SEPARATOR: Final = ";"
+
+
+class CommandLineError(CallerError):
+    """systemd would refuse the line, or run something else than was meant."""
+
+
+def expand(text: str, specifiers: Mapping[str, str]) -> str:
+    """Put in what `%n` and its like stand for; an unknown one stays as it is."""
+    return _SPECIFIER.sub(lambda found: specifiers.get(found[1], found[0]), text)
+
+
+def parse(line: str, specifiers: Mapping[str, str]) -> list[Command]:
+    """The commands of a line; those of one line are separated by a `;` that stands alone."""
+    commands: list[Command] = []
+    words: list[str] = []
+    for word, is_separator in _words(line):
+        if is_separator:
+            commands += _command(words, specifiers)
+            words = []
+        else:
+            words.append(word)
+    return commands + _command(words, specifiers)
+
+
+def arguments(command: Command, environ: Mapping[str, str]) -> list[str]:
+    """The words to start a program with, the program first.
+
+    `${NAME}` is replaced within a word; a word that is a variable alone, `$NAME`, becomes as many
+    words as its value has, and none if it is unset.
+    """
+    if command.literal:
+        return list(command.words)
+    found = [command.words[0]]
+    for word in command.words[1:]:
+        if word.startswith("$") and word[1:2] not in ("$", "{"):
+            found += split(environ.get(word[1:], ""))
+        else:
+            found.append(_VARIABLE.sub(lambda at: _value(at, environ), word))
+    return found
+
+
+def split(text: str) -> list[str]:
+    """The words of a text, without their quotes."""
+    return [word for word, _ in _words(text)]
+
+
+def _value(found: re.Match[str], environ: Mapping[str, str]) -> str:
+    return "$" if found[1] is None else environ.get(found[1], "")
+
+
+def _words(line: str) -> Iterator[tuple[str, bool]]:
+    """Each word, and whether it is the end of a command."""
+    line = _CONTINUED.sub(" ", line).strip()
+    word: str | None = None
+    raw = at = 0
+    while at < len(line):
+        piece = _PIECE.match(line, at)
+        if piece is None:
+            raise CommandLineError(f"a quotation mark is missing behind {line[at : at + 20]}")
+        if piece.lastgroup == "blank":
+            if word is not None:
+                yield _finished(word, line[raw:at])
+            word, raw = None, piece.end()
+        else:
+            word = (word or "") + _unescaped(piece[piece.lastgroup or 0])
+        at = piece.end()
+    if word is not None:
+        yield _finished(word, line[raw:])
+
+
+def _finished(word: str, raw: str) -> tuple[str, bool]:
+    return (_SEPARATOR, False) if raw == r"\;" else (word, raw == _SEPARATOR)
+
+
+def _unescaped(text: str) -> str:
+    """Unknown escapes stay as they are: regular expressions need them."""
+    return _ESCAPE.sub(_character, text) if "\\" in text else text
+
+
+def _character(found: re.Match[str]) -> str:
+    if named := found["named"]:
+        return _NAMED.get(named, named)
+    if code := found["hex"] or found["octal"]:
+        number = int(code, 16 if found["hex"] else 8)
+        return bytes((number,)).decode("utf-8", "surrogateescape")
+    return chr(int(found["short"] or found["long"], 16))
+
+
+def _command(words: list[str], specifiers: Mapping[str, str]) -> list[Command]:
+    if not words:
+        return []
+    found = _PREFIXES.match(words[0])
+    prefixes = found[0] if found else ""
+    program, *others = (
+        expand(word, specifiers) for word in (words[0][len(prefixes) :], *words[1:])
+    )
+    if not program or ("/" in program and not program.startswith("/")):
+        raise CommandLineError(
+            f"{program or words[0]} is neither the path of a program from / on nor its name alone"
+        )
+    marks = prefixes.replace("!!", "", 1)  # for kernels before 4.3
+    if len(set(marks)) < len(marks) or ("+" in prefixes and "!" in prefixes):
+        raise CommandLineError(f"{prefixes} in front of {program} contradicts itself")
+    if "@" in marks and not others:
+        raise CommandLineError(f"behind @{program} the name is missing that it is to be told")
+    return [
+        Command(
+            (program, *others),
+            may_fail="-" in marks,
+            literal=":" in marks,
+            renamed="@" in marks,
+            as_runner="!" in marks or "+" in marks,
+            unbound="+" in marks,
+        )
+    ]

@@ -1,0 +1,150 @@
+"""The tests of `ConditionX=` and `AssertX=`; `run` does them before each start."""
+
+from __future__ import annotations
+
+import glob
+import grp
+import operator
+import os
+import pwd
+import re
+from collections.abc import Callable, Iterable, Mapping
+from fnmatch import fnmatchcase
+from typing import Final, NamedTuple
+
+from kvraft.layers.fleet.process.host import ARCHITECTURES
+from kvraft.layers.fleet.process.plan import Condition
+from kvraft.layers.fleet.process.values import size
+
+_COMPARISON: Final = re.compile(r"(<=|>=|!=|<|>|==?)?\s*([0-9]+)([KMGTPE]?)")
+_OPERATORS: Final = {
+    "<": operator.lt,
+    "<=": operator.le,
+    "=": operator.eq,
+    "==": operator.eq,
+    "!=": operator.ne,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+
+
+class ConditionTest(NamedTuple):
+    """One kind of condition."""
+
+    holds: Callable[[str], bool]
+    check: Callable[[str], object]  # raises ValueError for what cannot be tested
+
+
+def unmet(conditions: Iterable[Condition]) -> Condition | None:
+    """The first that prevents a start: all have to hold, and one of those that trigger."""
+    triggers = [each for each in conditions if each.triggers]
+    for condition in conditions:
+        if not condition.triggers and not _holds(condition):
+            return condition
+    return triggers[0] if triggers and not any(map(_holds, triggers)) else None
+
+
+def _holds(condition: Condition) -> bool:
+    try:
+        holds = TESTS[condition.test].holds(condition.value)
+    except OSError:  # it cannot be looked at, so it is not there
+        holds = False
+    return holds is not condition.negated
+
+
+def _is_writable(path: str) -> bool:
+    return os.path.exists(path) and not os.statvfs(path).f_flag & os.ST_RDONLY
+
+
+def _has_entries(path: str) -> bool:
+    return os.path.isdir(path) and any(not name.startswith(".") for name in os.listdir(path))
+
+
+def _has_content(path: str) -> bool:
+    return os.path.isfile(path) and os.path.getsize(path) > 0
+
+
+def _is_program(path: str) -> bool:
+    return os.path.isfile(path) and bool(os.stat(path).st_mode & 0o111)
+
+
+def _is_host(text: str) -> bool:
+    with open("/etc/machine-id", encoding="ascii") as file:
+        machine_id = file.read().strip()
+    return text == machine_id or fnmatchcase(os.uname().nodename, text)
+
+
+def _is_architecture(text: str) -> bool:
+    machine = os.uname().machine
+    return text in ("native", ARCHITECTURES.get(machine, machine))
+
+
+def _is_on_command_line(text: str) -> bool:
+    """A word, or a word with any value."""
+    with open("/proc/cmdline", encoding="utf-8", errors="replace") as file:
+        words = file.read().split()
+    return text in words or ("=" not in text and any(w.startswith(f"{text}=") for w in words))
+
+
+def _is_set(text: str) -> bool:
+    name, equals, value = text.partition("=")
+    return name in os.environ and (not equals or os.environ[name] == value)
+
+
+def _is_user(text: str) -> bool:
+    """By number or name; `@system` for those of programs."""
+    uid = os.getuid()
+    if text == "@system":
+        return uid < 1000
+    if text.isdecimal():
+        return int(text) == uid
+    return text in (entry.pw_name for entry in pwd.getpwall() if entry.pw_uid == uid)
+
+
+def _is_group(text: str) -> bool:
+    gids = {os.getgid(), *os.getgroups()}
+    if text.isdecimal():
+        return int(text) in gids
+    return text in (entry.gr_name for entry in grp.getgrall() if entry.gr_gid in gids)
+
+
+def _compares(text: str, number: int) -> bool:
+    found = _COMPARISON.fullmatch(text.strip())
+    if found is None:
+        raise ValueError("no comparison such as >=4")
+    return bool(_OPERATORS[found[1] or ">="](number, size(found[2] + found[3])))
+
+
+def _processors(text: str) -> bool:
+    return _compares(text, len(os.sched_getaffinity(0)))
+
+
+def _memory(text: str) -> bool:
+    return _compares(text, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+
+
+def _check_path(text: str) -> None:
+    if not text.startswith("/"):
+        raise ValueError("no path from / on")
+
+
+TESTS: Final[Mapping[str, ConditionTest]] = {
+    "PathExists": ConditionTest(os.path.exists, _check_path),
+    "PathExistsGlob": ConditionTest(lambda path: bool(glob.glob(path)), _check_path),
+    "PathIsDirectory": ConditionTest(os.path.isdir, _check_path),
+    "PathIsSymbolicLink": ConditionTest(os.path.islink, _check_path),
+    "PathIsMountPoint": ConditionTest(os.path.ismount, _check_path),
+    "PathIsReadWrite": ConditionTest(_is_writable, _check_path),
+    "DirectoryNotEmpty": ConditionTest(_has_entries, _check_path),
+    "FileNotEmpty": ConditionTest(_has_content, _check_path),
+    "FileIsExecutable": ConditionTest(_is_program, _check_path),
+    "Host": ConditionTest(_is_host, str),
+    "Architecture": ConditionTest(_is_architecture, str),
+    "KernelCommandLine": ConditionTest(_is_on_command_line, str),
+    "Environment": ConditionTest(_is_set, str),
+    "User": ConditionTest(_is_user, str),
+    "Group": ConditionTest(_is_group, str),
+    "CPUs": ConditionTest(_processors, _processors),
+    "Memory": ConditionTest(_memory, _memory),
+}
+"""By the name after `Condition` or `Assert`."""

@@ -1,0 +1,88 @@
+"""The dependencies between the units of one machine, seen from both sides. Pure.
+
+`A: Before=B` says the same as `B: After=A`, and `A: PartOf=B` matters when B is stopped. So the
+relations of all units are needed to answer for one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from graphlib import CycleError, TopologicalSorter
+
+from kvraft.layers.fleet.process.plan import Relations
+
+
+class Dependencies:
+    """The dependencies of all loaded units; each attribute answers for a unit by its name."""
+
+    def __init__(self, relations: Mapping[str, Relations]) -> None:
+        names: Callable[[], dict[str, None]] = dict
+        self.needed: Mapping[str, dict[str, None]] = defaultdict(names)
+        """Units that are started with this one, and without which it does not start."""
+        self.wanted: Mapping[str, dict[str, None]] = defaultdict(names)
+        """Units that are started with this one, if possible."""
+        self.conflicting: Mapping[str, dict[str, None]] = defaultdict(names)
+        """Units that are stopped when this one is started."""
+        self.earlier: Mapping[str, dict[str, None]] = defaultdict(names)
+        """Units that start before this one, and stop after it."""
+        self._stopped: Mapping[str, dict[str, None]] = defaultdict(names)
+        for name, own in relations.items():
+            for relation, others in (
+                (self.needed, (*own.binds_to, *own.requires)),
+                (self.wanted, own.wants),
+                (self.conflicting, own.conflicts),
+                (self.earlier, own.after),
+                (self._stopped, (*own.stops, *own.required_by)),
+            ):
+                relation[name].update(dict.fromkeys(others))
+            for relation, others in (
+                (self.needed, own.required_by),
+                (self.wanted, own.wanted_by),
+                (self.conflicting, own.conflicts),
+                (self.earlier, own.before),
+                (self._stopped, (*own.requires, *own.requisite, *own.binds_to, *own.part_of)),
+            ):
+                for other in others:
+                    relation[other][name] = None
+
+    def waits_for(self, name: str, other: str, waiting: Iterable[str]) -> bool:
+        """Whether `name` also comes before `other`, by way of units that wait."""
+        among = set(waiting)
+        chain = [other]
+        for each in chain:
+            if each in among:
+                chain += [before for before in self.earlier[each] if before not in chain]
+        return name in chain
+
+    def started_with(self, name: str, is_known: Callable[[str], bool]) -> list[str]:
+        """A unit and all that is started with it, in the order in which to begin."""
+        found = [name]
+        for each in found:
+            others = (*self.needed[each], *self.wanted[each])
+            found += [other for other in others if other not in found and is_known(other)]
+        earlier = {
+            each: [other for other in self.earlier[each] if other in found] for each in found
+        }
+        try:
+            return list(TopologicalSorter(earlier).static_order())
+        except CycleError:
+            return found
+
+    def stopped_with(self, name: str) -> dict[str, tuple[str, ...]]:
+        """A unit and all that is stopped with it; for each, which of these have to end before it.
+
+        In a circle no unit waits.
+        """
+        found = [name]
+        for each in found:
+            found += [other for other in self._stopped[each] if other not in found]
+        waits = {
+            each: tuple(other for other in found if each in self.earlier[other] and other != each)
+            for each in found
+        }
+        try:
+            TopologicalSorter(waits).prepare()
+        except CycleError:
+            return dict.fromkeys(found, ())
+        return waits

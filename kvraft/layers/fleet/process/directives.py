@@ -1,0 +1,377 @@
+"""Every directive of systemd's unit files, and what becomes of it without systemd.
+
+The names are those of systemd.unit(5), systemd.service(5), systemd.exec(5), systemd.kill(5) and
+systemd.resource-control(5). This table decides: a unit that asks for a refused directive is
+refused, whatever else it says. The manual shows the same table. Pure.
+
+Three rules tell where a directive belongs. What decides whether, when or with which rights a
+program runs is obeyed or refused. What only tells how quickly, or what is counted, is harmless to
+ignore. A refused directive may say `no`, which is what happens anyway.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from kvraft.layers.fleet.unitfile import Option, UnitFile
+
+
+class Treatment(StrEnum):
+    """What fleetd does with a directive."""
+
+    OBEYED = "obeyed"
+    IGNORED = "harmless to ignore"
+    REFUSED = "refused"
+
+
+class Group(NamedTuple):
+    """Directives of one section that are treated alike."""
+
+    section: str
+    topic: str
+    treatment: Treatment
+    names: str  # `Name=a|b`: these values of a refused directive change nothing, and may stand
+    advice: str = ""  # what to do instead, or what is different; without it nothing is
+
+
+_OBEYED, _IGNORED, _REFUSED = Treatment
+_SYSTEMD: Final = "give the unit to machines with systemd, by MachineMetadata="
+
+GROUPS: Final = (
+    # --- systemd.unit(5)
+    Group("Unit", "Description", _OBEYED, "Description"),
+    Group(
+        "Unit",
+        "Dependencies",
+        _OBEYED,
+        "Requires Requisite Wants BindsTo BindTo PartOf Conflicts Before After OnFailure "
+        "OnSuccess PropagatesStopTo StopPropagatedFrom",
+        "on units of the same machine",
+    ),
+    Group(
+        "Unit",
+        "Conditions",
+        _OBEYED,
+        "ConditionPathExists ConditionPathExistsGlob ConditionPathIsDirectory "
+        "ConditionPathIsSymbolicLink ConditionPathIsMountPoint ConditionPathIsReadWrite "
+        "ConditionDirectoryNotEmpty ConditionFileNotEmpty ConditionFileIsExecutable ConditionHost "
+        "ConditionArchitecture ConditionKernelCommandLine ConditionEnvironment ConditionUser "
+        "ConditionGroup ConditionCPUs ConditionMemory AssertPathExists AssertPathExistsGlob "
+        "AssertPathIsDirectory AssertPathIsSymbolicLink AssertPathIsMountPoint "
+        "AssertPathIsReadWrite AssertDirectoryNotEmpty AssertFileNotEmpty AssertFileIsExecutable "
+        "AssertHost AssertArchitecture AssertKernelCommandLine AssertEnvironment AssertUser "
+        "AssertGroup AssertCPUs AssertMemory",
+    ),
+    Group(
+        "Unit", "Start limits", _OBEYED, "StartLimitIntervalSec StartLimitInterval StartLimitBurst"
+    ),
+    Group(
+        "Unit",
+        "Other conditions",
+        _REFUSED,
+        "ConditionPathIsEncrypted ConditionPathIsSocket ConditionNeedsUpdate ConditionFirstBoot "
+        "ConditionFirmware ConditionVirtualization ConditionKernelVersion ConditionVersion "
+        "ConditionKernelModuleLoaded ConditionCredential ConditionSecurity ConditionCapability "
+        "ConditionACPower ConditionCPUFeature ConditionControlGroupController ConditionOSRelease "
+        "ConditionMemoryPressure ConditionCPUPressure ConditionIOPressure AssertPathIsEncrypted "
+        "AssertPathIsSocket AssertNeedsUpdate AssertFirstBoot AssertFirmware AssertVirtualization "
+        "AssertKernelVersion AssertVersion AssertKernelModuleLoaded AssertCredential "
+        "AssertSecurity AssertCapability AssertACPower AssertCPUFeature "
+        "AssertControlGroupController AssertOSRelease AssertMemoryPressure AssertCPUPressure "
+        "AssertIOPressure",
+        "test it in ExecCondition=",
+    ),
+    Group(
+        "Unit",
+        "Starts and stops by other units or people",
+        _REFUSED,
+        "Upholds StopWhenUnneeded RefuseManualStart RefuseManualStop "
+        "OnSuccessJobMode=replace|fail OnFailureJobMode=replace|fail OnFailureIsolate",
+        "let the fleet start and stop the unit",
+    ),
+    Group(
+        "Unit",
+        "Directories of PrivateTmp= shared with another unit",
+        _REFUSED,
+        "JoinsNamespaceOf",
+        "use BindPaths=",
+    ),
+    Group(
+        "Unit",
+        "Time limits of jobs",
+        _REFUSED,
+        "JobTimeoutSec=0|infinity JobRunningTimeoutSec=0|infinity",
+        "use TimeoutStartSec=",
+    ),
+    Group(
+        "Unit",
+        "Actions on the machine",
+        _REFUSED,
+        "JobTimeoutAction=none FailureAction=none SuccessAction=none StartLimitAction=none",
+        _SYSTEMD,
+    ),
+    Group(
+        "Unit",
+        "What has no effect on a fleet's services",
+        _IGNORED,
+        "Documentation SourcePath DefaultDependencies CollectMode AllowIsolate IgnoreOnIsolate "
+        "PropagatesReloadTo PropagateReloadTo ReloadPropagatedFrom PropagateReloadFrom "
+        "RequiresMountsFor WantsMountsFor RequiresOverridable "
+        "RequisiteOverridable JobTimeoutRebootArgument RebootArgument FailureActionExitStatus "
+        "SuccessActionExitStatus SurviveFinalKillSignal",
+    ),
+    # --- systemd.service(5)
+    Group(
+        "Service",
+        "Commands",
+        _OBEYED,
+        "Type NotifyAccess ExecCondition ExecStartPre ExecStart ExecStartPost ExecStop "
+        "ExecStopPost RemainAfterExit PermissionsStartOnly RootDirectoryStartOnly",
+        "Type= may be simple, exec, notify, idle or oneshot",
+    ),
+    Group(
+        "Service",
+        "Restarts and time limits",
+        _OBEYED,
+        "Restart RestartSec RestartPreventExitStatus RestartForceExitStatus SuccessExitStatus "
+        "TimeoutStartSec TimeoutStopSec TimeoutSec RuntimeMaxSec RuntimeRandomizedExtraSec "
+        "StartLimitInterval StartLimitBurst",
+    ),
+    Group(
+        "Service",
+        "What needs systemd's sockets or bus",
+        _REFUSED,
+        "Sockets OpenFile USBFunctionDescriptors USBFunctionStrings WatchdogSec=0|infinity "
+        "ExitType=main RestartMode=normal",
+        _SYSTEMD,
+    ),
+    Group(
+        "Service",
+        "Other ends of a time limit",
+        _REFUSED,
+        "TimeoutStartFailureMode=terminate TimeoutStopFailureMode=terminate",
+        "use KillSignal=",
+    ),
+    Group(
+        "Service",
+        "Actions on the machine",
+        _REFUSED,
+        "StartLimitAction=none FailureAction=none",
+        _SYSTEMD,
+    ),
+    Group(
+        "Service",
+        "What has no effect on a fleet's services",
+        _IGNORED,
+        "ExecReload ExecReloadPost ReloadSignal BusName PIDFile GuessMainPID "
+        "NonBlocking FileDescriptorStoreMax FileDescriptorStorePreserve TimeoutAbortSec "
+        "RebootArgument RestartSteps RestartMaxDelaySec OOMPolicy RefreshOnReload",
+    ),
+    # --- systemd.exec(5)
+    Group(
+        "Service",
+        "Who a program is, and where it runs",
+        _OBEYED,
+        "User Group SupplementaryGroups WorkingDirectory RootDirectory UMask NoNewPrivileges "
+        "CapabilityBoundingSet AmbientCapabilities",
+    ),
+    Group(
+        "Service",
+        "Environment, input and output",
+        _OBEYED,
+        "Environment EnvironmentFile PassEnvironment UnsetEnvironment ExecSearchPath "
+        "StandardInput StandardOutput StandardError SyslogIdentifier SyslogLevelPrefix "
+        "IgnoreSIGPIPE",
+        "input comes from null or file:",
+    ),
+    Group(
+        "Service",
+        "Directories",
+        _OBEYED,
+        "RuntimeDirectory RuntimeDirectoryMode RuntimeDirectoryPreserve StateDirectory "
+        "StateDirectoryMode CacheDirectory CacheDirectoryMode LogsDirectory LogsDirectoryMode "
+        "ConfigurationDirectory ConfigurationDirectoryMode",
+    ),
+    Group(
+        "Service",
+        "Limits of a process",
+        _OBEYED,
+        "LimitCPU LimitFSIZE LimitDATA LimitSTACK LimitCORE LimitRSS LimitNOFILE LimitAS "
+        "LimitNPROC LimitMEMLOCK LimitSIGPENDING LimitMSGQUEUE LimitNICE LimitRTPRIO LimitRTTIME",
+    ),
+    Group(
+        "Service",
+        "Users and rights that systemd makes",
+        _REFUSED,
+        "DynamicUser PAMName SecureBits SELinuxContext AppArmorProfile "
+        "SmackProcessLabel KeyringMode=inherit Personality",
+        "create a user, and name it in User=",
+    ),
+    Group(
+        "Service",
+        "Parts of the disk that a program does not see, or cannot change",
+        _OBEYED,
+        "MountAPIVFS BindPaths BindReadOnlyPaths TemporaryFileSystem ReadOnlyPaths "
+        "ReadOnlyDirectories InaccessiblePaths InaccessibleDirectories PrivateTmp PrivateDevices "
+        "PrivateMounts ProtectSystem ProtectHome ProtectKernelTunables ProtectKernelModules "
+        "ProtectKernelLogs ProtectControlGroups ProtectClock ReadWritePaths ReadWriteDirectories",
+        "by root only, and not together with RootDirectory=",
+    ),
+    Group(
+        "Service",
+        "Other views of the disk",
+        _REFUSED,
+        "RootImage RootImageOptions RootEphemeral RootHash RootHashSignature RootVerity "
+        "RootImagePolicy MountImagePolicy ExtensionImagePolicy MountImages ExtensionImages "
+        "ExtensionDirectories NoExecPaths MountFlags=shared ProtectProc=default ProcSubset=all "
+        "RestrictFileSystems",
+        "use User=, RootDirectory= or a container",
+    ),
+    Group(
+        "Service",
+        "Other views of the machine",
+        _REFUSED,
+        "PrivateNetwork NetworkNamespacePath PrivateIPC IPCNamespacePath PrivateUsers PrivatePIDs "
+        "PrivateBPF UserNamespacePath ProtectHostname RestrictNamespaces RestrictAddressFamilies "
+        "RestrictRealtime RestrictSUIDSGID LockPersonality MemoryDenyWriteExecute "
+        "SystemCallFilter SystemCallArchitectures",
+        "use User=, CapabilityBoundingSet= or a container",
+    ),
+    Group(
+        "Service",
+        "Credentials and terminals",
+        _REFUSED,
+        "LoadCredential LoadCredentialEncrypted SetCredential SetCredentialEncrypted "
+        "ImportCredential StandardInputText StandardInputData",
+        "use EnvironmentFile= or StandardInput=file:",
+    ),
+    Group(
+        "Service",
+        "How quickly a program runs, and how it is logged",
+        _IGNORED,
+        "Nice CPUAffinity OOMScoreAdjust CoredumpFilter TimerSlackNSec IOSchedulingClass "
+        "IOSchedulingPriority CPUSchedulingPolicy CPUSchedulingPriority CPUSchedulingResetOnFork "
+        "NUMAPolicy NUMAMask MemoryKSM SyslogFacility SyslogLevel LogLevelMax "
+        "LogRateLimitIntervalSec LogRateLimitBurst LogExtraFields LogFilterPatterns LogNamespace "
+        "LimitLOCKS",
+        "it runs and logs as other programs do",
+    ),
+    Group(
+        "Service",
+        "What only belongs to something refused, or cleans up",
+        _IGNORED,
+        "ExecPaths SystemCallErrorNumber SystemCallLog TTYPath TTYReset TTYVHangup "
+        "TTYVTDisallocate TTYRows TTYColumns UtmpIdentifier UtmpMode RemoveIPC TimeoutCleanSec "
+        "SetLoginEnvironment",
+    ),
+    # --- systemd.kill(5)
+    Group(
+        "Service",
+        "How processes are ended",
+        _OBEYED,
+        "KillMode KillSignal SendSIGHUP SendSIGKILL FinalKillSignal",
+    ),
+    Group(
+        "Service", "Signals of systemd's own restarts", _IGNORED, "RestartKillSignal WatchdogSignal"
+    ),
+    # --- systemd.resource-control(5)
+    Group(
+        "Service",
+        "Shares and limits of control groups",
+        _IGNORED,
+        "Slice Delegate DelegateSubgroup DisableControllers CPUAccounting CPUWeight "
+        "StartupCPUWeight CPUShares StartupCPUShares CPUQuota CPUQuotaPeriodSec AllowedCPUs "
+        "StartupAllowedCPUs AllowedMemoryNodes StartupAllowedMemoryNodes MemoryAccounting "
+        "MemoryMin MemoryLow StartupMemoryLow DefaultMemoryMin DefaultMemoryLow "
+        "DefaultStartupMemoryLow MemoryHigh StartupMemoryHigh MemoryMax StartupMemoryMax "
+        "MemorySwapMax StartupMemorySwapMax MemoryZSwapMax StartupMemoryZSwapMax "
+        "MemoryZSwapWriteback MemoryLimit MemoryPressureWatch MemoryPressureThresholdSec "
+        "TasksAccounting TasksMax IOAccounting IOWeight StartupIOWeight IODeviceWeight "
+        "IOReadBandwidthMax IOWriteBandwidthMax IOReadIOPSMax IOWriteIOPSMax "
+        "IODeviceLatencyTargetSec BlockIOAccounting BlockIOWeight StartupBlockIOWeight "
+        "BlockIODeviceWeight BlockIOReadBandwidth BlockIOWriteBandwidth IPAccounting "
+        "ManagedOOMSwap ManagedOOMMemoryPressure ManagedOOMMemoryPressureLimit "
+        "ManagedOOMMemoryPressureDurationSec ManagedOOMPreference CoredumpReceive",
+        "other programs on the machine may run slower",
+    ),
+    Group(
+        "Service",
+        "Filters of control groups",
+        _REFUSED,
+        "DeviceAllow DevicePolicy=auto IPAddressAllow IPAddressDeny IPIngressFilterPath "
+        "IPEgressFilterPath BPFProgram SocketBindAllow SocketBindDeny RestrictNetworkInterfaces "
+        "NFTSet",
+        "filter on the machine, or in a container",
+    ),
+    # --- systemd.unit(5), [Install]
+    Group("Install", "Units that pull this one in", _OBEYED, "WantedBy RequiredBy"),
+    Group("Install", "Units that keep this one up", _REFUSED, "UpheldBy", "use Restart="),
+    Group("Install", "What systemctl enable needs", _IGNORED, "Alias Also DefaultInstance"),
+)
+
+_NO: Final = frozenset(("", "no", "n", "0", "false", "f", "off"))
+_FOREIGN: Final = "X-"  # sections and directives for other programs
+
+
+class _Known(NamedTuple):
+    group: Group
+    harmless: frozenset[str]
+
+
+def _by_name() -> Iterator[tuple[tuple[str, str], _Known]]:
+    for group in GROUPS:
+        for word in group.names.split():
+            name, _, values = word.partition("=")
+            yield (group.section, name), _Known(group, _NO | set(values.split("|")))
+
+
+_KNOWN: Final = dict(_by_name())
+SECTIONS: Final = tuple(dict.fromkeys(group.section for group in GROUPS))
+
+
+def names(treatment: Treatment, section: str) -> set[str]:
+    """The directives of a section that are treated so."""
+    return {
+        name
+        for (place, name), known in _KNOWN.items()
+        if place == section and known.group.treatment is treatment
+    }
+
+
+def is_known(option: Option) -> bool:
+    """Whether systemd has such a directive in this section."""
+    return option[:2] in _KNOWN
+
+
+def refusals(file: UnitFile) -> Iterator[str]:
+    """Directives of a unit that are not possible here, each with advice."""
+    for option in _current(file):
+        known = _KNOWN.get(option[:2])
+        if known is None or known.group.treatment is not _REFUSED:
+            continue
+        if option.value.lower() not in known.harmless:
+            yield (
+                f"{option.name}={option.value} in [{option.section}] needs systemd: "
+                f"{known.group.advice}"
+            )
+
+
+def without_effect(file: UnitFile) -> Iterator[str]:
+    """Directives of a unit without effect, if that makes a difference; for its journal."""
+    for section, name in dict.fromkeys(option[:2] for option in file.options):
+        if section.startswith(_FOREIGN) or name.startswith(_FOREIGN):
+            continue
+        known = _KNOWN.get((section, name))
+        if section not in SECTIONS:
+            yield f"Unknown section '{section}'. Ignoring."
+        elif known is None:
+            yield f"Unknown key name '{name}' in section '{section}', ignoring."
+        elif known.group.treatment is _IGNORED and known.group.advice:
+            yield f"{name}= in [{section}] has no effect without systemd: {known.group.advice}"
+
+
+def _current(file: UnitFile) -> Iterator[Option]:
+    """The last value of each directive: an empty one takes back those before it."""
+    yield from {option[:2]: option for option in file.options}.values()

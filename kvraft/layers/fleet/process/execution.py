@@ -1,0 +1,209 @@
+"""Turns a process into a program of a unit: with its user, its rights, and nothing else.
+
+This runs in a child that has just been forked, and does not return. If a step fails, it says which
+one, and ends with the code that systemd has for it. Rights go last, since the steps before need
+them.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import resource
+import signal
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple, NoReturn
+
+from kvraft.layers.fleet.process.exitstatus import CODES
+from kvraft.layers.fleet.process.identity import identity
+from kvraft.layers.fleet.process.plan import MAIN, Command, Plan
+
+# All that a program may change. What is ignored stays so in the program that is started: Python
+# ignores some, and nohup, for one, others.
+_RESTORED: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+LIBC: Final = ctypes.CDLL(None, use_errno=True)
+_PR_SET_KEEPCAPS: Final = 8
+_PR_CAPBSET_READ: Final = 23
+_PR_CAPBSET_DROP: Final = 24
+_PR_SET_NO_NEW_PRIVS: Final = 38
+_PR_CAP_AMBIENT: Final = 47
+_PR_CAP_AMBIENT_RAISE: Final = 2
+_CAPABILITY_VERSION: Final = 0x20080522
+_SETS: Final = ("effective", "permitted", "inheritable")
+_CAPABILITIES: Final = 64  # as many as there can be
+_MODE: Final = 0o666  # of files for output, less the umask
+_OPEN_OUTPUT: Final = {
+    "file": os.O_WRONLY | os.O_CREAT,
+    "append": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
+    "truncate": os.O_WRONLY | os.O_CREAT | os.O_TRUNC,
+}
+
+
+class Program(NamedTuple):
+    """A program with its arguments; the first of these is the name that the program is told."""
+
+    path: str
+    arguments: list[str]
+    environ: Mapping[str, str]
+    directive: str
+    command: Command
+    private: Mapping[str, str] = {}  # this run's directories, by the paths where programs see them
+
+
+def become(program: Program, plan: Plan, output: int, complaints: int) -> NoReturn:
+    """Turn this process into the program, which writes to `output`.
+
+    `complaints` is a pipe that closes when the program is loaded, and else says why it is not.
+    """
+    execution = _Execution(program, plan)
+    try:
+        execution.run(output)
+    except (OSError, KeyError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else str(error)
+        step = f"Failed at step {execution.step} spawning {program.path}"
+        os.write(complaints, f"{plan.name}: {step}: {reason}\n".encode("utf-8", "replace"))
+    finally:
+        os._exit(CODES[execution.step])
+
+
+class _Execution:
+    """`step` is the present step, in systemd's words."""
+
+    def __init__(self, program: Program, plan: Plan) -> None:
+        self.step = "SETSID"
+        self._program = program
+        self._plan = plan
+
+    def run(self, output: int) -> None:
+        plan, command = self._plan, self._program.command
+        os.setsid()
+        _reset_signals(ignores_sigpipe=plan.ignores_sigpipe)
+        os.umask(plan.umask)
+        self.step = "USER"
+        who = identity(plan)
+        environ = {**dict(who.variables), **self._program.environ}
+        self._open_streams(output)
+        self.step = "LIMITS"
+        if not command.unbound:
+            set_limits(plan.limits)
+        root = ""
+        if self._program.directive == MAIN or not plan.root_for_main:
+            root = plan.root
+        if not command.unbound:
+            self._view_disk(root)
+        self.step = "CHROOT"
+        if root:
+            os.chroot(root)
+        self.step = "CHDIR"
+        _change_directory(plan.directory, environ.get("HOME", ""))
+        if not command.unbound:
+            self._drop_capabilities()
+        self.step = "GROUP" if plan.group or plan.groups else "USER"
+        if not command.as_runner:
+            _prctl(_PR_SET_KEEPCAPS, bool(plan.given))
+            who.take()
+            self.step = "CAPABILITIES"
+            if plan.given and who.uid:
+                _keep_capabilities(plan.given)
+        self.step = "NO_NEW_PRIVILEGES"
+        if plan.no_new_privileges and not command.unbound:
+            _prctl(_PR_SET_NO_NEW_PRIVS, 1)
+        self.step = "EXEC"
+        os.execvpe(self._program.path, self._program.arguments, environ)
+
+    def _open_streams(self, journal: int) -> None:
+        source, output, errors = self._plan.streams
+        self.step = "STDIN"
+        path = os.devnull if source == "null" else source.partition(":")[2]
+        os.dup2(os.open(path, os.O_RDONLY), 0)
+        self.step = "STDOUT"
+        os.dup2(journal if output == "inherit" else _opened(output, journal), 1)
+        self.step = "STDERR"
+        os.dup2(1 if errors in ("inherit", output) else _opened(errors, journal), 2)
+
+    def _view_disk(self, root: str) -> None:
+        self.step = "NAMESPACE"
+        plan = self._plan
+        brings_kernel = bool(root) and plan.has_kernel_in_root
+        if plan.mounts or plan.own_mounts or brings_kernel:
+            from kvraft.layers.fleet.process import mountspace  # few units need it
+
+            mountspace.unshare_mounts()
+            mountspace.apply(plan.mounts, self._program.private)
+            if brings_kernel:
+                mountspace.mount_kernel(root)
+
+    def _drop_capabilities(self) -> None:
+        self.step = "CAPABILITIES"
+        kept = self._plan.capabilities
+        if kept is not None:
+            for number in range(_CAPABILITIES):
+                if number not in kept and LIBC.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
+                    _prctl(_PR_CAPBSET_DROP, number)
+
+
+def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
+    """Apply them to this process, as far as it may raise them."""
+    for name, (soft, hard) in limits.items():
+        number = getattr(resource, f"RLIMIT_{name}")
+        try:
+            resource.setrlimit(number, (soft, hard))
+        except ValueError:  # Python's word for a hard limit that only root may raise
+            highest = resource.getrlimit(number)[1]
+            resource.setrlimit(number, (_lower(soft, highest), _lower(hard, highest)))
+
+
+def _lower(one: int, other: int) -> int:
+    return min((each for each in (one, other) if each >= 0), default=resource.RLIM_INFINITY)
+
+
+def _reset_signals(*, ignores_sigpipe: bool) -> None:
+    """Give the program the signals as the kernel has them."""
+    for number in _RESTORED:
+        signal.signal(number, signal.SIG_DFL)
+    if ignores_sigpipe:
+        signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+    signal.set_wakeup_fd(-1)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def _opened(stream: str, journal: int) -> int:
+    kind, _, path = stream.partition(":")
+    if kind == "null":
+        return os.open(os.devnull, os.O_WRONLY)
+    return journal if kind == "journal" else os.open(path, _OPEN_OUTPUT[kind], _MODE)
+
+
+def _change_directory(directory: str, home: str) -> None:
+    """Go to a directory, or to `/` if it may be missing and is."""
+    path = directory.removeprefix("-")
+    try:
+        os.chdir(home if path == "~" else path or "/")
+    except OSError:
+        if path == directory:
+            raise
+        os.chdir("/")
+
+
+def _keep_capabilities(capabilities: Iterable[int]) -> None:
+    """Keep these, also in the program, and no others. Raises OSError."""
+    mask = sum(1 << number for number in capabilities)
+    parts = [part for part in (mask & 0xFFFFFFFF, mask >> 32) for _ in _SETS]
+    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0)
+    if LIBC.capset(header, (ctypes.c_uint32 * len(parts))(*parts)):
+        raise kernel_error()
+    for number in capabilities:
+        _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, number)
+
+
+def _prctl(operation: int, value: int, more: int = 0) -> None:
+    """Let the kernel change what this process may do. Raises OSError."""
+    if LIBC.prctl(operation, value, more, 0, 0):
+        raise kernel_error()
+
+
+def kernel_error(what: str = "") -> OSError:
+    """The error of the last call of `LIBC`."""
+    number = ctypes.get_errno()
+    reason = os.strerror(number)
+    return OSError(number, f"{what}: {reason}" if what else reason)

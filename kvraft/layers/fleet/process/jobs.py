@@ -1,0 +1,169 @@
+"""Starts and stops units, with those of the same machine that depend on them or are needed.
+
+A job ends when each runner has its command: the runners wait for each other. Unlike the backend,
+this needs no unit files, as runners start units, too, by OnFailure=.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+from collections.abc import Mapping
+from typing import Final
+
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process import folders, processes, unitdirectory
+from kvraft.layers.fleet.process.dependencies import Dependencies
+from kvraft.layers.fleet.process.leftovers import is_left_running
+from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
+from kvraft.layers.fleet.process.limits import STARTER_S
+from kvraft.layers.fleet.process.plan import Relations
+from kvraft.layers.fleet.process.unitdirectory import REFUSAL, START, STATUS, STOP, UnitDirectory
+
+_RUNNER: Final = "kvraft.layers.fleet.process.runner"
+_ERRORS: Final = "errors"  # what a runner prints before it crashes
+
+
+def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
+    """Start a unit, with what it depends on before it. Raises BackendError or OSError."""
+    relations = unitdirectory.relations(directory)
+    dependencies = Dependencies(relations)
+
+    def can_run(other: str) -> bool:
+        return _can_run(UnitDirectory(directory, other))
+
+    if not can_run(name):
+        raise BackendError(_reason(UnitDirectory(directory, name)))
+    names = dependencies.started_with(name, can_run)
+    blocked = _blocked(directory, relations, dependencies, names)
+    if name in blocked:
+        raise BackendError(f"Failed to start {name}: {blocked[name]}")
+    names = [each for each in names if each not in blocked]
+    for other in dependencies.conflicting[name]:
+        if other in names:
+            raise BackendError(f"Failed to start {name}: it conflicts with {other}, which it needs")
+        if UnitDirectory(directory, other).is_loaded():
+            stop(directory, other)
+    for each in names:
+        unit = UnitDirectory(directory, each)
+        with unit.locked():
+            if not unit.send(START) and not _recover(unit):
+                _spawn(unit, trigger if each == name else {})
+
+
+def stop(directory: str, name: str, *, forget: bool = False) -> None:
+    """Stop a unit, and first those that cannot be without it. Raises BackendError or OSError."""
+    dependencies = Dependencies(unitdirectory.relations(directory))
+    for each, earlier in dependencies.stopped_with(name).items():
+        unit = UnitDirectory(directory, each)
+        with contextlib.suppress(FileNotFoundError), unit.locked():
+            if forget and each == name:
+                unit.forget()
+            if not unit.send(STOP, *earlier) and _recover(unit):
+                unit.send(STOP, *earlier)
+            elif not unit.is_loaded() and not unit.has_runner():
+                unit.remove()
+
+
+def new_runner(unit: UnitDirectory, *, again: bool) -> bool:
+    """Give a unit another runner if its own was killed. Raises BackendError or OSError.
+
+    If its program has ended, too, it is started `again`, or nothing is done: False.
+    """
+    if unit.last_status().state in AT_REST:
+        return True
+    with unit.locked():
+        before = unit.last_status()
+        if before.state in AT_REST or unit.has_runner() or _recover(unit) or before.asked:
+            return True
+        if again:
+            unit.write(STATUS, before.to_json())  # so that it does not start too often
+            _spawn(unit)
+        return again
+
+
+def remove_forgotten(unit: UnitDirectory) -> None:
+    """End what is left of a forgotten unit. Raises BackendError or OSError."""
+    if unit.is_left_over():
+        with unit.locked():
+            if not unit.is_left_over() or unit.has_runner():
+                return
+            if _recover(unit):
+                unit.send(STOP)
+            else:
+                unit.remove()
+
+
+def _recover(unit: UnitDirectory) -> bool:
+    """After a runner was killed: whether the unit runs on, with a new runner. Needs the lock."""
+    before = unit.last_status()
+    if before.state in AT_REST:
+        return False
+    if is_left_running(unit, before):
+        _spawn(unit, found=True)
+        return True
+    if not processes.kill_marked(unit.path):
+        raise BackendError(f"{unit.name}: processes of its last run cannot be killed")
+    folders.remove_private(before.private)
+    ended = before._replace(state=State.DEAD, result=Result.SUCCESS, private="")
+    unit.write(STATUS, ended.to_json())
+    return False
+
+
+def _spawn(unit: UnitDirectory, trigger: Mapping[str, str] = {}, *, found: bool = False) -> None:
+    """Give a unit a runner, which starts it, or takes over what it has `found`. Needs the lock."""
+    words = (sys.executable, "-m", _RUNNER, unit.directory, unit.name, *["found"] * found)
+    environ = {
+        name: text for name, text in os.environ.items() if not name.startswith(processes.TRIGGER)
+    }
+    path = f"{unit.path}/{_ERRORS}"
+    with open(path, "w+b") as errors:
+        try:
+            ended = subprocess.run(
+                words,
+                env={**environ, **trigger, processes.MARK: unit.path},
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=errors,
+                start_new_session=True,
+                timeout=STARTER_S,
+                check=False,
+            )
+        except subprocess.TimeoutExpired as error:
+            raise BackendError(f"{unit.name} has no runner: {error}") from error
+        if ended.returncode:
+            errors.seek(0)
+            last = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+            raise BackendError(f"{unit.name} has no runner: {last or ended.returncode}")
+
+
+def _blocked(
+    directory: str, relations: Mapping[str, Relations], dependencies: Dependencies, names: list[str]
+) -> dict[str, str]:
+    """The units that cannot start, with the reason: what they need is missing or refused."""
+    blocked: dict[str, str] = {}
+    found = -1
+    while found < len(blocked):
+        found = len(blocked)
+        for name in names:
+            own = relations.get(name, Relations())
+            for other in (*dependencies.needed[name], *own.requisite):
+                unit = UnitDirectory(directory, other)
+                if other in blocked:
+                    blocked.setdefault(name, blocked[other])
+                elif not _can_run(unit) and (unit.is_loaded() or other not in own.present):
+                    blocked.setdefault(name, _reason(unit))
+    return blocked
+
+
+def _can_run(unit: UnitDirectory) -> bool:
+    return unit.is_loaded() and unit.can_run()
+
+
+def _reason(unit: UnitDirectory) -> str:
+    """Why a unit that has no plan cannot start."""
+    if not unit.is_loaded():
+        return f"Unit {unit.name} not found."
+    return unit.read(REFUSAL) or f"Unit {unit.name} has no plan."

@@ -1,0 +1,221 @@
+"""The output of a unit: from pipes, line by line with the time, into files with a bound.
+
+    1766219321042417 docker 379 Hello World
+
+The names are those of the programs that wrote; `systemd` writes what happens to the unit, in words
+that people search for. Must not know how journals are shown.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import re
+import select
+import time
+from typing import BinaryIO, Final, NamedTuple
+
+from kvraft.layers.fleet.process.limits import MAX_JOURNAL_BYTES, MAX_LINE_BYTES, READ_BYTES
+from kvraft.lib.files import PosixFiles
+
+SYSTEMD: Final = "systemd"
+OLDER: Final = ".1"
+_LEVEL: Final = re.compile(rb"^<[0-7]>")  # how important a line is, see sd-daemon(3)
+_FILE_MODE: Final = 0o600  # programs put out all kinds of things
+
+
+class JournalEntry(NamedTuple):
+    """A line of output."""
+
+    time_us: int  # since 1970
+    author: str
+    pid: int
+    text: str
+
+    @property
+    def time_s(self) -> float:
+        return self.time_us / 1e6
+
+
+class Journal:
+    """Appends to the journal of a unit. On a full disk the unit runs on, and lines are lost."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._descriptor = -1
+        self._size = 0
+        self._open()
+
+    def write(self, time_s: float, author: str, pid: int, lines: list[bytes]) -> None:
+        head = f"{round(time_s * 1e6)} {'_'.join(author.split()) or '?'} {pid} ".encode(
+            "utf-8", "replace"
+        )
+        data = b"".join(head + line + b"\n" for line in lines)
+        if self._size and self._size + len(data) > MAX_JOURNAL_BYTES:
+            try:
+                self._begin_anew()
+            except OSError:  # as below: a full disk costs lines, and not the unit
+                return
+        with contextlib.suppress(OSError):
+            self._size += os.write(self._descriptor, data)
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+
+    def _begin_anew(self) -> None:
+        full = self._descriptor
+        with contextlib.suppress(FileNotFoundError):  # the last try got as far as this
+            os.rename(self._path, self._path + OLDER)
+        self._open()
+        os.close(full)
+
+    def _open(self) -> None:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+        self._descriptor = os.open(self._path, flags, _FILE_MODE)
+        self._size = os.fstat(self._descriptor).st_size
+
+
+class Lines:
+    """Cuts what arrives in pieces into lines."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+
+    def take(self, data: bytes) -> list[bytes]:
+        """The lines that are complete now; no data means the end, which completes the last one."""
+        *lines, self._rest = (self._rest + data).split(b"\n")
+        if self._rest and (not data or len(self._rest) >= MAX_LINE_BYTES):
+            lines.append(self._rest)
+            self._rest = b""
+        return [
+            line[at : at + MAX_LINE_BYTES]
+            for line in lines
+            for at in range(0, max(1, len(line)), MAX_LINE_BYTES)
+        ]
+
+
+class JournalReader:
+    """Reads a journal while others write to it; nothing is lost when a new file begins."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._file = _opened(path)
+        self._rest = b""
+
+    def last(self, count: int) -> list[JournalEntry]:
+        """The last entries; `new` continues after them."""
+        found: list[JournalEntry] = []
+        with _opened(self._path + OLDER) or io.BytesIO() as older:
+            if self._file is None or not _is_at(self._file, self._path + OLDER):
+                found = _entries(older.read().split(b"\n"))
+        found += self.new()
+        return found[max(0, len(found) - count) :]
+
+    def new(self) -> list[JournalEntry]:
+        *lines, self._rest = (self._rest + self._read()).split(b"\n")
+        return _entries(lines)
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+
+    def _read(self) -> bytes:
+        data = b"" if self._file is None else self._file.read()
+        if data or (self._file is not None and _is_at(self._file, self._path)):
+            return data
+        following = _opened(self._path)
+        if following is None:
+            return b""  # nothing yet, or the unit was forgotten
+        if self._file is not None:
+            data = self._file.read()  # what was written to it before the other one began
+            self._file.close()
+        self._file = following
+        return data + following.read()
+
+
+def _opened(path: str) -> BinaryIO | None:
+    try:
+        return open(path, "rb")
+    except FileNotFoundError:
+        return None
+
+
+def _is_at(file: BinaryIO, path: str) -> bool:
+    return not PosixFiles().is_gone(path, file.fileno())
+
+
+def _entries(lines: list[bytes]) -> list[JournalEntry]:
+    return [entry for line in lines if (entry := _entry(line)) is not None]
+
+
+def _entry(line: bytes) -> JournalEntry | None:
+    """None for a damaged line."""
+    parts = line.decode("utf-8", "replace").split(" ", 3)
+    if len(parts) < 4 or not (parts[0].isdecimal() and parts[2].isdecimal()):
+        return None
+    return JournalEntry(int(parts[0]), parts[1], int(parts[2]), parts[3])
+
+
+class _Source(NamedTuple):
+    author: str
+    pid: int
+    lines: Lines
+
+
+class Outputs:
+    """The pipes of all programs, as part of a loop that polls."""
+
+    def __init__(self, journal: Journal, poll: select.poll, *, has_levels: bool = True) -> None:
+        self._journal = journal
+        self._poll = poll
+        self._has_levels = has_levels
+        self._sources: dict[int, _Source] = {}
+
+    def add(self, pipe: int, author: str, pid: int) -> None:
+        """Read from a pipe until all that write to it have closed it."""
+        os.set_blocking(pipe, False)
+        self._sources[pipe] = _Source(author, pid, Lines())
+        self._poll.register(pipe, select.POLLIN)
+
+    def read(self, pipe: int) -> bool:
+        """Read what has arrived; False if there was nothing, or this is no pipe of a program."""
+        source = self._sources.get(pipe)
+        if source is None:
+            return False
+        try:
+            data = os.read(pipe, READ_BYTES)
+        except BlockingIOError:
+            return False
+        self._keep(source, data)
+        if not data:
+            self._close(pipe)
+        return bool(data)
+
+    def read_rest(self) -> None:
+        """Read what programs had written when they ended; others may still write."""
+        for pipe in list(self._sources):
+            if self.read(pipe):
+                self.read(pipe)  # the end, if there is one: it completes the last line
+
+    def close(self) -> None:
+        """Read what is there, and no more."""
+        self.read_rest()
+        for pipe, source in list(self._sources.items()):
+            self._keep(source, b"")
+            self._close(pipe)
+
+    def _keep(self, source: _Source, data: bytes) -> None:
+        """Write lines to the journal as journald does: without blank ones, and without levels."""
+        lines = (
+            _LEVEL.sub(b"", part.rstrip()) if self._has_levels else part.rstrip()
+            for line in source.lines.take(data)
+            for part in line.split(b"\0")
+        )
+        if found := [line for line in lines if line]:
+            self._journal.write(time.time(), source.author, source.pid, found)
+
+    def _close(self, pipe: int) -> None:
+        self._poll.unregister(pipe)
+        os.close(pipe)
+        del self._sources[pipe]

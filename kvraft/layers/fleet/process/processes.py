@@ -1,0 +1,82 @@
+"""The processes of a unit as the kernel knows them: started, found, signalled, waited for.
+
+All processes that a unit starts are descendants of its runner, because it adopts orphans; none can
+escape. Those that an earlier runner has left bear a mark in their environment.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from kvraft.layers.fleet.process.exitstatus import Exit
+from kvraft.layers.fleet.process.limits import KILL_S
+from kvraft.lib.program.processtree import (
+    adopt_orphans,
+    all_pids,
+    descendants,
+    fork,
+    kill_all,
+    reap,
+    send,
+)
+
+# Runners that were started before an upgrade load newer modules, which use these names from here.
+__all__ = ["adopt_orphans", "descendants", "fork", "kill_all", "send"]
+
+MARK: Final = "KVRAFT_UNIT"
+"""The variable that names a unit's directory in the environment of all its processes. The runner
+has it, too: what it forks keeps the runner's environment until the program begins."""
+TRIGGER: Final = "MONITOR_"
+"""Begins the variables that tell a unit about the one whose end has started it."""
+_KILL_STEP_S: Final = 0.005
+
+
+def ended() -> Iterator[tuple[int, Exit]]:
+    """The children that have ended since; raises ChildProcessError if no child is left."""
+    for pid, how in reap():
+        code = os.waitstatus_to_exitcode(how)
+        yield pid, Exit(code) if code >= 0 else Exit(int(os.WCOREDUMP(how)), -code)
+
+
+def marked(mark: str) -> list[int]:
+    """The processes of a unit, but for this one."""
+    return list(_with_environment(_has(mark)))
+
+
+def kill_marked(mark: str) -> bool:
+    """Kill what an earlier runner, which was killed itself, left running; False if it stays."""
+    return kill_by_environment(_has(mark))
+
+
+def _has(mark: str) -> Callable[[bytes], bool]:
+    wanted = f"{MARK}={mark}".encode()
+    return lambda environ: wanted in environ.split(b"\0")
+
+
+def kill_by_environment(is_meant: Callable[[bytes], bool]) -> bool:
+    """Kill all other processes with such an environment, also those born meanwhile.
+
+    False if some of them stay.
+    """
+    deadline_s = time.monotonic() + KILL_S
+    while found := list(_with_environment(is_meant)):
+        if time.monotonic() > deadline_s:
+            return False
+        for pid in found:
+            send(pid, signal.SIGKILL)
+        time.sleep(_KILL_STEP_S)
+    return True
+
+
+def _with_environment(is_meant: Callable[[bytes], bool]) -> Iterator[int]:
+    for pid in all_pids():
+        try:
+            with open(f"/proc/{pid}/environ", "rb") as file:
+                if is_meant(file.read()) and pid != os.getpid():
+                    yield pid
+        except (FileNotFoundError, ProcessLookupError, PermissionError):
+            continue

@@ -1,0 +1,119 @@
+"""The other units of the machine that one run waits for, or ends with.
+
+A unit with a runner holds a pipe open; when that closes, others know that the runner has ended (see
+`unitdirectory`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+from collections.abc import Iterable
+from typing import Final
+
+from kvraft.layers.fleet.process import unitdirectory
+from kvraft.layers.fleet.process.dependencies import Dependencies
+from kvraft.layers.fleet.process.lifecycle import ACTIVE, AT_REST, ENDING, STARTING, Result, State
+from kvraft.layers.fleet.process.plan import Plan
+from kvraft.layers.fleet.process.unitdirectory import LEFT, UnitDirectory
+
+_ACTIVE: Final = ("active", "activating")
+_NO_START: Final = (Result.DEPENDENCY, Result.ASSERT)
+
+
+class RelatedUnits:
+    """The units that matter to one run, as part of a loop that polls."""
+
+    def __init__(self, own: UnitDirectory, plan: Plan, poll: select.poll) -> None:
+        self._own = own
+        self._plan = plan
+        self._poll = poll
+        self._bound: dict[int, str] = {}  # by the pipes of their runners
+        self._to_end_first: dict[int, str] = {}  # those that have to end before this one
+        self._dependencies = Dependencies({})
+
+    def read_relations(self) -> None:
+        """Read the relations of all units anew."""
+        self._dependencies = Dependencies(unitdirectory.relations(self._own.directory))
+
+    def are_starting(self) -> bool:
+        """Whether a unit that comes first is being started, or ends, as after a failed start."""
+        return any(map(self._comes_first, self._dependencies.earlier[self._plan.name]))
+
+    def _comes_first(self, name: str) -> bool:
+        state = self._state(name)
+        if state is not State.WAITING:
+            return state in STARTING or state in ENDING - AT_REST
+        others = self._dependencies.earlier
+        waiting = (other for other in others if self._state(other) is State.WAITING)
+        return not self._dependencies.waits_for(self._plan.name, name, waiting)
+
+    def _state(self, name: str) -> State:
+        return self._own.other(name).status().state
+
+    def prevent_start(self) -> bool:
+        """Whether a needed unit has not started. Otherwise it is watched from now on."""
+        earlier = self._dependencies.earlier[self._plan.name]
+        for name in self._dependencies.needed[self._plan.name]:
+            status = self._own.other(name).status()
+            if name in earlier and (status.state is State.FAILED or status.result in _NO_START):
+                return True
+        for name in self._plan.relations.requisite:
+            if self._own.other(name).is_loaded() and ACTIVE[self._state(name)] not in _ACTIVE:
+                return True
+        return not self.watch_bound()
+
+    def watch_bound(self) -> bool:
+        """Watch the units that this one is bound to; False if one has ended already."""
+        for name in self._plan.relations.binds_to:
+            other = self._own.other(name)
+            # One that has just failed may still have a runner, which is about to leave.
+            at_rest = other.status().state in AT_REST
+            if other.is_loaded() and (at_rest or not self._watch(other, self._bound)):
+                return False
+        return True
+
+    def tell_bound(self) -> None:
+        """Tell the units that are bound to this one that it has ended, though it starts again."""
+        for name, relations in unitdirectory.relations(self._own.directory).items():
+            if self._plan.name in relations.binds_to:
+                other = self._own.other(name)
+                with contextlib.suppress(FileNotFoundError), other.locked():
+                    other.send(LEFT, self._plan.name)
+
+    def wait_for_ends(self, names: Iterable[str]) -> None:
+        """These have to end before this unit may."""
+        for name in names:
+            self._watch(self._own.other(name), self._to_end_first)
+
+    @property
+    def are_ending(self) -> bool:
+        """A unit is left that has to end before this one."""
+        return bool(self._to_end_first)
+
+    def ended(self, descriptor: int) -> str | None:
+        """The unit that has ended, if this descriptor tells of one; "" if it was waited for."""
+        if descriptor not in self._bound and descriptor not in self._to_end_first:
+            return None
+        self._poll.unregister(descriptor)
+        os.close(descriptor)
+        name = self._bound.pop(descriptor, "")
+        self._to_end_first.pop(descriptor, None)
+        return name
+
+    def close(self) -> None:
+        for descriptor in (*self._bound, *self._to_end_first):
+            self._poll.unregister(descriptor)
+            os.close(descriptor)
+        self._bound.clear()
+        self._to_end_first.clear()
+
+    def _watch(self, other: UnitDirectory, among: dict[int, str]) -> bool:
+        """Watch for its end; False if it has no runner."""
+        descriptor = other.watch()
+        if descriptor is None:
+            return False
+        among[descriptor] = other.name
+        self._poll.register(descriptor, 0)  # errors are always told
+        return True

@@ -1,0 +1,589 @@
+"""One run of a unit, in its runner: a loop that turns what happens into events.
+
+`lifecycle` has the table of states. Here is one method for each state, which begins what the state
+is for. After each turn the status is written, for all who ask.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvraft.errors import KvraftError
+from kvraft.layers.fleet.process import folders, lifecycle, processes
+from kvraft.layers.fleet.process.children import Children
+from kvraft.layers.fleet.process.exitstatus import UNSEEN, Exit
+from kvraft.layers.fleet.process.journal import SYSTEMD, Journal, Outputs
+from kvraft.layers.fleet.process.lifecycle import (
+    ACTIVE,
+    AT_REST,
+    ENDING,
+    STARTING,
+    Event,
+    Restart,
+    Result,
+    State,
+)
+from kvraft.layers.fleet.process.limits import KILL_S, POLL_S, READ_BYTES
+from kvraft.layers.fleet.process.plan import MAIN, Command, Condition, Plan
+from kvraft.layers.fleet.process.relatedunits import RelatedUnits
+from kvraft.layers.fleet.process.status import Process, Status
+from kvraft.layers.fleet.process.unitdirectory import (
+    LEFT,
+    START,
+    STATUS,
+    STOP,
+    UnitDirectory,
+    start_id,
+)
+
+if TYPE_CHECKING:
+    from kvraft.layers.fleet.process.notifysocket import NotifySocket
+
+_CONDITION: Final = "ExecCondition"
+_UNMET: Final = range(1, 255)  # codes of ExecCondition that only say that the unit is not to run
+_AFTER_MAIN: Final = ("ExecStop", "ExecStopPost")
+
+
+class Run:
+    """One run of a unit, from the start until it is at rest."""
+
+    def __init__(self, unit: UnitDirectory, plan: Plan, commands: int, signals: int) -> None:
+        self._unit = unit
+        self._plan = plan
+        self._commands = commands
+        self._signals = signals
+        self._poll = select.poll()
+        self._poll.register(commands, select.POLLIN)
+        self._poll.register(signals, select.POLLIN)
+        self._journal = Journal(unit.journal)
+        self._outputs = Outputs(self._journal, self._poll, has_levels=plan.has_levels)
+        self._children = Children(plan, self._outputs, unit.path, self._poll)
+        self._related = RelatedUnits(unit, plan, self._poll)
+        self._status = Status(boot_id=start_id(), runner=os.getpid(), since=time.time())
+        self._saved = Status()
+        self._queue: list[tuple[str, Command]] = []  # still to be run in this state
+        self._control = 0  # the process that this state waits for
+        self._notices: NotifySocket | None = None
+        self._loading = -1  # a pipe that tells whether the main program could be loaded
+        self._begun = False  # nothing has prevented the run
+        self._started = False  # the unit has been active
+        self._has_given_up = False
+        self._deadline_s: float | None = None
+        self._again = False  # another run is to follow
+        self._on_enter: dict[State, Callable[[], Event | None]] = {
+            State.WAITING: self._wait_first,
+            State.CONDITION: self._begin_run,
+            State.START_PRE: lambda: self._run("ExecStartPre"),
+            State.START: self._start,
+            State.START_POST: lambda: self._run("ExecStartPost"),
+            State.RUNNING: self._running,
+            State.EXITED: lambda: None,
+            State.STOP: lambda: self._run("ExecStop"),
+            State.STOP_SIGTERM: self._terminate,
+            State.STOP_SIGKILL: self._kill,
+            State.STOP_POST: lambda: self._run("ExecStopPost"),
+            State.FINAL_SIGKILL: self._kill,
+            State.AUTO_RESTART: self._restart,
+            State.DEAD: lambda: None,
+            State.FAILED: lambda: None,
+        }
+
+    def begin(self, before: Status) -> None:
+        """Go as far as possible at once; `before` is the last status of an earlier runner."""
+        starts_s = () if before.state in AT_REST else before.starts_s
+        self._status = self._status._replace(state=State.WAITING, starts_s=starts_s)
+        self._save()  # before anything runs: the next runner has to know of it
+        self._handle(self._enter(State.WAITING))
+        self._save()
+
+    def take_over(self, before: Status) -> None:
+        """Look after a unit whose program runs already; `before` is the status that was left."""
+        self._begun = self._started = True
+        state = before.state
+        if state is not State.EXITED and not self._plan.oneshot:
+            state = State.RUNNING
+        self._status = before._replace(state=state, runner=os.getpid())
+        self._log(f"{self._plan.name}: Found again, after its runner was killed.")
+        self._save()
+        self._deadline_s = self._deadline_of(state)
+        main = before.main
+        if main is not None and main.exit is None:
+            commands = self._plan.commands.get(MAIN, ())
+            at = _line_of(main, commands)
+            if state is State.START:
+                self._control = main.pid
+                self._queue = [(MAIN, command) for command in commands[at + 1 :]]
+            if not self._children.find(main.pid, commands[at]):
+                self._leftover_ended(main.pid)
+        self._related.read_relations()
+        if not self._related.watch_bound():
+            self._request_stop()
+
+    def run(self) -> None:
+        """Work until the unit is at rest."""
+        while self._status.state not in AT_REST:
+            self._turn()
+            self._save()
+
+    def finish(self) -> bool:
+        """Close everything; whether the unit is to be started again."""
+        self._read_commands()
+        self._outputs.close()
+        self._journal.close()
+        self._related.close()
+        return self._again
+
+    def trigger(self) -> None:
+        """Start the units that are to follow this end."""
+        status, plan = self._status, self._plan
+        names = plan.relations.on_failure
+        if status.state is not State.FAILED:
+            names = plan.relations.on_success
+        if not names or not self._begun:
+            return
+        from kvraft.layers.fleet.process import jobs  # most units never need it
+
+        how = status.main.exit if status.main is not None else None
+        variables = {
+            f"{processes.TRIGGER}UNIT": plan.name,
+            f"{processes.TRIGGER}SERVICE_RESULT": str(status.result),
+            f"{processes.TRIGGER}EXIT_CODE": how.way if how else "",
+            f"{processes.TRIGGER}EXIT_STATUS": how.status if how else "",
+        }
+        for name in names:
+            try:
+                jobs.start(self._unit.directory, name, variables)
+            except (KvraftError, OSError) as error:
+                self._log(f"{plan.name}: Failed to start {name}: {error}")
+
+    # --- what happens
+
+    def _turn(self) -> None:
+        timeout_ms = None
+        if self._deadline_s is not None:
+            timeout_ms = max(0.0, (self._deadline_s - time.monotonic()) * 1000)
+        for descriptor, _ in self._poll.poll(timeout_ms):
+            if descriptor == self._commands:
+                self._read_commands()
+            elif descriptor == self._signals:
+                self._read_signals()
+            elif descriptor == self._loading:
+                self._check_loaded()
+            elif self._notices is not None and descriptor == self._notices.descriptor:
+                self._read_notices(self._notices)
+            elif (name := self._related.ended(descriptor)) is not None:
+                self._related_ended(name)
+            elif (pid := self._children.leftover_ended(descriptor)) is not None:
+                self._leftover_ended(pid)
+            else:
+                self._outputs.read(descriptor)
+        if self._deadline_s is not None and time.monotonic() >= self._deadline_s:
+            self._expire()
+
+    def _handle(self, event: Event | None) -> None:
+        """Go to the next state; its beginning may cause an event already."""
+        while event is not None:
+            state = lifecycle.NEXT[self._status.state, event]
+            if state is self._status.state:
+                return
+            event = self._enter(state)
+
+    def _enter(self, state: State) -> Event | None:
+        if state is State.DEAD:
+            state = self._end_run()
+        since = self._status.since
+        if ACTIVE[state] != ACTIVE[self._status.state]:
+            since = time.time()
+        self._status = self._status._replace(state=state, since=since)
+        self._deadline_s = self._deadline_of(state)
+        self._queue, self._control = [], 0
+        return self._on_enter[state]()
+
+    def _deadline_of(self, state: State) -> float | None:
+        """When the state has taken too long; each of its commands gets as much time again."""
+        plan = self._plan
+        wait_s: float | None = None
+        if state in STARTING:
+            wait_s = plan.start_timeout_s
+        elif state is State.RUNNING and plan.run_limit_s is not None:
+            wait_s = plan.run_limit_s + plan.run_limit_extra_s * os.urandom(1)[0] / 255
+        elif state is State.AUTO_RESTART:
+            wait_s = plan.restart_delay_s
+        elif state in (State.STOP_SIGKILL, State.FINAL_SIGKILL):
+            wait_s = KILL_S
+        elif ACTIVE[state] == "deactivating":
+            wait_s = plan.stop_timeout_s
+        return None if wait_s is None else time.monotonic() + wait_s
+
+    def _expire(self) -> None:
+        state = self._status.state
+        if state is State.WAITING:
+            self._handle(self._wait())
+            return
+        if state is State.RUNNING:
+            self._log(f"{self._plan.name}: Service reached runtime time limit. Stopping.")
+            self._fail(Result.TIMEOUT)
+        elif state is not State.AUTO_RESTART:
+            self._log(f"{self._plan.name}: {state} operation timed out. Terminating.")
+            self._fail(Result.TIMEOUT)
+        self._handle(Event.TIMEOUT)
+
+    def _read_commands(self) -> None:
+        try:
+            lines = os.read(self._commands, READ_BYTES).decode().splitlines()
+        except BlockingIOError:
+            return
+        for line in lines:
+            command, *names = line.split()
+            if command == STOP:
+                self._request_stop(names)
+            elif command == LEFT and names[0] in self._plan.relations.binds_to:
+                self._related_ended(names[0])
+            elif command == START and self._status.state is State.AUTO_RESTART:
+                self._handle(Event.TIMEOUT)  # the user does not want to wait
+            elif command == START:
+                self._again = self._status.state in ENDING
+
+    def _request_stop(self, earlier: Iterable[str] = ()) -> None:
+        """Stop as soon as these units have ended."""
+        self._again = False
+        self._status = self._status._replace(asked=True)
+        self._related.wait_for_ends(earlier)
+        if self._related.are_ending:
+            return
+        if ACTIVE[self._status.state] in ("active", "activating"):
+            self._log(f"Stopping {self._title()}...")
+        self._handle(Event.STOP)
+
+    def _read_signals(self) -> None:
+        """A signal has arrived: a child has ended, or the machine shuts down."""
+        signals = os.read(self._signals, READ_BYTES)
+        if signal.SIGTERM in signals:
+            self._request_stop()
+        self._check_loaded()
+        self._outputs.read_rest()
+        for ended in self._children.ended():
+            self._child_ended(*ended)
+        self._handle(self._check_gone())
+
+    def _child_ended(self, pid: int, command: Command, how: Exit) -> None:
+        """A process has ended that was started here."""
+        main = self._record(pid, how)
+        succeeded = self._plan.accepts(command, how.code, how.signal, main=main)
+        if not succeeded and self._is_unmet(pid, how):
+            self._log(f"{self._plan.name}: Skipped due to '{_CONDITION}='.")
+            self._fail(Result.EXEC_CONDITION)
+        elif not succeeded:
+            who = "Main" if main else "Control"
+            self._log(f"{self._plan.name}: {who} process exited, {how}")
+            self._fail(_result(how))
+        if pid == self._control:
+            self._control = 0
+            if main and self._plan.heard:
+                self._fail(Result.PROTOCOL)
+                succeeded = False
+            self._handle(self._next() if succeeded else Event.BROKEN)
+        elif main:
+            self._main_ended()
+
+    def _is_unmet(self, pid: int, how: Exit) -> bool:
+        state = self._status.state
+        return pid == self._control and state is State.CONDITION and how.code in _UNMET
+
+    def _main_ended(self) -> None:
+        """The main process has ended, and no state has waited for that."""
+        if self._status.state is State.RUNNING:
+            self._handle(self._without_main())
+        elif self._status.state is State.STOP_POST and not self._control:
+            self._handle(Event.DONE)
+
+    def _leftover_ended(self, pid: int) -> None:
+        """A process of an earlier runner has ended, and it is not known how."""
+        main = self._status.main
+        if main is not None and main.pid == pid and main.exit is None:
+            self._record(pid, UNSEEN)
+            succeeded = self._status.state in ENDING or _may_fail(self._plan, main)
+            if not succeeded:
+                self._log(f"{self._plan.name}: Main process has ended, and nobody saw how.")
+                self._fail(Result.LOST)
+            if pid == self._control:
+                self._control = 0
+                self._handle(self._next() if succeeded else Event.BROKEN)
+            else:
+                self._main_ended()
+        self._handle(self._check_gone())
+
+    def _record(self, pid: int, how: Exit) -> bool:
+        """Record the end of a process; whether it was the main process."""
+        status = self._status
+        if status.main is not None and status.main.pid == pid:
+            self._status = status._replace(main=status.main._replace(exit=how))
+            return True
+        others = (each._replace(exit=how) if each.pid == pid else each for each in status.processes)
+        self._status = status._replace(processes=tuple(others))
+        return False
+
+    def _check_loaded(self) -> None:
+        """Find out whether the main program could be loaded, if that is known by now."""
+        if self._loading < 0:
+            return
+        with contextlib.suppress(BlockingIOError):
+            complaints = os.read(self._loading, READ_BYTES).decode(errors="replace")
+            self._poll.unregister(self._loading)
+            os.close(self._loading)
+            self._loading = -1
+            if complaints:  # the process is about to end
+                self._log(complaints.rstrip())
+            else:
+                self._control = 0
+                self._handle(Event.DONE)
+
+    def _read_notices(self, notices: NotifySocket) -> None:
+        """A program reports its state; only READY=1 counts."""
+        main = self._status.main
+        senders = self._children.notifiers(main.pid if main is not None else 0)
+        if "READY=1" in list(notices.messages(senders)) and self._status.state is State.START:
+            self._control = 0
+            self._handle(Event.DONE)
+
+    def _related_ended(self, name: str) -> None:
+        """A unit has ended that this one is bound to, or had to wait for."""
+        if name:
+            self._log(f"{self._plan.name}: Bound to unit {name}, but unit isn't active.")
+        if name or not self._related.are_ending:
+            self._request_stop()
+
+    # --- what the states begin
+
+    def _wait_first(self) -> Event | None:
+        self._related.read_relations()
+        return self._wait()
+
+    def _wait(self) -> Event | None:
+        """Wait for other units; then check all that may prevent a start."""
+        if self._related.are_starting():
+            self._deadline_s = time.monotonic() + POLL_S
+            return None
+        return Event.BROKEN if self._is_prevented() else Event.DONE
+
+    def _is_prevented(self) -> bool:
+        plan = self._plan
+        if self._starts_too_often():
+            self._log(f"{plan.name}: Start request repeated too quickly.")
+            self._fail(Result.START_LIMIT)
+            self._has_given_up = True
+            return True
+        self._status = self._status._replace(result=Result.SUCCESS)
+        if (unmet := _unmet(plan)) is not None:
+            if unmet.asserts:
+                self._log(f"Assertion failed for {self._title()}: {unmet}.")
+            else:
+                skipped = "was skipped because of an unmet condition check"
+                self._log(f"{self._title()} {skipped} ({unmet}).")
+            self._fail(Result.ASSERT if unmet.asserts else Result.CONDITION)
+        elif self._related.prevent_start():
+            self._log(f"Dependency failed for {self._title()}.")
+            self._fail(Result.DEPENDENCY)
+        return self._status.result is not Result.SUCCESS
+
+    def _begin_run(self) -> Event | None:
+        """Here the run begins."""
+        self._begun = True
+        self._log(f"Starting {self._title()}...")
+        starts_s = (*self._status.starts_s, time.monotonic())
+        self._status = self._status._replace(main=None, processes=(), starts_s=starts_s)
+        try:
+            folders.make(self._plan)
+            self._status = self._status._replace(private=folders.make_private(self._plan))
+        except (OSError, KeyError) as error:
+            self._log(f"{self._plan.name}: Failed to make its directories: {error}")
+            self._fail(Result.RESOURCES)
+            return Event.BROKEN
+        return self._run(_CONDITION)
+
+    def _start(self) -> Event | None:
+        if self._plan.heard and self._notices is None:
+            from kvraft.layers.fleet.process.notifysocket import NotifySocket  # few units need it
+
+            self._notices = NotifySocket(self._poll)
+        event = self._run(MAIN)
+        if self._plan.oneshot or self._plan.heard or self._loading >= 0:
+            return event
+        self._control = 0  # no state waits for its end
+        return event or Event.DONE
+
+    def _running(self) -> Event | None:
+        self._started = True
+        self._log(f"{'Finished' if self._plan.oneshot else 'Started'} {self._title()}.")
+        return None if self._has_main() else self._without_main()
+
+    def _has_main(self) -> bool:
+        main = self._status.main
+        return main is not None and main.exit is None
+
+    def _without_main(self) -> Event:
+        if self._status.result is not Result.SUCCESS:
+            return Event.BROKEN
+        return Event.KEPT if self._plan.remain else Event.ENDED
+
+    def _terminate(self) -> Event | None:
+        self._children.terminate()
+        return self._check_gone()
+
+    def _kill(self) -> Event | None:
+        self._children.kill()
+        return self._check_gone()
+
+    def _check_gone(self) -> Event | None:
+        """An event if all processes have ended that had to."""
+        if self._children.are_gone():
+            return Event.EMPTY
+        if self._status.state is State.STOP_SIGTERM and self._children.may_be_killed():
+            return Event.TIMEOUT
+        return None
+
+    def _end_run(self) -> State:
+        status, plan = self._status, self._plan
+        if status.state is State.AUTO_RESTART:
+            return State.DEAD
+        main = status.main.exit if status.main is not None else None
+        force = None
+        if main is not None and plan.never_again.has(main.code, main.signal):
+            force = False
+        elif main is not None and plan.always_again.has(main.code, main.signal):
+            force = True
+        final = status.asked or self._has_given_up
+        state = lifecycle.end_state(status.result, Restart(plan.restart), final=final, force=force)
+        if self._begun:
+            folders.remove(plan, restarts=state is State.AUTO_RESTART)
+            folders.remove_private(status.private)
+        self._log_end(state)
+        return state
+
+    def _log_end(self, state: State) -> None:
+        status, plan = self._status, self._plan
+        if status.result is Result.SUCCESS:
+            self._log(f"{plan.name}: Deactivated successfully.")
+        elif status.result in lifecycle.FAILURES:
+            self._log(f"{plan.name}: Failed with result '{status.result}'.")
+        if status.asked:
+            self._log(f"Stopped {self._title()}.")
+        elif not self._started and state is not State.DEAD:
+            self._log(f"Failed to start {self._title()}.")
+
+    def _restart(self) -> Event | None:
+        restarts = self._status.restarts + 1
+        self._started = False
+        self._status = self._status._replace(restarts=restarts)
+        self._log(f"{self._plan.name}: Scheduled restart job, restart counter is at {restarts}.")
+        self._related.tell_bound()
+        return None
+
+    def _starts_too_often(self) -> bool:
+        plan = self._plan
+        since_s = time.monotonic() - plan.start_limit_interval_s
+        recent = tuple(start_s for start_s in self._status.starts_s if start_s > since_s)
+        self._status = self._status._replace(starts_s=recent)
+        return 0 < plan.start_limit <= len(recent)
+
+    # --- commands
+
+    def _run(self, directive: str) -> Event | None:
+        """Run the commands of a directive, one after the other."""
+        self._queue = [(directive, each) for each in self._plan.commands.get(directive, ())]
+        return self._next()
+
+    def _next(self) -> Event | None:
+        if not self._queue:
+            # One that must not be killed gets the rest of the time.
+            stays = self._status.state is State.STOP_POST and self._has_main()
+            return None if stays else Event.DONE
+        directive, command = self._queue.pop(0)
+        self._deadline_s = self._deadline_of(self._status.state)
+        try:
+            pid, complaints = self._children.start(
+                directive, command, self._variables(directive), self._status.private
+            )
+        except (OSError, KeyError) as error:
+            self._log(f"{self._plan.name}: Failed to run {directive}: {error}")
+            self._fail(Result.RESOURCES)
+            return Event.BROKEN
+        if directive == MAIN and self._plan.awaits_exec:
+            os.set_blocking(complaints, False)
+            self._loading = complaints
+            self._poll.register(complaints, select.POLLIN)
+        else:
+            self._outputs.add(complaints, SYSTEMD, pid)
+        started = Process(directive, " ".join(command.words), pid)
+        if directive == MAIN:
+            self._status = self._status._replace(main=started)
+        else:
+            self._status = self._status._replace(processes=(*self._status.processes, started))
+        self._control = pid
+        return None
+
+    def _variables(self, directive: str) -> dict[str, str]:
+        """The variables that tell a command of the run so far."""
+        found = folders.variables(self._plan)
+        if self._notices is not None:
+            found["NOTIFY_SOCKET"] = self._notices.address
+        main = self._status.main
+        if main is not None and main.exit is None:
+            found["MAINPID"] = str(main.pid)
+        if directive in _AFTER_MAIN:
+            found["SERVICE_RESULT"] = str(self._status.result)
+            if main is not None and main.exit is not None and main.exit != UNSEEN:
+                found |= {"EXIT_CODE": main.exit.way, "EXIT_STATUS": main.exit.status}
+        return found
+
+    # --- what is known
+
+    def _title(self) -> str:
+        plan = self._plan
+        return f"{plan.name} - {plan.description}" if plan.description else plan.name
+
+    def _log(self, text: str) -> None:
+        self._journal.write(time.time(), SYSTEMD, os.getpid(), [text.encode("utf-8", "replace")])
+
+    def _fail(self, result: Result) -> None:
+        """The first reason counts."""
+        if self._status.result is Result.SUCCESS:
+            self._status = self._status._replace(result=result)
+
+    def _save(self) -> None:
+        """On a full disk the next change tries again."""
+        if self._status != self._saved:
+            with contextlib.suppress(OSError):
+                self._unit.write(STATUS, self._status.to_json())
+                self._saved = self._status
+
+
+def _line_of(process: Process, commands: Sequence[Command]) -> int:
+    """The index of the command that was started as this process."""
+    lines = [" ".join(command.words) for command in commands]
+    return lines.index(process.line) if process.line in lines else len(lines) - 1
+
+
+def _may_fail(plan: Plan, main: Process) -> bool:
+    commands = plan.commands.get(MAIN, ())
+    return commands[_line_of(main, commands)].may_fail
+
+
+def _unmet(plan: Plan) -> Condition | None:
+    if not plan.conditions:
+        return None
+    from kvraft.layers.fleet.process import conditions  # few units have any
+
+    return conditions.unmet(plan.conditions)
+
+
+def _result(how: Exit) -> Result:
+    if not how.signal:
+        return Result.EXIT_CODE
+    return Result.CORE_DUMP if how.code else Result.SIGNAL

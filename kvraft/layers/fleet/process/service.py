@@ -1,0 +1,322 @@
+"""Translates unit files into plans: values in, values out.
+
+Only services can be run, of the types that need nothing from systemd. `directives` has what is
+refused; the meaning of the others is here.
+"""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process import directives, environment, exitstatus, limits, mounts
+from kvraft.layers.fleet.process.conditions import TESTS
+from kvraft.layers.fleet.process.host import Host
+from kvraft.layers.fleet.process.lifecycle import Restart
+from kvraft.layers.fleet.process.plan import FORMAT, MAIN, Condition, Folder, Plan, Relations
+from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values, absolute
+from kvraft.layers.fleet.unitfile import UnitFile
+
+COMMANDS: Final = (
+    "ExecCondition",
+    "ExecStartPre",
+    MAIN,
+    "ExecStartPost",
+    "ExecStop",
+    "ExecStopPost",
+)
+_TYPES: Final = ("simple", "exec", "idle", "oneshot", "notify")
+_KILL_MODES: Final = ("control-group", "mixed", "process", "none")
+_FOLDERS: Final[Mapping[str, Callable[[Host], str]]] = {
+    "Runtime": lambda host: host.runtime,
+    "State": lambda host: host.state,
+    "Cache": lambda host: host.cache,
+    "Logs": lambda host: host.logs,
+    "Configuration": lambda host: host.configuration,
+}
+_OUTPUTS: Final = {
+    **dict.fromkeys(("journal", "syslog", "kmsg"), "journal"),
+    **dict.fromkeys(("journal+console", "syslog+console", "kmsg+console"), "journal"),
+    "inherit": "inherit",
+    "null": "null",
+}
+_ESCAPED: Final = re.compile(r"\\x([0-9a-fA-F]{2})")
+_FILES: Final = ("file", "append", "truncate")
+
+
+def translate(
+    name: str,
+    file: UnitFile,
+    host: Host,
+    environ: Mapping[str, str],
+    is_present: Callable[[str], bool] = lambda _name: False,
+) -> Plan:
+    """The plan of a unit; `environ` is what all units get.
+
+    Other units that are `present` need not be loaded. Raises BackendError.
+    """
+    own = names.split(name)
+    if not name.endswith(".service"):
+        raise BackendError(f"{name}: only services can be run without systemd")
+    if own.is_template:
+        raise BackendError(f"{name} is a template: only its instances can run, as {own.prefix}@1")
+    if reasons := list(directives.refusals(file)):
+        raise BackendError("; ".join(reasons))
+    values = Values(file, specifiers(own, host))
+    plan = Plan(
+        name=name,
+        format=FORMAT,
+        description=values.expanded(file.description),
+        conditions=tuple(_conditions(file, values)),
+    )
+    plan = _with_commands(plan, values)
+    plan = _with_times(plan, values)
+    plan = _with_exit(plan, values)
+    plan = _with_surroundings(plan, values, host, environ)
+    plan = _with_rights(plan, values)
+    plan = plan._replace(mounts=mounts.mounts(values, plan), own_mounts=values.yes("PrivateMounts"))
+    return plan._replace(relations=_relations(values, is_present))
+
+
+def _with_commands(plan: Plan, values: Values) -> Plan:
+    commands = {directive: values.commands(directive) for directive in COMMANDS}
+    remain = values.yes("RemainAfterExit")
+    starts = commands[MAIN]
+    default = "simple" if starts else "oneshot"
+    if values.last_raw("BusName") and not values.last_raw("Type"):
+        default = "dbus"
+    kind = values.choice("Type", _TYPES, default)
+    if not starts and not (kind == "oneshot" and remain and commands["ExecStop"]):
+        raise BackendError("the unit has no ExecStart= in [Service]")
+    if len(starts) > 1 and kind != "oneshot":
+        raise BackendError("ExecStart= has several commands, which needs Type=oneshot")
+    heard = values.choice("NotifyAccess", ("none", "main", "exec", "all"), "none")
+    if heard == "none":  # a message has to count, or the unit would never be ready
+        heard = "main"
+    if values.yes("PermissionsStartOnly"):
+        for directive in set(COMMANDS) - {MAIN}:
+            commands[directive] = tuple(
+                command._replace(as_runner=True, unbound=True) for command in commands[directive]
+            )
+    return plan._replace(
+        commands={directive: found for directive, found in commands.items() if found},
+        oneshot=kind == "oneshot",
+        awaits_exec=kind == "exec",
+        heard=heard if kind == "notify" else "",
+        remain=remain,
+    )
+
+
+def _with_times(plan: Plan, values: Values) -> Plan:
+    limit_s = values.seconds("TimeoutSec", limits.TIMEOUT_S)
+    start_limit_s = None if plan.oneshot and not values.last_raw("TimeoutSec") else limit_s
+    interval = "StartLimitIntervalSec"
+    if not values.last_raw(interval):
+        interval = "StartLimitInterval"
+    return plan._replace(
+        start_timeout_s=values.seconds("TimeoutStartSec", start_limit_s) or None,
+        stop_timeout_s=values.seconds("TimeoutStopSec", limit_s) or None,
+        run_limit_s=values.seconds("RuntimeMaxSec", None) or None,
+        run_limit_extra_s=values.seconds("RuntimeRandomizedExtraSec", None) or 0.0,
+        restart_delay_s=values.seconds("RestartSec", limits.RESTART_DELAY_S) or 0.0,
+        start_limit=values.parsed("StartLimitBurst", int, limits.START_LIMIT),
+        start_limit_interval_s=values.seconds(interval, limits.START_LIMIT_INTERVAL_S) or 0.0,
+    )
+
+
+def _with_exit(plan: Plan, values: Values) -> Plan:
+    restart = values.choice("Restart", tuple(Restart), Restart.NO)
+    if plan.oneshot and restart in (Restart.ALWAYS, Restart.ON_SUCCESS):
+        raise BackendError(f"Restart={restart} would never let a unit with Type=oneshot end")
+    last_signal = values.parsed("FinalKillSignal", exitstatus.signal_number, int(signal.SIGKILL))
+    return plan._replace(
+        restart=restart,
+        clean=values.exits("SuccessExitStatus"),
+        never_again=values.exits("RestartPreventExitStatus"),
+        always_again=values.exits("RestartForceExitStatus"),
+        kill_mode=values.choice("KillMode", _KILL_MODES, "control-group"),
+        kill_signal=values.parsed("KillSignal", exitstatus.signal_number, int(signal.SIGTERM)),
+        final_signal=last_signal if values.yes("SendSIGKILL", True) else 0,
+        hangs_up=values.yes("SendSIGHUP"),
+    )
+
+
+def _with_surroundings(plan: Plan, values: Values, host: Host, environ: Mapping[str, str]) -> Plan:
+    if values.last_raw("User"):  # who has a home of its own
+        environ = {name: value for name, value in environ.items() if name != "HOME"}
+    if search := values.text("ExecSearchPath"):
+        environ = {**environ, "PATH": search}
+    source = _stream(values, "StandardInput", "null")
+    if source != "null" and not source.startswith("file:"):
+        raise BackendError(f"StandardInput={source} needs systemd: use file:")
+    return plan._replace(
+        environ={**environ, **environment.assignments(values.words("Environment"))},
+        environ_files=tuple(map(values.expanded, values.all("EnvironmentFile"))),
+        passed=values.words("PassEnvironment"),
+        unset=values.words("UnsetEnvironment"),
+        directory=_directory(values),
+        folders=tuple(_folders(values, host)),
+        streams=(
+            source,
+            _stream(values, "StandardOutput", "journal"),
+            _stream(values, "StandardError", "inherit"),
+        ),
+        author=values.text("SyslogIdentifier"),
+        has_levels=values.yes("SyslogLevelPrefix", True),
+        ignores_sigpipe=values.yes("IgnoreSIGPIPE", True),
+    )
+
+
+def _directory(values: Values) -> str:
+    found = values.text("WorkingDirectory")
+    if found and found.removeprefix("-") != "~":
+        values.parse("WorkingDirectory", absolute, found.removeprefix("-"))
+    return found
+
+
+def _stream(values: Values, name: str, default: str) -> str:
+    value = values.text(name) or default
+    kind, _, path = value.partition(":")
+    if kind in _FILES:
+        values.parse(name, absolute, path)
+        return value
+    if value not in _OUTPUTS:
+        raise BackendError(f"{name}={value} needs systemd: use file:, append: or null")
+    return _OUTPUTS[value]
+
+
+def _folders(values: Values, host: Host) -> Iterator[Folder]:
+    for kind, root in _FOLDERS.items():
+        directive = f"{kind}Directory"
+        mode = values.mode(f"{directive}Mode", 0o755)
+        removed = "no"
+        if kind == "Runtime":
+            preserved = values.last_raw("RuntimeDirectoryPreserve")
+            if preserved == "restart":
+                removed = "stop"
+            elif not values.yes("RuntimeDirectoryPreserve"):
+                removed = "always"
+        for word in values.words(directive):
+            if word.startswith("/") or ".." in word.split("/") or ":" in word:
+                raise BackendError(f"{directive}={word}: no path below {root(host)}")
+            yield Folder(f"{root(host)}/{word}", f"{kind.upper()}_DIRECTORY", mode, removed)
+
+
+def _with_rights(plan: Plan, values: Values) -> Plan:
+    kept = values.capabilities("CapabilityBoundingSet", ALL_CAPABILITIES)
+    kept -= frozenset(mounts.lost_capabilities(values))
+    given = values.capabilities("AmbientCapabilities", frozenset()) & kept
+    root = values.text("RootDirectory")
+    if root:
+        values.parse("RootDirectory", absolute, root)
+    return plan._replace(
+        user=values.text("User"),
+        group=values.text("Group"),
+        groups=values.words("SupplementaryGroups"),
+        root="" if root == "/" else root,
+        root_for_main=values.yes("RootDirectoryStartOnly"),
+        umask=values.mode("UMask", limits.UMASK),
+        has_kernel_in_root=values.yes("MountAPIVFS", True),
+        capabilities=None if kept == ALL_CAPABILITIES else tuple(sorted(kept)),
+        given=tuple(sorted(given)),
+        no_new_privileges=values.yes("NoNewPrivileges"),
+        limits=values.limits(),
+    )
+
+
+def _conditions(file: UnitFile, values: Values) -> Iterator[Condition]:
+    """Conditions in their order: an empty value takes back all before it, whatever they test."""
+    for prefix in ("Condition", "Assert"):
+        found: list[Condition] = []
+        for option in file.options:
+            test = option.name.removeprefix(prefix)
+            if option.section != "Unit" or test == option.name or test not in TESTS:
+                continue
+            if not option.value:
+                found = []
+                continue
+            triggers, text = option.value.startswith("|"), option.value.removeprefix("|")
+            negated, text = text.startswith("!"), values.expanded(text.removeprefix("!").strip())
+            values.parse(option.name, TESTS[test].check, text)
+            found.append(Condition(test, text, negated, triggers, prefix == "Assert"))
+        yield from found
+
+
+def _relations(values: Values, is_present: Callable[[str], bool]) -> Relations:
+    found = Relations(
+        after=values.words("After"),
+        before=values.words("Before"),
+        requires=values.words("Requires"),
+        requisite=values.words("Requisite"),
+        binds_to=_both(values, "BindsTo", "BindTo"),
+        wants=values.words("Wants"),
+        part_of=_both(values, "PartOf", "StopPropagatedFrom"),
+        stops=values.words("PropagatesStopTo"),
+        conflicts=values.words("Conflicts"),
+        on_failure=values.words("OnFailure"),
+        on_success=values.words("OnSuccess"),
+        required_by=values.words("RequiredBy"),
+        wanted_by=values.words("WantedBy"),
+    )
+    needed = (*found.requires, *found.requisite, *found.binds_to)
+    return found._replace(present=tuple(filter(is_present, dict.fromkeys(needed))))
+
+
+def _both(values: Values, name: str, other: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys((*values.words(name), *values.words(other))))
+
+
+def specifiers(own: names.UnitName, host: Host) -> dict[str, str]:
+    """The values of `%n`, `%i` and the other specifiers, as systemd.unit(5) has them."""
+    instance = own.instance or ""
+    last = own.prefix.rpartition("-")[2]
+    return {
+        "n": own.full,
+        "N": own.stem,
+        "p": own.prefix,
+        "P": _unescaped(own.prefix),
+        "i": instance,
+        "I": _unescaped(instance),
+        "j": last,
+        "J": _unescaped(last),
+        "f": f"/{_unescaped(instance or own.prefix).removeprefix('/')}",
+        "y": f"{host.units}/{own.full}/unit",
+        "Y": f"{host.units}/{own.full}",
+        "m": host.machine_id,
+        "b": host.boot_id,
+        "H": host.name,
+        "l": host.name.partition(".")[0],
+        "q": host.name,
+        "v": host.kernel,
+        "a": host.architecture,
+        "o": host.system.get("ID", ""),
+        "w": host.system.get("VERSION_ID", ""),
+        "W": host.system.get("VARIANT_ID", ""),
+        "B": host.system.get("BUILD_ID", ""),
+        "M": host.system.get("IMAGE_ID", ""),
+        "A": host.system.get("IMAGE_VERSION", ""),
+        "u": host.user,
+        "U": str(host.uid),
+        "g": host.group,
+        "G": str(host.gid),
+        "h": host.home,
+        "s": host.shell,
+        "t": host.runtime,
+        "S": host.state,
+        "C": host.cache,
+        "L": host.logs,
+        "E": host.configuration,
+        "T": "/tmp",
+        "V": "/var/tmp",
+        "%": "%",
+    }
+
+
+def _unescaped(text: str) -> str:
+    """systemd writes paths in names with `-` for a slash, and `\\x2d` for what is none."""
+    codes = _ESCAPED.sub(lambda found: chr(int(found[1], 16)), text.replace("-", "/"))
+    return codes.encode("latin-1", "replace").decode("utf-8", "replace") if codes != text else text

@@ -1,0 +1,143 @@
+"""Units as `systemctl status` shows them, and their journals as `journalctl` does.
+
+People and scripts know these texts, so they stay as they are. Reads no files: callers pass in the
+data. Times are those of the zone that the process runs in.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process.journal import SYSTEMD, JournalEntry
+from kvraft.layers.fleet.process.lifecycle import ACTIVE, Result, State
+from kvraft.layers.fleet.process.status import Process, Status
+from kvraft.lib.go.quoting import visible
+
+ACTIVE_CODE: Final = 0  # exit codes of `systemctl status`
+INACTIVE_CODE: Final = 3
+NOT_FOUND_CODE: Final = 4
+NO_ENTRIES: Final = "-- No entries --"
+_TIME_FORMAT: Final = "%b %d %H:%M:%S"
+_SYMBOLS: Final = {"failed": "×"}
+_MINUTE_S: Final = 60
+_HOUR_S: Final = 60 * _MINUTE_S
+_DAY_S: Final = 24 * _HOUR_S
+_WEEK_S: Final = 7 * _DAY_S
+
+
+class Source(NamedTuple):
+    """The origin of a journal."""
+
+    host: str
+    unit: str
+
+
+def shown_state(state: State) -> str:
+    """The state in systemd's words: a unit that only waits for others is dead there."""
+    return str(State.DEAD if state is State.WAITING else state)
+
+
+def describe(
+    title: str, path: str, status: Status, now_s: float, refusal: str = ""
+) -> tuple[str, int]:
+    """The lines about a unit, and the exit code of `systemctl status`."""
+    active = ACTIVE[status.state]
+    loaded = f"bad-setting (Reason: {refusal})" if refusal else f"loaded ({path})"
+    rows = [("Loaded", loaded), ("Active", _active_text(status, now_s))]
+    started = [*status.processes, *([status.main] if status.main else [])]
+    rows += [
+        ("Process", f"{each.pid} {each.directive}={each.line} ({each.exit})")
+        for each in sorted(started, key=lambda process: process.pid)
+        if each.exit is not None
+    ]
+    if status.main is not None:
+        rows.append(("Main PID", _process_text(status.main)))
+    rows += [("Cntrl PID", _process_text(each)) for each in status.processes if each.exit is None]
+    lines = [f"{_SYMBOLS.get(active, '●')} {visible(title)}"]
+    lines += [f"{name:>11}: {visible(text)}" for name, text in rows]
+    return "".join(f"{line}\n" for line in lines), (
+        ACTIVE_CODE if active == "active" else INACTIVE_CODE
+    )
+
+
+def ago(seconds: float) -> str:
+    """A time in the past; the longer ago, the rougher."""
+    whole = int(seconds)
+    if whole >= _WEEK_S:
+        weeks, days = divmod(whole // _DAY_S, 7)
+        return f"{_counted(weeks, 'week')} {_counted(days, 'day')} ago"
+    if whole >= 2 * _DAY_S:
+        return f"{whole // _DAY_S} days ago"
+    if whole >= _DAY_S + _HOUR_S:
+        return f"1 day {whole // _HOUR_S - 24}h ago"
+    if whole >= 6 * _HOUR_S:
+        return f"{whole // _HOUR_S}h ago"
+    if whole >= _HOUR_S:
+        return f"{whole // _HOUR_S}h {whole % _HOUR_S // _MINUTE_S}min ago"
+    if whole >= 5 * _MINUTE_S:
+        return f"{whole // _MINUTE_S}min ago"
+    if whole >= _MINUTE_S:
+        return f"{whole // _MINUTE_S}min {whole % _MINUTE_S}s ago"
+    return f"{whole}s ago" if whole > 0 else f"{max(0, int(seconds * 1000))}ms ago"
+
+
+def formatter(output: str, source: Source) -> Callable[[JournalEntry], str]:
+    """A function that shows entries as `journalctl --output` does. Raises BackendError."""
+    if output not in _OUTPUTS:
+        raise BackendError(f"Unknown output format '{output}': choose {', '.join(_OUTPUTS)}")
+    write = _OUTPUTS[output]
+    return lambda entry: write(entry, source)
+
+
+def _active_text(status: Status, now_s: float) -> str:
+    text = f"{ACTIVE[status.state]} ({shown_state(status.state)})"
+    if status.result is not Result.SUCCESS:
+        reason = f"(Result: {status.result})"
+        text = f"failed {reason}" if status.state is State.FAILED else f"{text} {reason}"
+    if not status.since:
+        return text
+    since = time.strftime("%a %Y-%m-%d %H:%M:%S %Z", time.localtime(status.since))
+    return f"{text} since {since}; {ago(now_s - status.since)}"
+
+
+def _process_text(process: Process) -> str:
+    name = process.line.partition(" ")[0].rpartition("/")[2]
+    return f"{process.pid} ({name if process.exit is None else process.exit})"
+
+
+def _counted(number: int, what: str) -> str:
+    return f"{number} {what}{'' if number == 1 else 's'}"
+
+
+def _line(entry: JournalEntry, source: Source, time_format: str, fraction: str = "") -> str:
+    when = time.strftime(time_format, time.localtime(entry.time_s)) + fraction
+    return f"{when} {source.host} {entry.author}[{entry.pid}]: {visible(entry.text)}"
+
+
+def _precise(entry: JournalEntry, source: Source) -> str:
+    return _line(entry, source, _TIME_FORMAT, f".{entry.time_us % 1_000_000:06}")
+
+
+def _json(entry: JournalEntry, source: Source) -> str:
+    fields: dict[str, str] = {
+        "__REALTIME_TIMESTAMP": str(entry.time_us),
+        "_HOSTNAME": source.host,
+        "SYSLOG_IDENTIFIER": entry.author,
+        "_PID": str(entry.pid),
+        "UNIT" if entry.author == SYSTEMD else "_SYSTEMD_UNIT": source.unit,
+        "MESSAGE": entry.text,
+    }
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
+
+
+_OUTPUTS: Final[Mapping[str, Callable[[JournalEntry, Source], str]]] = {
+    "short": lambda entry, source: _line(entry, source, _TIME_FORMAT),
+    "short-precise": _precise,
+    "short-iso": lambda entry, source: _line(entry, source, "%Y-%m-%dT%H:%M:%S%z"),
+    "cat": lambda entry, _source: visible(entry.text),
+    "json": _json,
+}

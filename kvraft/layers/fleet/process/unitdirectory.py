@@ -1,0 +1,239 @@
+"""The directory of a unit: all that is known about it, and the way to its runner.
+
+    unit             its unit file; without it the unit is forgotten, and the directory removed
+    plan.json        what is to be run, empty for a unit that can never run here
+    refusal          why it cannot
+    relations.json   the other units that it names, if there are any; for these to look up
+    status.json      the status of the last run, written beside and renamed
+    control          a named pipe, which the runner alone reads: commands, one a line
+    journal          the unit's output, and `journal.1` before that
+    errors           what a runner printed before it crashed
+
+The pipe tells more than what is written to it: it can be opened for writing only as long as there
+is a runner, and the kernel tells all that hold it open when the runner ends, however that happens.
+A process takes the lock on the directory to command a unit, and a runner to end. So no command goes
+to a runner that has just decided to end, and no unit gets two runners.
+
+Quick to import: each runner is a process of its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import functools
+import json
+import os
+from collections.abc import Iterator
+from typing import Final
+
+from kvraft.layers.fleet.process import plan, status
+from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
+from kvraft.layers.fleet.process.plan import Plan, Relations
+from kvraft.layers.fleet.process.status import Status
+from kvraft.lib.files import PosixFiles
+
+START: Final = "start"
+STOP: Final = "stop"  # the units named after it have to end before
+LEFT: Final = "left"  # the unit named after it has ended, and is about to start again
+UNIT: Final = "unit"
+PLAN: Final = "plan.json"
+RELATIONS: Final = "relations.json"
+REFUSAL: Final = "refusal"
+STATUS: Final = "status.json"
+_FILE_MODE: Final = 0o644
+_DIRECTORY_MODE: Final = 0o755
+_PIPE_MODE: Final = 0o600  # who can write to it can stop the unit
+_NEW: Final = ".new"
+_FILES: Final = frozenset(
+    f"{UNIT} {PLAN} {RELATIONS} {REFUSAL} {STATUS} control journal journal.1 errors".split()
+)
+_START_TIME: Final = 19  # of the fields after the name in /proc/PID/stat
+
+
+def boot_id() -> str:
+    """Changes whenever the machine starts."""
+    with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
+        return file.read().strip().replace("-", "")
+
+
+@functools.cache
+def start_id() -> str:
+    """Changes whenever the machine, or the container that stands for one, starts."""
+    try:
+        with open("/proc/1/stat", encoding="utf-8", errors="replace") as file:
+            began = file.read().rpartition(")")[2].split()[_START_TIME]
+    except OSError:  # hidden from all but root
+        began = ""
+    return f"{boot_id()}-{began}"
+
+
+def relations(directory: str) -> dict[str, Relations]:
+    """The relations of all loaded units that name others."""
+    found = {}
+    with contextlib.suppress(FileNotFoundError):
+        for name in sorted(os.listdir(directory)):
+            unit = UnitDirectory(directory, name)
+            text = unit.read(RELATIONS)
+            if text and unit.is_loaded():
+                found[name] = plan.relations(json.loads(text))
+    return found
+
+
+class UnitDirectory:
+    """The files of one unit. Without a directory the unit looks as if it had never run."""
+
+    def __init__(self, directory: str, name: str) -> None:
+        self.directory = directory
+        self.name = name
+        self.path = f"{directory}/{name}"
+        self.journal = f"{self.path}/journal"
+        self._control = f"{self.path}/control"
+
+    def other(self, name: str) -> UnitDirectory:
+        return UnitDirectory(self.directory, name)
+
+    @contextlib.contextmanager
+    def locked(self, *, create: bool = False) -> Iterator[None]:
+        """No other process begins or ends a run meanwhile. Raises FileNotFoundError for no unit."""
+        descriptor = self._lock(create)
+        try:
+            yield
+        finally:
+            os.close(descriptor)
+
+    def _lock(self, create: bool) -> int:
+        files = PosixFiles()
+        while True:
+            if create:
+                os.makedirs(self.path, _DIRECTORY_MODE, exist_ok=True)
+            try:
+                descriptor = files.hold(self.path)
+            except FileNotFoundError:
+                if create:  # removed since
+                    continue
+                raise
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            if not files.is_gone(self.path, descriptor):
+                return descriptor
+            os.close(descriptor)  # of a directory that was removed while this one waited
+
+    def write(self, name: str, text: str) -> None:
+        """Replace a file in one step."""
+        path = f"{self.path}/{name}"
+        descriptor = os.open(path + _NEW, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, _FILE_MODE)
+        with open(descriptor, "w", encoding="utf-8") as file:
+            file.write(text)
+        os.rename(path + _NEW, path)
+
+    def read(self, name: str) -> str | None:
+        """A file as it is now; None if there is none."""
+        try:
+            with open(f"{self.path}/{name}", encoding="utf-8") as file:
+                return file.read()
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+
+    def forget(self) -> None:
+        """Make the unit unknown; its directory is removed when it is at rest."""
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(f"{self.path}/{UNIT}")
+
+    def remove(self) -> None:
+        for name in os.listdir(self.path):
+            os.unlink(f"{self.path}/{name}")
+        os.rmdir(self.path)
+
+    def is_left_over(self) -> bool:
+        """Whether this is left of a unit: people may have other things beside units."""
+        try:
+            names = {name.removesuffix(_NEW) for name in os.listdir(self.path)}
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return PLAN in names and UNIT not in names and names <= _FILES
+
+    def is_loaded(self) -> bool:
+        return os.path.exists(f"{self.path}/{UNIT}")
+
+    def can_run(self) -> bool:
+        """Whether there is a plan; a unit that asks for the impossible has none."""
+        try:
+            return os.path.getsize(f"{self.path}/{PLAN}") > 0
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+
+    def refusal(self) -> str:
+        """Why it can never run here; empty if it can."""
+        return "" if self.can_run() else self.read(REFUSAL) or "it has no plan"
+
+    def is_planned(self) -> bool:
+        """Whether this release has translated the unit file, or refused it."""
+        if self.can_run():
+            return self.plan().format == plan.FORMAT
+        return self.read(REFUSAL) is not None
+
+    def plan(self) -> Plan:
+        """Raises FileNotFoundError if there is none."""
+        text = self.read(PLAN)
+        if not text:  # empty after a power cut
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), self.path)
+        return plan.from_json(text)
+
+    def status(self) -> Status:
+        """The status of the last run. A run that has lost its runner has failed."""
+        found = self.last_status()
+        if found.state in AT_REST or self.has_runner():
+            return found
+        again = self.last_status()  # the runner may have come to its end in between
+        if again != found:
+            return self.status()
+        return found._replace(state=State.FAILED, result=Result.LOST)
+
+    def last_status(self) -> Status:
+        """The last status that was written; one from before the last boot does not count."""
+        text = self.read(STATUS)
+        return status.from_json(text) if text and self.is_of_this_boot() else Status()
+
+    def is_of_this_boot(self) -> bool:
+        """Whether the unit has not run yet, or since the machine has started."""
+        text = self.read(STATUS)
+        return not text or start_id().startswith(status.from_json(text).boot_id)
+
+    def listen(self) -> int:
+        """Become the unit's runner; returns the pipe where commands arrive. Needs the lock.
+
+        It is always a new pipe: processes that watch the last runner must not take this one for it.
+        """
+        if os.path.exists(self._control):
+            os.unlink(self._control)
+        os.mkfifo(self._control, _PIPE_MODE)
+        return os.open(self._control, os.O_RDWR | os.O_NONBLOCK)
+
+    def watch(self) -> int | None:
+        """A descriptor that has an error as soon as the runner ends; None if there is none."""
+        try:
+            return os.open(self._control, os.O_WRONLY | os.O_NONBLOCK)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            if error.errno == errno.ENXIO:  # nobody reads it
+                return None
+            raise
+
+    def has_runner(self) -> bool:
+        descriptor = self.watch()
+        if descriptor is not None:
+            os.close(descriptor)
+        return descriptor is not None
+
+    def send(self, command: str, *names: str) -> bool:
+        """Give the runner a command; False if there is none. Needs the lock."""
+        descriptor = self.watch()
+        if descriptor is None:
+            return False
+        try:
+            os.write(descriptor, f"{' '.join((command, *names))}\n".encode())
+        finally:
+            os.close(descriptor)
+        return True

@@ -1,0 +1,253 @@
+"""The values of directives in unit files, read as systemd reads each kind.
+
+Times (`1min 30s`), sizes (`4G`), limits (`1024:4096`), capabilities (`~CAP_SYS_ADMIN`) and so on.
+An error names the directive, and says what was expected. `directives` lists the directives, and
+`service` knows what they mean. Pure.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Final, TypeVar
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process import commandline, directives, exitstatus
+from kvraft.layers.fleet.process.plan import Command, Exits
+from kvraft.layers.fleet.unitfile import UnitFile
+
+T = TypeVar("T")
+
+_BOOLEANS: Final = {
+    **dict.fromkeys(("1", "yes", "y", "true", "t", "on"), True),
+    **dict.fromkeys(("0", "no", "n", "false", "f", "off"), False),
+}
+_SIZE: Final = re.compile(r"([0-9]+)\s*([KMGTPE]?)B?")
+_INFINITE: Final = -1
+_UNITS_S: Final = {
+    "us usec µs μs": 1e-6,
+    "ms msec": 1e-3,
+    "s sec second seconds": 1.0,
+    "m min minute minutes": 60.0,
+    "h hr hour hours": 3600.0,
+    "d day days": 86400.0,
+    "w week weeks": 604800.0,
+    "M month months": 2629800.0,
+    "y year years": 31557600.0,
+}
+_SECONDS: Final = {"": 1.0} | {
+    word: seconds for words, seconds in _UNITS_S.items() for word in words.split()
+}
+_SPAN_PART: Final = re.compile(r"\s*([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([a-zMµμ]*)\s*")
+_CAPABILITIES: Final = (
+    "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE "
+    "NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO "
+    "SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME "
+    "SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG "
+    "WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE"
+).split()
+"""In the order of their numbers, without the `CAP_`."""
+ALL_CAPABILITIES: Final = frozenset(range(len(_CAPABILITIES)))
+
+
+class Values:
+    """The options of one unit."""
+
+    def __init__(self, file: UnitFile, specifiers: Mapping[str, str]) -> None:
+        self._specifiers = specifiers
+        self._found: dict[str, list[str]] = {}
+        for option in file.options:
+            if directives.is_known(option):
+                self._found.setdefault(option.name, []).append(option.value)
+
+    def all(self, name: str) -> list[str]:
+        """All values, of whatever section, as some have moved; an empty one takes back others."""
+        found = self.raw(name)
+        while "" in found:
+            found = found[found.index("") + 1 :]
+        return found
+
+    def raw(self, name: str) -> list[str]:
+        """All values as they stand, for what has a rule of its own for empty ones."""
+        return self._found.get(name, [])
+
+    def last_raw(self, name: str) -> str:
+        """The last value as it stands, "" for none."""
+        return (self.all(name) or [""])[-1]
+
+    def text(self, name: str) -> str:
+        """The last value, with its specifiers."""
+        return self.expanded(self.last_raw(name))
+
+    def expanded(self, text: str) -> str:
+        return commandline.expand(text, self._specifiers)
+
+    def parse(self, name: str, read: Callable[[str], T], value: str) -> T:
+        """Let `read` have a value. Raises BackendError."""
+        try:
+            return read(value)
+        except (ValueError, CallerError) as error:
+            raise BackendError(f"{name}={value}: {error}") from None
+
+    def parsed(self, name: str, read: Callable[[str], T], default: T) -> T:
+        value = self.last_raw(name)
+        return self.parse(name, read, value) if value else default
+
+    def yes(self, name: str, default: bool = False) -> bool:
+        return self.parsed(name, boolean, default)
+
+    def seconds(self, name: str, default: float | None) -> float | None:
+        """None for no limit."""
+        return self.parsed(name, timespan, default)
+
+    def mode(self, name: str, default: int) -> int:
+        """The bits of a file's mode."""
+        return self.parsed(name, _octal, default)
+
+    def choice(self, name: str, known: tuple[str, ...], default: str) -> str:
+        value = self.last_raw(name) or default
+        if value not in known:
+            raise BackendError(
+                f"{name}={value} needs systemd; without it there are {', '.join(known)}"
+            )
+        return value
+
+    def words(self, name: str) -> tuple[str, ...]:
+        """The words of all values, with their specifiers, each once."""
+        lists = [self.parse(name, commandline.split, value) for value in self.all(name)]
+        return tuple(dict.fromkeys(self.expanded(word) for words in lists for word in words))
+
+    def exits(self, name: str) -> Exits:
+        """Exit codes and signals, by name or number."""
+        codes, signals = [], []
+        for word in self.words(name):
+            if word.isdecimal() and int(word) <= exitstatus.MAX_CODE:
+                codes.append(int(word))
+            elif word in exitstatus.CODES:
+                codes.append(exitstatus.CODES[word])
+            else:
+                signals.append(self.parse(name, exitstatus.signal_number, word))
+        return Exits(tuple(codes), tuple(signals))
+
+    def limits(self) -> dict[str, tuple[int, int]]:
+        """The soft and the hard limit of `LimitNOFILE=` and the like, by `NOFILE`."""
+        return {
+            name: self.parse(f"Limit{name}", partial(_limit, read), value)
+            for name, read in _LIMITS.items()
+            if (value := self.last_raw(f"Limit{name}"))
+        }
+
+    def capabilities(self, name: str, default: frozenset[int]) -> frozenset[int]:
+        """Their numbers."""
+        found = self.raw(name)
+        return self.parse(name, lambda _: _capabilities(found, default), " ".join(found))
+
+    def commands(self, name: str) -> tuple[Command, ...]:
+        def parse(line: str) -> list[Command]:
+            return commandline.parse(line, self._specifiers)
+
+        lines = [self.parse(name, parse, value) for value in self.all(name)]
+        return tuple(command for commands in lines for command in commands)
+
+
+def boolean(text: str) -> bool:
+    """Raises ValueError."""
+    if text.lower() not in _BOOLEANS:
+        raise ValueError("neither yes nor no")
+    return _BOOLEANS[text.lower()]
+
+
+def size(text: str) -> int:
+    """A number of bytes such as `4G`. Raises ValueError."""
+    found = _SIZE.fullmatch(text)
+    if found is None:
+        raise ValueError("no number of bytes such as 512M")
+    return int(found[1]) << 10 * "_KMGTPE".index(found[2] or "_")
+
+
+def absolute(text: str) -> str:
+    """A path from `/` on. Raises ValueError."""
+    if not text.startswith("/"):
+        raise ValueError("no path from / on")
+    return text
+
+
+def _octal(text: str) -> int:
+    if not re.fullmatch(r"[0-7]{1,4}", text):
+        raise ValueError("no mode such as 0755")
+    return int(text, 8)
+
+
+def timespan(text: str) -> float | None:
+    """Seconds, None for no end. Raises ValueError."""
+    if text.strip() == "infinity":
+        return None
+    total_s, at = 0.0, 0
+    while part := _SPAN_PART.match(text, at):
+        if part[2] not in _SECONDS:
+            break
+        total_s += float(part[1]) * _SECONDS[part[2]]
+        at = part.end()
+    if not at or at < len(text):
+        raise ValueError(f"{text} is no span of time such as 1min 30s")
+    return total_s
+
+
+# --- limits and capabilities --------------------------------------------------------------------
+
+
+def _seconds(text: str) -> int:
+    seconds = timespan(text)
+    return _INFINITE if seconds is None else -(-int(seconds * 1e6) // 10**6)
+
+
+def _microseconds(text: str) -> int:
+    if text.isdecimal():
+        return int(text)
+    seconds = timespan(text)
+    return _INFINITE if seconds is None else int(seconds * 1e6)
+
+
+def _nice(text: str) -> int:
+    """A nice level with its sign, or the number that the kernel has for it."""
+    return 20 - int(text) if text[:1] in ("+", "-") else int(text)
+
+
+_LIMITS: Final[Mapping[str, Callable[[str], int]]] = {
+    "CPU": _seconds,
+    "RTTIME": _microseconds,
+    "NICE": _nice,
+    **dict.fromkeys(("NOFILE", "NPROC", "SIGPENDING", "RTPRIO"), int),
+    **dict.fromkeys(("FSIZE", "DATA", "STACK", "CORE", "RSS", "AS", "MEMLOCK", "MSGQUEUE"), size),
+}
+
+
+def _limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
+    """The soft and the hard limit; one number stands for both."""
+    soft, _, hard = text.partition(":")
+    found = [
+        _INFINITE if part.strip() == "infinity" else read(part.strip())
+        for part in (soft, hard or soft)
+    ]
+    return found[0], found[1]
+
+
+def _capabilities(values: Iterable[str], default: frozenset[int]) -> frozenset[int]:
+    """The first list counts as it stands, later ones are added; `~` takes away."""
+    found = default
+    for value in values:
+        named = frozenset(map(_capability, value.removeprefix("~").split()))
+        if not named or found == default:
+            found = ALL_CAPABILITIES - named if value.startswith("~") else named
+        else:
+            found = found - named if value.startswith("~") else found | named
+    return found
+
+
+def _capability(word: str) -> int:
+    name = word.upper().removeprefix("CAP_")
+    if name not in _CAPABILITIES:
+        raise ValueError(f"there is no capability {word}")
+    return _CAPABILITIES.index(name)

@@ -1,0 +1,194 @@
+"""The registry's keys and values, as every fleet writes them. Pure.
+
+    machines/<id>/object, machines/<id>/metadata/<key>    a machine; the first has a TTL
+    unit/<hash>                                           the content of a unit
+    job/<name>/object, target-state, target, job-state    a unit; the last has a TTL
+    state/<name>, states/<name>/<machine id>              its state; both have a TTL
+    lease/engine-leader, engine/version                   who plans
+    tail/<name>                                           ours: the last lines of a failed unit
+    registry/id, registry/replaces                        ours: see `origin`
+
+Readers take fields in any order and ignore those they do not know. Other values raise
+BadRecord, and no program may fail over it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet.model import Machine, UnitState
+from kvraft.layers.fleet.unitfile import UnitFile, parse
+
+PREFIX: Final = "/_coreos.com/fleet"
+ENGINE_VERSION: Final = 1
+_HASH_BYTES: Final = 20
+# Go writes these so that no browser takes JSON for a page; its readers take both.
+_ESCAPED: Final = str.maketrans(
+    {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
+)
+
+
+class BadRecord(CallerError):
+    """A value of the registry that is not what its key says."""
+
+
+class Keys:
+    """The keys below a prefix."""
+
+    def __init__(self, prefix: str = PREFIX) -> None:
+        self.root = "/" + prefix.strip("/")
+        self.lease = f"{self.root}/lease/engine-leader"
+        self.engine_version = f"{self.root}/engine/version"
+        self.registry = f"{self.root}/registry/id"
+        self.replaces = f"{self.root}/registry/replaces"
+
+    def machine(self, machine: str) -> str:
+        return f"{self.root}/machines/{machine}/object"
+
+    def metadata(self, machine: str, name: str) -> str:
+        """One piece of metadata that was set while the machine ran."""
+        return f"{self.root}/machines/{machine}/metadata/{name}"
+
+    def content(self, file_hash: str) -> str:
+        return f"{self.root}/unit/{file_hash}"
+
+    def job(self, unit: str, part: str = "") -> str:
+        """A unit, or one part of it: `object`, `target-state`, `target`, `job-state`."""
+        return f"{self.root}/job/{unit}" + (f"/{part}" if part else "")
+
+    def state(self, unit: str, machine: str) -> str:
+        return f"{self.root}/states/{unit}/{machine}"
+
+    def last_state(self, unit: str) -> str:
+        """The same for old readers, which know one machine for each unit."""
+        return f"{self.root}/state/{unit}"
+
+    def tail(self, unit: str) -> str:
+        """The last lines that a unit had put out when it failed."""
+        return f"{self.root}/tail/{unit}"
+
+
+def write_json(value: Mapping[str, object]) -> str:
+    """An object as Go writes it: without blanks, the fields in their order."""
+    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return text.translate(_ESCAPED)
+
+
+def write_machine(machine: Machine) -> str:
+    """The value of a machine's key; `API` is ours, and not there if there is none."""
+    api = {"API": machine.api_url} if machine.api_url else {}
+    return write_json(
+        {
+            "ID": machine.id,
+            "PublicIP": machine.public_ip,
+            "Metadata": dict(machine.metadata),
+            "Capabilities": dict(machine.capabilities),
+            "Version": machine.version,
+            **api,
+        }
+    )
+
+
+def read_machine(text: str) -> Machine:
+    """A machine without what was changed about its metadata later."""
+    fields = _object(text)
+    return Machine(
+        _text(fields, "ID"),
+        _text(fields, "PublicIP"),
+        {key: value for key, value in _fields(fields, "Metadata") if isinstance(value, str)},
+        {key: value for key, value in _fields(fields, "Capabilities") if isinstance(value, bool)},
+        _text(fields, "Version"),
+        _text(fields, "API"),
+    )
+
+
+def write_job(name: str, file_hash: str) -> str:
+    return write_json({"Name": name, "UnitHash": list(bytes.fromhex(file_hash))})
+
+
+def read_job(text: str) -> str:
+    numbers = _object(text).get("UnitHash")
+    try:
+        found = bytes(numbers) if isinstance(numbers, list) else b""
+    except (TypeError, ValueError):
+        found = b""
+    if len(found) != _HASH_BYTES:
+        raise BadRecord("its UnitHash is no list of 20 bytes")
+    return found.hex()
+
+
+def write_content(file: UnitFile) -> str:
+    return write_json({"Raw": file.text})
+
+
+def read_content(text: str) -> UnitFile:
+    """The content of a unit. Raises UnitFileError, too."""
+    return parse(_text(_object(text), "Raw"))
+
+
+def write_state(state: UnitState) -> str:
+    machine = {
+        "ID": state.machine,
+        "PublicIP": "",
+        "Metadata": None,
+        "Capabilities": None,
+        "Version": "",
+    }
+    return write_json(
+        {
+            "loadState": state.load,
+            "activeState": state.active,
+            "subState": state.sub,
+            "machineState": machine,
+            "unitHash": state.hash,
+        }
+    )
+
+
+def read_state(unit: str, text: str) -> UnitState:
+    """Raises BadRecord for a state that names no machine."""
+    fields = _object(text)
+    machine = fields.get("machineState")
+    machine_id = _text(machine, "ID") if isinstance(machine, dict) else ""
+    if not machine_id:
+        raise BadRecord("it names no machine")
+    names = ("loadState", "activeState", "subState", "unitHash")
+    load, active, sub, file_hash = (_text(fields, name) for name in names)
+    return UnitState(unit, machine_id, load, active, sub, file_hash)
+
+
+def write_lease(machine: str) -> str:
+    return write_json({"MachineID": machine, "Version": ENGINE_VERSION})
+
+
+def read_lease(text: str) -> tuple[str, int]:
+    """The holder of the lease, and its engine's version; very old engines wrote their id alone."""
+    try:
+        fields = _object(text)
+    except BadRecord:
+        return text, 0
+    version = fields.get("Version")
+    return _text(fields, "MachineID"), version if isinstance(version, int) else 0
+
+
+def _object(text: str) -> dict[str, Any]:
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        value = None
+    if not isinstance(value, dict):
+        raise BadRecord("it is no JSON object")
+    return value
+
+
+def _text(fields: Mapping[str, Any], name: str) -> str:
+    value = fields.get(name)
+    return value if isinstance(value, str) else ""
+
+
+def _fields(fields: Mapping[str, Any], name: str) -> list[tuple[str, Any]]:
+    value = fields.get(name)
+    return list(value.items()) if isinstance(value, dict) else []

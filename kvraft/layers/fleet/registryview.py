@@ -1,0 +1,196 @@
+"""The registry as a live picture: changes of its keys in, the fleet out.
+
+    view = RegistryView(keys)
+    async with store.watch(keys.root, recursive=True, initial=True) as changes:
+        async for change in changes:
+            view.take(change)
+            plan(view.fleet())
+
+Pure. Work is done for what has changed only. What is no record is skipped, with the reason in
+`skipped`. Invariant: `fleet()` depends on the keys as they are now, not on how they came to be.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Final
+
+from kvraft.client.model import Resync, WatchEvent
+from kvraft.client.tree import REMOVING, Tree, is_within
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import records, requirements
+from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.unitfile import UnitFile
+
+_DELETING: Final = REMOVING - {"expire"}
+
+
+class RegistryView:
+    """Units, machines and states as the registry has them."""
+
+    def __init__(self, keys: records.Keys) -> None:
+        self._keys = keys
+        self._tree = Tree(keys.root)
+        self._units: dict[str, Unit] = {}
+        self._machines: dict[str, Machine] = {}
+        self._states: dict[tuple[str, str], UnitState] = {}
+        self._files: dict[str, UnitFile] = {}  # hash -> content
+        self._users: dict[str, set[str]] = defaultdict(set)  # hash -> units with this content
+        self._hashes: dict[str, str] = {}  # unit -> hash
+        self._damaged: set[str] = set()  # units that are there, and cannot be read
+        self._metadata: dict[str, dict[str, str]] = defaultdict(dict)  # set later, by machine
+        self.departed: set[str] = set()
+        """Machines that have deleted their own key, rather than fallen silent."""
+        self._void_index = 0  # the registry was emptied or set back then: its id counts no more
+        self.skipped: dict[str, str] = {}
+        """Keys that hold no record, with the reason."""
+
+    @property
+    def index(self) -> int:
+        """The store's index up to which changes have been taken."""
+        return self._tree.index
+
+    def fleet(self) -> Fleet:
+        """The fleet as it is now; later changes do not reach what was returned.
+
+        The states that a machine has reported count only while it is there: its own key expires
+        soon after it is gone, but those keys live much longer.
+        """
+        lease = self._value(self._keys.lease)
+        leader = "" if lease is None else records.read_lease(lease)[0]
+        registry = self._tree.files.get(self._keys.registry)
+        known = registry is not None and registry.modified_index > self._void_index
+        return Fleet(
+            self._units.copy(),
+            self._machines.copy(),
+            {key: state for key, state in self._states.items() if key[1] in self._machines},
+            leader,
+            (registry.value or "") if registry is not None and known else "",
+            self._value(self._keys.replaces) or "",
+            frozenset(self._damaged),
+        )
+
+    def unused(self) -> frozenset[tuple[str, int]]:
+        """Contents that no unit has, each with its version."""
+        keys = {file_hash: self._keys.content(file_hash) for file_hash in self._files}
+        return frozenset(
+            (file_hash, self._tree.files[key].modified_index)
+            for file_hash, key in keys.items()
+            if not self._users.get(file_hash)
+        )
+
+    def take(self, change: WatchEvent | Resync) -> set[str]:
+        """Take a change; returns the top directories in which something is different now.
+
+        Most changes only refresh a value, which makes no difference.
+        """
+        if self._is_reset(change):
+            self._void_index = change.index
+        before = self._tree.files.get(change.key) if isinstance(change, WatchEvent) else None
+        machines: set[str] = set()
+        units: set[str] = set()
+        touched: set[str] = set()
+        for key in self._tree.take(change):
+            if before is not None and before.value == self._value(key):
+                break
+            top, _, rest = key[len(self._keys.root) + 1 :].partition("/")
+            name, _, part = rest.partition("/")
+            touched.add(top)
+            if top == "unit":
+                self._read(key, self._take_content, name)
+                units |= self._users.get(name, set())
+            elif top == "job":
+                units.add(name)
+            elif top == "machines":
+                self._take_metadata(key, name, part)
+                machines.add(name)
+            elif top == "states":
+                self._states.pop((name, part), None)
+                self._read(key, self._take_state, name, part)
+        for name in units:
+            self._take_unit(name)
+        for name in machines:
+            was_there = name in self._machines
+            self._machines.pop(name, None)
+            self._read(self._keys.machine(name), self._add_machine, name)
+            if name in self._machines:
+                self.departed.discard(name)
+            elif was_there and isinstance(change, WatchEvent) and change.action in _DELETING:
+                self.departed.add(name)
+        return touched
+
+    def _is_reset(self, change: WatchEvent | Resync) -> bool:
+        """Whether the registry was emptied or set back, rather than units destroyed one by one."""
+        if isinstance(change, Resync):
+            return change.index < self._tree.index
+        return change.action in REMOVING and is_within(f"{self._keys.root}/job", change.key)
+
+    def _read(self, key: str, take: Callable[..., None], *names: str) -> None:
+        self.skipped.pop(key, None)
+        try:
+            take(key, *names)
+        except CallerError as error:
+            self.skipped[key] = str(error)
+
+    def _value(self, key: str) -> str | None:
+        node = self._tree.files.get(key)
+        return None if node is None else node.value
+
+    def _take_content(self, key: str, file_hash: str) -> None:
+        self._files.pop(file_hash, None)
+        if (text := self._value(key)) is not None:
+            self._files[file_hash] = records.read_content(text)
+
+    def _take_state(self, key: str, unit: str, machine: str) -> None:
+        if (text := self._value(key)) is not None:
+            self._states[unit, machine] = records.read_state(unit, text)._replace(machine=machine)
+
+    def _take_metadata(self, key: str, machine: str, part: str) -> None:
+        directory, _, name = part.partition("/")
+        if directory != "metadata" or not name:
+            return
+        if (value := self._value(key)) is None:
+            self._metadata[machine].pop(name, None)
+        else:
+            self._metadata[machine][name] = value
+
+    def _add_machine(self, key: str, name: str) -> None:
+        if (text := self._value(key)) is None:
+            return  # its TTL has ended; what was set later stays for when it is back
+        found = records.read_machine(text)
+        metadata = {**found.metadata, **self._metadata.get(name, {})}
+        self._machines[name] = Machine(
+            name,
+            found.public_ip,
+            {key: value for key, value in metadata.items() if value},
+            found.capabilities,
+            found.version,
+            found.api_url,
+        )
+
+    def _take_unit(self, name: str) -> None:
+        self._units.pop(name, None)
+        if (before := self._hashes.pop(name, None)) is not None:
+            self._users[before].discard(name)
+        key = self._keys.job(name, "object")
+        self._read(key, self._add_unit, name)
+        (self._damaged.add if key in self.skipped else self._damaged.discard)(name)
+
+    def _add_unit(self, key: str, name: str) -> None:
+        if (text := self._value(key)) is None:
+            return  # left over from a destroyed unit
+        file_hash = self._hashes[name] = records.read_job(text)
+        self._users[file_hash].add(name)
+        file = self._files.get(file_hash)
+        if file is None:
+            raise records.BadRecord(f"its content, unit/{file_hash}, is missing or damaged")
+        wanted = self._value(self._keys.job(name, "target-state"))
+        self._units[name] = Unit(
+            name,
+            file,
+            requirements.read(file, name),
+            Wanted.INACTIVE if wanted is None else WANTED.get(wanted),
+            self._value(self._keys.job(name, "target")) or "",
+            self._value(self._keys.job(name, "job-state")) or "",
+        )

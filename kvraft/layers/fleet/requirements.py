@@ -1,0 +1,153 @@
+"""What a unit asks of the machine that runs it: the section `[X-Fleet]`.
+
+Pure. Old spellings of an option count like the new one. `%n`, `%N`, `%p` and `%i` in a value stand
+for the unit's own name; all that stands outside this section is left to systemd.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.go.globs import PatternError, translate
+from kvraft.lib.go.quoting import quote
+
+SECTION: Final = "X-Fleet"
+_SPELLINGS: Final = {
+    "MachineID": ("MachineID", "X-ConditionMachineID", "X-ConditionMachineBootID"),
+    "MachineOf": ("MachineOf", "X-ConditionMachineOf"),
+    "MachineMetadata": ("MachineMetadata", "X-ConditionMachineMetadata"),
+    "Conflicts": ("Conflicts", "X-Conflicts"),
+    "Avoid": ("Avoid",),
+    "Replaces": ("Replaces",),
+    "Global": ("Global",),
+}
+KNOWN: Final = frozenset(spelling for all_of in _SPELLINGS.values() for spelling in all_of)
+TRUE: Final = frozenset(("true", "yes", "1", "on", "t"))
+_SPECIFIER: Final = re.compile("%[nNpi]")
+_WORD: Final = re.compile(r'(?:[^" ]|"[^"]*(?:"|$))+')
+
+
+class RequirementsError(CallerError):
+    """No machine could ever satisfy these; says why in the words of fleet."""
+
+
+@dataclass(frozen=True)
+class Glob:
+    """A pattern of unit names; an incomplete one fits nothing."""
+
+    pattern: str
+
+    def fits(self, name: str) -> bool:
+        return self._compiled.fullmatch(name) is not None
+
+    @cached_property
+    def _compiled(self) -> re.Pattern[str]:
+        try:
+            return translate(self.pattern)
+        except PatternError:
+            return re.compile("(?!)")
+
+
+@dataclass(frozen=True, slots=True)
+class Requirements:
+    """The requirements of one unit. Without the section all are empty."""
+
+    machine_id: str = ""  # whole, or its first eight characters
+    peers: tuple[str, ...] = ()  # units that have to be on the same machine
+    metadata: Mapping[str, frozenset[str]] = field(default_factory=dict)  # key -> one of these
+    conflicts: tuple[Glob, ...] = ()
+    avoids: tuple[Glob, ...] = ()  # conflicts that yield where there is no other machine; ours
+    replaces: tuple[Glob, ...] = ()
+    everywhere: bool = False  # `Global`: a copy on each machine that suits
+
+
+def read(file: UnitFile, name: str = "") -> Requirements:
+    """The requirements of a unit; without its name `%i` and the like stay as they are."""
+    found: dict[str, list[str]] = {}
+    for meaning, spellings in _SPELLINGS.items():
+        lines = [line for each in spellings for line in file.values(SECTION, each)]
+        values = (value for line in lines for value in _values(line))
+        found[meaning] = [expand(value, name) if name else value for value in values]
+    metadata: dict[str, set[str]] = {}
+    for pair in found["MachineMetadata"]:
+        key, _, value = pair.partition("=")
+        if key and value and "=" not in value:
+            metadata.setdefault(key, set()).add(value)
+    return Requirements(
+        machine_id=next(iter(found["MachineID"]), ""),
+        peers=tuple(dict.fromkeys(found["MachineOf"])),
+        metadata={key: frozenset(values) for key, values in metadata.items()},
+        conflicts=_globs(found["Conflicts"]),
+        avoids=_globs(found["Avoid"]),
+        replaces=_globs(found["Replaces"]),
+        everywhere=bool(found["Global"]) and found["Global"][-1].lower() in TRUE,
+    )
+
+
+def check(file: UnitFile) -> None:
+    """Raises RequirementsError for what contradicts itself."""
+    needs = read(file)
+    for peer in needs.peers:
+        for what, globs in (("conflict", needs.conflicts), ("replace", needs.replaces)):
+            for glob in globs:
+                if glob.fits(peer):
+                    raise RequirementsError(
+                        f"unresolvable requirements: peer {quote(peer)} "
+                        f"matches {what} {quote(glob.pattern)}"
+                    )
+    given = {
+        "MachineID": bool(needs.machine_id),
+        "Global": needs.everywhere,
+        "Peers": bool(needs.peers),
+        "Conflicts": bool(needs.conflicts),
+        "Replaces": bool(needs.replaces),
+    }
+    for one, other in _EXCLUSIVE:
+        if given[one] and given[other]:
+            raise RequirementsError(f"{one} cannot be used with {other}")
+
+
+_EXCLUSIVE: Final = (
+    ("MachineID", "Peers"),
+    ("MachineID", "Conflicts"),
+    ("MachineID", "Global"),
+    ("MachineID", "Replaces"),
+    ("Global", "Peers"),
+    ("Global", "Replaces"),
+    ("Conflicts", "Replaces"),
+)
+
+
+def unknown_options(file: UnitFile) -> list[str]:
+    """Unknown names in the section, most likely misspelt."""
+    given = (option.name for option in file.options if option.section == SECTION)
+    return [name for name in dict.fromkeys(given) if name not in KNOWN]
+
+
+def _values(line: str) -> list[str]:
+    """One value, or several if the line begins and ends with a quotation mark."""
+    if len(line) < 2 or not (line.startswith('"') and line.endswith('"')):
+        return [line] if line else []
+    words = (word.replace('"', "") for word in _WORD.findall(line))
+    return [word for word in words if word]
+
+
+def expand(value: str, name: str) -> str:
+    """A value with the name of its unit in place of `%i` and the like."""
+    if "%" not in value:
+        return value
+    own = names.split(name)
+    meanings = {"%n": own.full, "%N": own.stem, "%p": own.prefix, "%i": own.instance or ""}
+    return _SPECIFIER.sub(lambda found: meanings[found[0]], value)
+
+
+def _globs(values: list[str]) -> tuple[Glob, ...]:
+    words = dict.fromkeys(word for value in values for word in value.split())
+    return tuple(Glob(word) for word in words)

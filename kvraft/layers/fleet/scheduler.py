@@ -1,0 +1,304 @@
+"""Plans what an engine has to change, so that every unit runs where it can.
+
+    for task in plan(fleet):
+        ...  # Unschedule("web.service", "a1b2", "needs role=web"), Schedule("web.service", ...)
+
+A unit keeps its machine as long as it can run there. Otherwise it goes to the machine with the
+fewest units that can take it, and those that have to be with it follow in the same plan. If no
+machine can take it, it waits. A unit whose machine is gone keeps that machine as long as no other
+one can take it: if the machine comes back, the unit has never stopped.
+
+Pure. Invariants: the same fleet gives the same plan; after a plan was carried out there is nothing
+left to plan, but for the next unit of a machine that is being emptied; no unit moves without a
+reason.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
+from dataclasses import replace
+from itertools import chain
+from types import MappingProxyType
+from typing import NamedTuple, TypeVar
+
+from kvraft.layers.fleet.constraints import DRAIN, Board, reachable
+from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, Wanted
+
+H = TypeVar("H", bound=Hashable)
+
+
+class Schedule(NamedTuple):
+    """Give a unit, which has no machine, to one."""
+
+    unit: str
+    machine: str
+    reason: str
+
+
+class Unschedule(NamedTuple):
+    """Take a unit from its machine."""
+
+    unit: str
+    machine: str
+    reason: str
+
+
+class Move(NamedTuple):
+    """A unit that is to change its machine. Those that have to be with it will follow."""
+
+    unit: str
+    source: str
+    target: str
+
+
+def plan(
+    fleet: Fleet,
+    *,
+    absent: Set[str] = frozenset(),
+    given_up: Set[str] = frozenset(),
+    homes: Mapping[str, str] = MappingProxyType({}),
+    weighted: bool = False,
+) -> list[Schedule | Unschedule]:
+    """The tasks, by unit.
+
+    Units on machines that are `absent` stay there for now. A machine that is being emptied waits
+    for units that are `starting` elsewhere, but for those that are `given_up`. Units that run
+    already, see `orphans`, best go to their `homes`.
+    """
+    planner = _Planner(fleet, absent, weighted, homes)
+    planner.settle()
+    if not planner.tasks() and starting(fleet) <= given_up:
+        planner.empty_machines()
+    return planner.tasks()
+
+
+def orphans(fleet: Fleet) -> dict[str, str]:
+    """Units that run on a machine though the registry has lost them.
+
+    When people submit them again, they need not be moved.
+    """
+    return {
+        unit: machine
+        for (unit, machine), state in fleet.states.items()
+        if unit not in fleet.units and machine in fleet.machines and state.active == "active"
+    }
+
+
+def starting(fleet: Fleet) -> set[str]:
+    """Units that their machine has not yet brought to the wanted state.
+
+    Some never get there, as no machine can run what they say.
+    """
+    return {unit.name for unit in fleet.units.values() if _is_starting(fleet, unit)}
+
+
+class Patience:
+    """Finds what has lasted for a given time, such as the start of a unit."""
+
+    def __init__(self, limit_s: float) -> None:
+        self._limit_s = limit_s
+        self._since: dict[Hashable, float] = {}
+
+    def exceeded(self, names: Collection[H], now_s: float) -> Set[H]:
+        """The names that every call has been given for that long."""
+        self._since = {name: self._since.get(name, now_s) for name in names}
+        return frozenset(name for name in names if now_s - self._since[name] >= self._limit_s)
+
+
+def _is_starting(fleet: Fleet, unit: Unit) -> bool:
+    machine = fleet.machines.get(unit.target)
+    if machine is None or machine.is_leaving or DRAIN in machine.metadata:
+        return False
+    if unit.wanted in (None, Wanted.INACTIVE):
+        return False
+    state = fleet.states.get((unit.name, unit.target))
+    if state is None or fleet.reached(unit) not in (None, unit.wanted):
+        return True
+    return state.active == "activating" and state.sub != "auto-restart"
+
+
+def rebalance(fleet: Fleet, max_moves: int, *, weighted: bool = False) -> list[Move]:
+    """Moves that even out the loads of machines, in order."""
+    return _Planner(fleet, frozenset(), weighted).even_out(max_moves)
+
+
+class _Planner:
+    """Moves units on a board until all are where they can be."""
+
+    def __init__(
+        self,
+        fleet: Fleet,
+        absent: Set[str],
+        weighted: bool,
+        homes: Mapping[str, str] = MappingProxyType({}),
+    ) -> None:
+        self._fleet = fleet
+        self._homes = homes
+        self._absent = absent
+        self._machines = {
+            name: machine
+            for name, machine in fleet.machines.items()
+            if name not in absent and not machine.is_leaving
+        }
+        self._board = Board(fleet.units.values(), self._machines, weighted=weighted)
+        self._units = {
+            name: unit
+            for name, unit in sorted(fleet.units.items())
+            if unit.wanted in (Wanted.LOADED, Wanted.LAUNCHED) and not unit.needs.everywhere
+        }
+        self._waiting: dict[str, Unit] = {}  # those that have no place on the board
+        self._reasons: dict[str, str] = {}
+
+    def settle(self) -> None:
+        """Find a machine for all units that have none, or cannot stay.
+
+        A unit comes beside the one that it replaces; only then the other one cannot stay.
+        """
+        while self._take_off():
+            self._board.fill_up()
+            self._place(self._waiting)
+
+    def tasks(self) -> list[Schedule | Unschedule]:
+        """The difference between the board and the fleet."""
+        found: list[Schedule | Unschedule] = [
+            Unschedule(name, unit.target, "is to be inactive")
+            for name, unit in self._fleet.units.items()
+            if unit.wanted is Wanted.INACTIVE and unit.target
+        ]
+        for name, unit in self._units.items():
+            place = self._board.machine_of.get(name, "")
+            if place == unit.target or (not place and unit.target not in self._machines):
+                continue
+            if unit.target:
+                found.append(Unschedule(name, unit.target, self._reasons[name]))
+            if place:
+                found.append(Schedule(name, place, self._reasons[name]))
+        return sorted(found, key=lambda task: task.unit)
+
+    def _take_off(self) -> bool:
+        """Take units that cannot stay from the board, with those that have to be with them.
+
+        Returns whether there were any. A unit that had no place because of a rival comes back if
+        the rival has left.
+        """
+        before = len(self._waiting)
+        pending = [*reversed(self._units)]
+        while pending:
+            name = pending.pop()
+            unit = self._units.get(name)
+            if unit is None or name in self._waiting:
+                continue
+            place = self._board.machine_of.get(name, unit.target)
+            if reason := self._reason_to_leave(unit, place):
+                self._reasons.setdefault(name, reason)
+                self._board.remove(name)
+                self._waiting[name] = unit
+                pending += self._board.followers_of(name)
+            else:
+                self._board.put(name, place)
+        return len(self._waiting) > before
+
+    def _reason_to_leave(self, unit: Unit, place: str) -> str:
+        if not place:
+            return f"is to be {unit.wanted}"
+        if place in self._absent or self._is_ending(unit, place):
+            return ""
+        if place not in self._machines:
+            leaving = place in self._fleet.machines
+            return f"{place[:SHORT_ID]} {'leaves the fleet' if leaving else 'is gone'}"
+        return self._board.objection(unit, place)
+
+    def _is_ending(self, unit: Unit, place: str) -> bool:
+        """Whether a unit has not ended yet on a machine that leaves the fleet."""
+        machine = self._fleet.machines.get(place)
+        return (
+            machine is not None and machine.is_leaving and (unit.name, place) in self._fleet.states
+        )
+
+    def _place(self, waiting: dict[str, Unit]) -> None:
+        """Give machines to units, as far as there are any; followers come after their leader."""
+        pending = sorted(waiting, reverse=True)
+        while pending:
+            name = pending.pop()
+            if name in waiting and (place := self._best_place(waiting[name])):
+                self._board.put(name, place)
+                del waiting[name]
+                pending += reversed(self._board.followers_of(name))
+
+    def _best_place(self, unit: Unit) -> str:
+        home = self._homes.get(unit.name, "")
+        if home in self._machines and not self._board.objection(unit, home):
+            return home
+        return self._board.best_place(unit)
+
+    def empty_machines(self) -> None:
+        """Let one unit leave a machine that is being emptied, with those that have to be with it.
+
+        The next follows when this one runs elsewhere.
+        """
+        for name in self._units:
+            place = self._board.machine_of.get(name, "")
+            machine = self._machines.get(place)
+            if machine is None or DRAIN not in machine.metadata:
+                continue
+            group = self._together(name)
+            if self._move(group):
+                self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID]} is being emptied")
+                return
+
+    def even_out(self, max_moves: int) -> list[Move]:
+        """Move units from the fullest machine until none can go to an emptier one."""
+        groups: dict[str, list[list[str]]] = defaultdict(list)
+        for name in reversed(self._units):
+            place = self._board.machine_of.get(name)
+            if place in self._machines and self._leads(name, group := self._together(name)):
+                groups[place].append(group)
+        for each in groups.values():
+            each.sort(key=len, reverse=True)  # the last ones go first: single units
+        moves: list[Move] = []
+        while groups and len(moves) < max_moves:
+            source = max(groups, key=lambda name: (self._board.load(name), name))
+            if not groups[source]:
+                del groups[source]
+                continue
+            name, *others = groups[source].pop()
+            if self._move([name, *others], self._board.load(source)):
+                moves.append(Move(name, source, self._board.machine_of[name]))
+        return moves
+
+    def _leads(self, name: str, group: list[str]) -> bool:
+        """Whether all others of a group follow a unit when it moves."""
+        return all(
+            set(self._board.units[each].needs.peers).isdisjoint(group) == (each == name)
+            for each in group
+        )
+
+    def _together(self, name: str) -> list[str]:
+        """A unit, and those on its machine that can only leave together with it."""
+        board = self._board
+        place = board.machine_of.get(name)
+
+        def neighbours(each: str) -> Iterable[str]:
+            others = chain(board.followers_of(each), board.units[each].needs.peers)
+            return [other for other in others if board.machine_of.get(other) == place]
+
+        return [name, *sorted(reachable(name, neighbours) - {name})]
+
+    def _move(self, group: Sequence[str], below: float = float("inf")) -> bool:
+        """Move units together to another machine with less than this load; whether there is one."""
+        start = self._board.machine_of[group[0]]
+        if not self._units.keys() >= set(group):
+            return False  # one of them is to be left alone
+        for name in group:
+            self._board.remove(name)
+        # Without a target they are new everywhere: no machine takes them that is being emptied.
+        waiting = {name: replace(self._units[name], target="") for name in group}
+        self._place(waiting)
+        place = self._board.machine_of.get(group[0], start)
+        if not waiting and place != start and self._board.load(place) < below:
+            return True
+        for name in group:
+            self._board.remove(name)
+            self._board.put(name, start)
+        return False

@@ -1,0 +1,302 @@
+"""The settings of `kvraft-fleetd`: fleet.conf, `FLEET_*` variables, and flags of the same names.
+
+A flag counts before its variable, that before the file, the file before the default. Pure: words,
+variables and the file's text in, settings or an exit out. What the original ignores in a file is
+ignored here as well, but said: unknown options, invalid numbers, and all that is in a section.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final, NamedTuple
+
+from kvraft import __version__
+from kvraft.client.from_settings import StoreAccess
+from kvraft.layers.fleet import limits
+from kvraft.layers.fleet.backend import BackendKind
+from kvraft.lib.go.durations import parse_seconds, read_duration
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.program.flags import (
+    Exit,
+    Flag,
+    FlagSet,
+    FlagSyntaxError,
+    FlagValueError,
+    HelpWanted,
+    flags_of,
+    read_choice,
+    read_text,
+)
+from kvraft.lib.program.logs import LogLine
+
+PREFIX: Final = "FLEET"
+DEFAULT_FILE: Final = "/etc/fleet/fleet.conf"
+
+USAGE: Final = """\
+Usage: kvraft-fleetd [OPTION]...
+Runs the units that a fleet gives to this machine, and takes part in giving them out.
+
+  -config FILE     settings, one name=value a line (default /etc/fleet/fleet.conf, if it is there)
+  -version, -help
+
+Settings, in the file as etcd_servers=..., as a variable FLEET_ETCD_SERVERS, or as a flag:
+  -etcd-servers URLS             where the store is, comma separated
+                                 (default http://127.0.0.1:2379,http://127.0.0.1:4001)
+  -etcd-cafile, -etcd-certfile, -etcd-keyfile FILE    for https
+  -etcd-username, -etcd-password TEXT                 if the store wants them
+  -etcd-key-prefix KEY           the fleet's keys (default /_coreos.com/fleet/)
+  -etcd-request-timeout SECONDS  for one server to answer (default 1.0)
+  -agent-ttl TIME                how long a silent machine counts as alive (default 30s)
+  -engine-reconcile-interval SECONDS    how often the fleet is looked at (default 2.0)
+  -metadata TEXT                 what this machine is, such as role=web,disk=ssd
+  -public-ip ADDRESS             what people and other machines reach it by
+  -units-directory DIR           where units are kept (default /run/fleet/units/)
+  -systemd-user                  run units in the session of this user
+  -disable-engine                run units, but never give them out
+  -token-limit NUMBER            units on one page of the API (default 100)
+  -verbosity LEVEL               from 1 on: log details
+Not in fleet:
+  -unit-backend KIND             systemd, process (without systemd), or auto (default)
+  -present-units NAMES           with -unit-backend process: what units may depend on beside each
+                                 other, such as postgresql.service,*.timer
+  -machine-id ID                 instead of that in /etc/machine-id
+  -api-listen ADDRESS            serve the API on unix:///PATH or http://HOST:PORT
+  -move-after TIME               how long a machine may be silent before its units move
+  -max-lost PERCENT              move nothing if more of the machines vanish at once
+  -weighted                      give a machine with metadata weight=2 twice the units
+  -log-tail LINES                keep the last lines of a unit that fails in the store for an hour
+"""
+
+_OBSOLETE: Final = ("disable-watches", "enable-grpc", "verify-units", "authorized-keys-file")
+"""Settings of the original that mean nothing here."""
+_ALL_PERCENT: Final = 100
+# A file with a bad number in one of these has always worked.
+_FORGIVING: Final = frozenset(
+    ("verbosity", "token-limit", "etcd-request-timeout", "engine-reconcile-interval")
+)
+
+
+class FleetSettings(NamedTuple):
+    """The flags, by their names; `machine_id` and `public_ip` are empty if it is to find out."""
+
+    lines: tuple[LogLine, ...]
+    """What the log should say about the settings."""
+    config: str = ""
+    version: bool = False
+    etcd_servers: tuple[str, ...] = ("http://127.0.0.1:2379", "http://127.0.0.1:4001")
+    etcd_cafile: str = ""
+    etcd_certfile: str = ""
+    etcd_keyfile: str = ""
+    etcd_username: str = ""
+    etcd_password: str = ""
+    etcd_key_prefix: str = "/_coreos.com/fleet/"
+    etcd_request_timeout: float = 1.0
+    agent_ttl: str = "30s"
+    engine_reconcile_interval: float = 2.0
+    metadata: Mapping[str, str] = MappingProxyType({})
+    public_ip: str = ""
+    units_directory: str = "/run/fleet/units/"
+    systemd_user: bool = False
+    disable_engine: bool = False
+    token_limit: int = 100
+    verbosity: int = 0
+    unit_backend: BackendKind = BackendKind.AUTO
+    present_units: tuple[str, ...] = ()
+    machine_id: str = ""
+    api_listen: str = ""
+    move_after: float = 0.0
+    max_lost: int = _ALL_PERCENT
+    weighted: bool = False
+    log_tail: int = 0
+
+    @property
+    def ttl(self) -> int:
+        """The seconds of `agent_ttl`."""
+        return int(read_duration(self.agent_ttl))
+
+    @property
+    def access(self) -> StoreAccess:
+        return StoreAccess(
+            self.etcd_servers,
+            ca_file=self.etcd_cafile,
+            cert_file=self.etcd_certfile,
+            key_file=self.etcd_keyfile,
+            username=self.etcd_username,
+            password=self.etcd_password,
+            attempt_timeout_s=self.etcd_request_timeout,
+        )
+
+
+def parse(
+    argv: Sequence[str], environ: Mapping[str, str], load: Callable[[str], bytes]
+) -> FleetSettings | Exit:
+    """Read the settings; `load` reads a file, or raises OSError."""
+    flags = FlagSet(_known_flags())
+    try:
+        left = flags.parse(argv)
+        if flags.boolean("version") or left == ["version"]:
+            return Exit(0, f"kvraft-fleetd {__version__}\n", on_stdout=True)
+        if left:
+            advice = "fleetd takes no arguments. Did you mean to invoke fleetctl instead?"
+            return Exit(1, f"{advice}\n{USAGE}")
+        flags.read_environment(environ, PREFIX)
+        _read_file(flags, load)
+        lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
+        return _checked(FleetSettings(**flags.fields(FleetSettings._fields, lines=lines)))
+    except HelpWanted:
+        return Exit(0, USAGE, on_stdout=True)
+    except FlagSyntaxError as error:
+        return Exit(1, f"{error}\n{USAGE}")
+    except FlagValueError as error:
+        return Exit(1, f"{error}\n")
+
+
+def _known_flags() -> list[Flag]:
+    return [
+        *flags_of(
+            FleetSettings._field_defaults,
+            actions=("version",),
+            etcd_servers=_read_words,
+            etcd_request_timeout=_read_seconds,
+            agent_ttl=_read_ttl,
+            engine_reconcile_interval=_read_seconds,
+            metadata=_read_metadata,
+            unit_backend=read_choice(*BackendKind),
+            present_units=_read_words,
+            move_after=_read_duration,
+        ),
+        *(Flag(name, read_text, "", ignored=True) for name in _OBSOLETE),
+    ]
+
+
+# --- the file -------------------------------------------------------------------------------
+
+
+def _read_file(flags: FlagSet, load: Callable[[str], bytes]) -> None:
+    """Fill what neither the command line nor a variable has given. Raises FlagValueError."""
+    path = flags.text("config")
+    try:
+        text = _decoded(load(path or DEFAULT_FILE))
+    except FileNotFoundError:
+        if not path:
+            return  # the file is optional
+        reason = f"stat {path}: no such file or directory"
+        raise FlagValueError(f"Unable to use config file {path}: {reason}") from None
+    except IsADirectoryError:
+        raise FlagValueError(f"Provided config {path} is a directory, not a file") from None
+    except (OSError, ValueError) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        raise FlagValueError(
+            f"Unable to use config file {path or DEFAULT_FILE}: {reason}"
+        ) from None
+    given, known = frozenset(flags.given), frozenset(flags.names()) - {"config", "version"}
+    for number, name, value in _settings(text, flags.lines):
+        flag = name.replace("_", "-")
+        place = f"{path or DEFAULT_FILE}:{number}: {name}"
+        if flag not in known:
+            _note(flags.lines, f"{place} is no setting and is ignored")
+        elif flag not in given:
+            _set(flags, flag, value, place)
+
+
+def _set(flags: FlagSet, flag: str, value: str, place: str) -> None:
+    try:
+        flags.set(flag, value)
+    except FlagValueError as error:
+        reason = f"{place}: invalid value {quote(value)}: {error}"
+        if flag not in _FORGIVING:
+            raise FlagValueError(reason) from None
+        _note(flags.lines, f"{reason}; it is ignored")
+
+
+def _decoded(data: bytes) -> str:
+    """A file as editors save it. Raises ValueError."""
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise ValueError(f"it is no UTF-8 text (at byte {error.start}); save it as such") from None
+
+
+def _settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str, str]]:
+    """Line, name and value of each setting. Raises FlagValueError for any other line."""
+    section = ""
+    for number, line in enumerate(text.splitlines(), 1):
+        line = line.strip()
+        if not line or line[0] in "#;":
+            continue
+        if line[0] == "[" and line[-1] == "]":
+            section = line
+            continue
+        name, equals, value = line.partition("=")
+        if not equals:
+            advice = "a setting is written as name=value"
+            raise FlagValueError(f"iniparser: syntax error at ':{number}': {advice}")
+        if section:
+            _note(lines, f"{name.strip()} is ignored: it stands in the section {section}")
+            continue
+        yield number, name.strip(), _unquoted(value.strip())
+
+
+def _unquoted(text: str) -> str:
+    return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def _note(lines: list[LogLine], text: str) -> None:
+    lines.append(LogLine(logging.WARNING, "fleet", text))
+
+
+# --- values ---------------------------------------------------------------------------------
+
+
+def _read_duration(text: str, read: Callable[[str], float] = parse_seconds) -> float:
+    try:
+        return read(text)
+    except ValueError as error:
+        raise FlagValueError(str(error)) from None
+
+
+def _read_seconds(text: str) -> float:
+    seconds = _read_duration(text)
+    if not 0 < seconds <= limits.MAX_INTERVAL_S:
+        raise FlagValueError(f"must be above 0 and at most {limits.MAX_INTERVAL_S} seconds")
+    return seconds
+
+
+def _read_ttl(text: str) -> str:
+    """The text itself, for the error that has the bounds."""
+    _read_duration(text, read_duration)  # fleet rejects a number without a unit
+    return text
+
+
+def _read_words(text: str) -> tuple[str, ...]:
+    """A list, bare or in brackets, its words bare or in quotes."""
+    words = (_unquoted(word.strip()) for word in text.strip().strip("[]").split(","))
+    return tuple(word for word in words if word)
+
+
+def _read_metadata(text: str) -> dict[str, str]:
+    """`role=web, disk=ssd`; pieces without `=` do not count, the last of a name does."""
+    pairs = (piece.partition("=") for piece in text.split(","))
+    return {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
+
+
+def _checked(given: FleetSettings) -> FleetSettings:
+    """The settings within their bounds. Raises FlagValueError."""
+    if not limits.MIN_AGENT_TTL_S <= given.ttl <= limits.MAX_AGENT_TTL_S:
+        span = f"{limits.MIN_AGENT_TTL_S}s to {limits.MAX_AGENT_TTL_S}s"
+        raise FlagValueError(f"agent_ttl is {given.agent_ttl}; it may be {span}")
+    if given.max_lost > _ALL_PERCENT:
+        raise FlagValueError(f"max_lost is a percentage, not {given.max_lost}")
+    for server in given.etcd_servers:
+        if not server.startswith(("http://", "https://")):
+            reason = f"{quote(server)} does not begin with http:// or https://"
+            raise FlagValueError(f"Failed creating Server: etcd_servers: {reason}")
+    if not given.etcd_servers:
+        raise FlagValueError("Failed creating Server: etcd_servers names no server")
+    return given._replace(
+        unit_backend=BackendKind(given.unit_backend),
+        token_limit=max(1, given.token_limit),
+        log_tail=min(given.log_tail, limits.MAX_TAIL_LINES),
+    )

@@ -1,0 +1,164 @@
+"""Reports the states of one machine's units to the registry.
+
+Once a second, and after each step of the agent, the reporter asks the backend for all states at
+once, and `Heartbeats` writes them. Other machines rely on that: they do not start a unit that is
+still here. The last lines of a failed unit are kept for a while, so that people can read them when
+the machine is gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from kvraft.client.errors import ClientError, EtcdError
+from kvraft.client.operations import KeyOperations
+from kvraft.client.tree import parent_of
+from kvraft.layers.fleet import limits, records
+from kvraft.layers.fleet.agent import Agent
+from kvraft.layers.fleet.backend import BAD, BackendError, RunState, UnitBackend
+from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.model import UnitState, Wanted
+from kvraft.layers.fleet.records import Keys
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+_log = logger("fleet")
+_FAILED: Final = "failed"
+
+
+def heartbeats_of(
+    keys: Keys, machine: str, agent: Agent, states: Mapping[str, RunState]
+) -> dict[str, Heartbeat]:
+    """The keys about the units of a machine.
+
+    `job-state` says that a unit was started; a global one has no such key. A unit that can never
+    run counts as started, so that no client waits for it.
+    """
+    heartbeats = {}
+    for name in sorted(states.keys() & agent.loaded.keys()):
+        value = records.write_state(UnitState(name, machine, *states[name], agent.loaded[name]))
+        heartbeats[keys.state(name, machine)] = Heartbeat(value)
+        heartbeats[keys.last_state(name)] = Heartbeat(value, shared=True)
+        unit = agent.belonging.get(name)
+        if unit is not None and not unit.needs.everywhere:
+            if name in agent.launched or (states[name] == BAD and unit.wanted is Wanted.LAUNCHED):
+                heartbeats[keys.job(name, "job-state")] = Heartbeat(machine, shared=True)
+    return heartbeats
+
+
+class StateReporter:
+    """Reports for one machine; with `tail_lines` it keeps so many lines of a unit that fails."""
+
+    def __init__(
+        self,
+        machine: str,
+        keys: Keys,
+        store: KeyOperations,
+        heartbeats: Heartbeats,
+        agent: Agent,
+        backend: UnitBackend,
+        live: LiveFleet,
+        tail_lines: int = 0,
+    ) -> None:
+        self.states: Mapping[str, RunState] = {}
+        """The states of the units when they were last asked for."""
+        self._machine = machine
+        self._keys = keys
+        self._store = store
+        self._heartbeats = heartbeats
+        self._agent = agent
+        self._backend = backend
+        self._live = live
+        self._compared_changes = 0  # the last change of the picture that was looked at
+        self._tail_lines = tail_lines
+
+    async def run(self) -> None:
+        failures = TroubleLog(_log, logging.ERROR)
+        while True:
+            try:
+                await self.report()
+            except (BackendError, OSError) as error:
+                failures.update(f"states of units are not known (trying again): {error}")
+            else:
+                failures.update()
+            try:
+                async with asyncio.timeout(limits.SAMPLE_INTERVAL_S):
+                    await self._agent.acted.wait()
+            except TimeoutError:
+                pass
+
+    async def report(self) -> None:
+        """Ask for all states, and report what is new."""
+        self._agent.acted.clear()
+        if not self._agent.has_looked:
+            return  # what an earlier daemon has reported still holds
+        self._compare_registry()
+        before, asked_s = self.states, asyncio.get_running_loop().time()
+        try:
+            self.states = await self._backend.states(tuple(self._agent.loaded))
+            await self._agent.observe(self.states, asked_s)
+        except (BackendError, OSError):
+            await self._write_heartbeats()  # what cannot be looked at is still here
+            raise
+        await self._write_heartbeats()
+        await self._remove_directories(sorted(before.keys() - self.states.keys()))
+        for name, state in self.states.items():
+            if state.active == _FAILED and before.get(name) != state:
+                _log.warning("%s has failed (%s)", name, state.sub)
+                if self._tail_lines:
+                    await self._keep_tail(name)
+
+    def _compare_registry(self) -> None:
+        """Find keys that the registry lacks, and keys of units that this machine does not have."""
+        live, keys = self._live, self._keys
+        if live.changes == self._compared_changes:
+            return
+        fleet = live.fleet()
+        if self._machine not in fleet.machines:
+            return  # of its units nothing is shown
+        self._compared_changes = live.changes
+        there = {unit for unit, machine in fleet.states if machine == self._machine}
+        started = [unit.name for unit in fleet.units.values() if unit.started_by == self._machine]
+        self._heartbeats.adopt({keys.state(name, self._machine): None for name in sorted(there)})
+        self._heartbeats.adopt({keys.job(name, "job-state"): self._machine for name in started})
+        missing = (keys.state(name, self._machine) for name in sorted(self.states.keys() - there))
+        self._heartbeats.mark_missing(missing, live.index)
+
+    async def _write_heartbeats(self) -> None:
+        self._note_gone()
+        await self._heartbeats.keep(
+            heartbeats_of(self._keys, self._machine, self._agent, self.states)
+        )
+
+    def _note_gone(self) -> None:
+        """Also take back what an earlier daemon has reported of units that are gone."""
+        gone, self._agent.gone = self._agent.gone, set()
+        self._heartbeats.adopt({self._keys.state(name, self._machine): None for name in gone})
+
+    async def leave(self) -> None:
+        """Take back all that was reported."""
+        self._note_gone()
+        await self._heartbeats.keep({})
+        await self._remove_directories(self.states)
+
+    async def _remove_directories(self, names: Iterable[str]) -> None:
+        """Remove the directories of units that are gone; the store keeps those with content."""
+        with suppress(ClientError):  # if the store is away, the rest would only wait for it, too
+            for name in names:
+                states = parent_of(self._keys.state(name, self._machine))
+                for directory in (states, self._keys.job(name)):
+                    with suppress(EtcdError):
+                        await self._store.delete_dir(directory)
+
+    async def _keep_tail(self, name: str) -> None:
+        try:
+            lines = [line async for line in self._backend.journal(name, self._tail_lines)]
+            text = "\n".join(line.rstrip("\n") for line in lines)[-limits.MAX_TAIL_CHARS :]
+            await self._store.set(self._keys.tail(name), text, ttl=limits.TAIL_TTL_S)
+        except (BackendError, ClientError) as error:
+            _log.warning("the last lines of %s are not kept: %s", name, error)

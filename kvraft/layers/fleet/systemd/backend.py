@@ -1,0 +1,157 @@
+"""Runs a fleet's units on systemd, as fleetd does: files linked into systemd's runtime directory.
+
+Systemd keeps the units, so they run on when this process ends; the directory of unit files has all
+that fleetd has to remember. Units that systemd does not know count as stopped and unloaded: it
+forgets units by itself, and cannot stop those whose settings it refuses.
+
+A unit that is to be unloaded keeps its file until it has stopped. Systemd reads all units again
+whenever another one is loaded, and would forget what to do at the end of this one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Iterable
+from typing import Final
+
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.systemd import output as printed
+from kvraft.layers.fleet.systemd.limits import STOPPING_INTERVAL_S
+from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
+from kvraft.layers.fleet.systemd.unitfolder import UnitFolder
+from kvraft.layers.fleet.unitfile import UnitFile
+
+_REPLACE: Final = "replace"  # a job of the unit that is still waiting gives way
+
+
+class SystemdBackend:
+    """The units of one machine. See `backend.UnitBackend`; needs dbus-fast, else ImportError."""
+
+    def __init__(self, directory: str, user: bool = False) -> None:
+        self._folder = UnitFolder(directory)
+        self._manager = Manager(user)
+        self._user = user
+        self._changing = asyncio.Lock()  # held while the loaded units change
+        self._stopping: set[str] = set()  # unloaded, and not yet stopped
+        self._cleanup: asyncio.Task[None] | None = None
+
+    async def units(self) -> dict[str, str]:
+        """See `UnitBackend.units`. A file of which systemd knows nothing is not loaded."""
+        hashes = self._folder.hashes()
+        states = await self.states(hashes)
+        return {
+            name: hashes[name]
+            for name, state in states.items()
+            if state != NOT_FOUND and name not in self._stopping
+        }
+
+    async def load(self, name: str, file: UnitFile) -> None:
+        if not _can_run(name):
+            raise BackendError(f"{name} cannot be loaded: no unit that runs has such a name")
+        paths = [self._folder.path(name)]
+        async with self._changing:
+            self._stopping.discard(name)
+            try:
+                self._folder.write(name, file)
+                await self._manager.call("LinkUnitFiles", "asbb", paths, True, True)
+                if any(option.section == "Install" for option in file.options):
+                    await self._manager.call("EnableUnitFiles", "asbb", paths, True, True)
+            except (OSError, SystemdError) as error:
+                with contextlib.suppress(SystemdError):
+                    await self._forget(name)
+                raise BackendError(f"{name} cannot be loaded: {error}") from error
+
+    async def unload(self, name: str) -> None:
+        """See `UnitBackend.unload`. What is in no file here is the machine's own."""
+        async with self._changing:
+            if not self._folder.has(name):
+                return
+            await self.stop(name)
+            self._stopping.add(name)
+        if self._cleanup is None or self._cleanup.done():
+            self._cleanup = asyncio.create_task(self._clean_up())
+
+    async def reload(self) -> None:
+        await self._manager.call("Reload")
+
+    async def start(self, name: str) -> None:
+        await self._manager.call("StartUnit", "ss", name, _REPLACE)
+
+    async def stop(self, name: str) -> None:
+        await self._if_known("StopUnit", "ss", name, _REPLACE)
+
+    async def states(self, names: Iterable[str]) -> dict[str, RunState]:
+        wanted = dict.fromkeys(names, NOT_FOUND)
+        asked = [name for name in wanted if _can_run(name)]  # one other, and none is answered
+        [units] = await self._manager.call("ListUnitsByNames", "as", asked)
+        return wanted | {unit[0]: RunState(*unit[2:5]) for unit in units}
+
+    async def unchanged_for_s(self, name: str) -> float:
+        return time.monotonic() - await printed.unchanged_since_s(name, self._user)
+
+    async def close(self) -> None:
+        """See `UnitBackend.close`. Systemd still knows how to end what is stopping."""
+        if self._cleanup is not None:
+            self._cleanup.cancel()
+            await asyncio.wait((self._cleanup,))
+        for name in self._stopping:
+            with contextlib.suppress(SystemdError):
+                await self._forget(name)
+        self._stopping.clear()
+        await self._manager.close()
+
+    async def status(self, name: str) -> tuple[str, int]:
+        return await printed.status(name, self._user)
+
+    def journal(
+        self, name: str, lines: int, *, follow: bool = False, output: str = "short"
+    ) -> AsyncIterator[str]:
+        return printed.journal(name, self._user, lines, follow=follow, output=output)
+
+    async def _clean_up(self) -> None:
+        """Forget each unit that was unloaded as soon as it has stopped."""
+        while self._stopping:
+            with contextlib.suppress(SystemdError):  # systemd is back soon, or it is all over
+                async with self._changing:
+                    if await self._forget_stopped():
+                        await self.reload()
+            await asyncio.sleep(STOPPING_INTERVAL_S)
+
+    async def _forget_stopped(self) -> bool:
+        """Returns whether there were any."""
+        states = await self.states(self._stopping)
+        stopped = [name for name, state in states.items() if state.at_rest]
+        for name in stopped:
+            await self._forget(name)
+            self._stopping.discard(name)
+        for name in self._stopping:
+            if states[name].active != "deactivating":  # it was started again
+                await self.stop(name)
+        return bool(stopped)
+
+    async def _forget(self, name: str) -> None:
+        """Remove all that there is of a unit."""
+        try:
+            await self._if_known("DisableUnitFiles", "asb", [name], True)
+            await self._if_known("ResetFailedUnit", "s", name)
+        finally:
+            self._folder.remove(name)
+
+    async def _if_known(self, method: str, signature: str, *values: object) -> None:
+        try:
+            await self._manager.call(method, signature, *values)
+        except SystemdError as error:
+            if error.code != NO_SUCH_UNIT:
+                raise
+
+
+def _can_run(name: str) -> bool:
+    """Whether systemd can have a unit of this name."""
+    try:
+        names.check(name)
+    except names.UnitNameError:
+        return False
+    return not names.split(name).is_template

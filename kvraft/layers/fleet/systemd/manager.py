@@ -1,0 +1,123 @@
+"""Calls systemd's manager over D-Bus.
+
+The connection is made when it is needed, and anew after systemd or the bus was restarted. Must not
+know what a fleet is. Invariant: every failure of a call is a SystemdError, and no call waits for
+ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Mapping
+from importlib import import_module
+from typing import Any, Final
+
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.systemd.limits import CALL_TIMEOUT_S, CONNECT_TIMEOUT_S
+
+_SERVICE: Final = "org.freedesktop.systemd1"
+_OBJECT: Final = "/org/freedesktop/systemd1"
+_SYSTEM_BUS: Final = "unix:path=/run/dbus/system_bus_socket"
+_NOT_PERMITTED: Final = frozenset(
+    (
+        "org.freedesktop.DBus.Error.AccessDenied",
+        "org.freedesktop.DBus.Error.InteractiveAuthorizationRequired",
+    )
+)
+
+NO_SUCH_UNIT: Final = f"{_SERVICE}.NoSuchUnit"
+
+
+class SystemdError(BackendError):
+    """A call failed; `code` is the name of systemd's error, "" if there was no answer."""
+
+    def __init__(self, reason: str, code: str = "") -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+class Manager:
+    """The manager of the whole machine, or with `user` that of the user of this process.
+
+    Raises ImportError where dbus-fast is not installed.
+    """
+
+    def __init__(self, user: bool) -> None:
+        import_module("dbus_fast.aio")
+        self._fast: Any = import_module("dbus_fast")
+        self._user = user
+        self._connecting = asyncio.Lock()
+        self._bus: Any = None
+        self._ending: asyncio.Task[None] | None = None
+
+    async def call(self, method: str, signature: str = "", *values: object) -> list[Any]:
+        """The answer of a method of org.freedesktop.systemd1.Manager. Raises SystemdError."""
+        bus = await self._connected()
+        message = self._fast.Message(
+            destination=_SERVICE,
+            path=_OBJECT,
+            interface=f"{_SERVICE}.Manager",
+            member=method,
+            signature=signature,
+            body=list(values),
+        )
+        try:
+            async with asyncio.timeout(CALL_TIMEOUT_S):
+                reply = await bus.call(message)
+        except TimeoutError:
+            reason = f"systemd has not answered {method} in {CALL_TIMEOUT_S:.0f} s"
+            raise SystemdError(reason) from None
+        except (OSError, EOFError) as error:
+            raise SystemdError(f"the connection to systemd broke during {method}") from error
+        if reply.message_type is self._fast.MessageType.ERROR:
+            raise _refusal(reply.error_name, reply.body)
+        answer: list[Any] = reply.body
+        return answer
+
+    async def close(self) -> None:
+        """End the connection; a later call makes another one."""
+        if self._ending is not None:
+            self._bus.disconnect()
+            await self._ending
+
+    async def _connected(self) -> Any:
+        async with self._connecting:
+            if self._bus is None or not self._bus.connected:
+                self._bus = await self._connect()
+                self._ending = asyncio.create_task(_ended(self._bus))
+            return self._bus
+
+    async def _connect(self) -> Any:
+        address = bus_address(self._user, os.environ)
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                return await self._fast.aio.MessageBus(bus_address=address).connect()
+        except (OSError, EOFError, self._fast.DBusFastError) as error:
+            reason = str(error) or "no answer"
+            raise SystemdError(f"cannot reach systemd by way of {address}: {reason}") from error
+
+
+async def _ended(bus: Any) -> None:
+    """Wait for the end of a connection, whose cause asyncio would else complain about."""
+    with contextlib.suppress(OSError, EOFError):
+        await bus.wait_for_disconnect()
+
+
+def bus_address(user: bool, environ: Mapping[str, str]) -> str:
+    """The address of the machine's bus, or of the user's. Raises SystemdError."""
+    if not user:
+        return environ.get("DBUS_SYSTEM_BUS_ADDRESS") or _SYSTEM_BUS
+    if address := environ.get("DBUS_SESSION_BUS_ADDRESS"):
+        return address
+    if directory := environ.get("XDG_RUNTIME_DIR"):
+        return f"unix:path={directory}/bus"
+    raise SystemdError("there is no bus of this user: set DBUS_SESSION_BUS_ADDRESS")
+
+
+def _refusal(code: str, body: list[Any]) -> SystemdError:
+    reason = str(body[0]) if body else code
+    if code in _NOT_PERMITTED:
+        reason += " Run as root, or with systemd-user for the units of this user."
+    return SystemdError(reason, code)

@@ -1,0 +1,186 @@
+"""Unit files: read, written and hashed so that every fleet agrees on which unit a text is.
+
+Comments and blank lines do not count, and the options of a section that appears twice are put
+together; what is left is written in one way, and its SHA-1 names the unit. Pure; must not know what
+any option means. Invariant: reading what `text` returns gives an equal `UnitFile`, for all that
+`check` lets pass.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain, groupby
+from typing import Final, NamedTuple
+
+from kvraft.errors import CallerError
+from kvraft.lib.go.quoting import quote
+
+MAX_LINE_BYTES: Final = 2048  # systemd's own limit, which other fleets refuse by
+SPACE: Final = (
+    "\t\n\v\f\r \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
+    "\u2028\u2029\u202f\u205f\u3000"
+)
+"""What Go counts as blank; Python has four more, which would change a hash."""
+_SECTION_OR_COMMENT: Final = re.compile(r"[\[#;]")
+
+
+class UnitFileError(CallerError):
+    """The text is no unit file; says why in the words of fleetctl."""
+
+    def __init__(self, reason: str, line: int) -> None:
+        super().__init__(reason)
+        self.line = line
+
+
+class Option(NamedTuple):
+    """One setting: `[section]`, `name=value`."""
+
+    section: str
+    name: str
+    value: str
+
+
+@dataclass(frozen=True)
+class UnitFile:
+    """The options of a unit, sections together and in the order in which they appeared."""
+
+    options: tuple[Option, ...]
+
+    @staticmethod
+    def of(options: tuple[Option, ...]) -> UnitFile:
+        """A unit file of options in any order."""
+        sections: dict[str, list[Option]] = {}
+        for option in options:
+            sections.setdefault(option.section, []).append(option)
+        return UnitFile(tuple(chain.from_iterable(sections.values())))
+
+    def values(self, section: str, name: str) -> list[str]:
+        """All values of an option, in order."""
+        return [option.value for option in self.options if option[:2] == (section, name)]
+
+    @cached_property
+    def text(self) -> str:
+        """The file as `fleetctl cat` prints it."""
+        return "\n".join(
+            f"[{section}]\n" + "".join(f"{option.name}={option.value}\n" for option in options)
+            for section, options in groupby(self.options, key=lambda option: option.section)
+        )
+
+    @cached_property
+    def hash(self) -> str:
+        return hashlib.sha1(self.text.encode("utf-8", "replace"), usedforsecurity=False).hexdigest()
+
+    @property
+    def description(self) -> str:
+        """Its description, "" if it has none."""
+        found = self.values("Unit", "Description")
+        return found[0] if found else ""
+
+
+def parse(text: str) -> UnitFile:
+    """Read a unit file. Raises UnitFileError."""
+    return UnitFile.of(tuple(_Reader(text).options()))
+
+
+def check(file: UnitFile) -> None:
+    """Raises UnitFileError for options that would not be read again as they are written."""
+    for number, option in enumerate(file.options, 1):
+        if parse(UnitFile((option,)).text).options != (option,):
+            what = f"{option.name}={option.value}"
+            raise UnitFileError(f"option cannot be written to a unit file: {quote(what)}", number)
+
+
+class _Reader:
+    """Walks through the text once."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._at = 0
+
+    def options(self) -> list[Option]:
+        found = []
+        section: str | None = None
+        while (start := self._skip_blanks(section)) < len(self._text):
+            if self._text[start] == "[":
+                section = self._section()
+            elif section is None or self._text[start] in "#;":
+                self._skip_comment()
+            else:
+                found.append(Option(section, self._name(), self._value()))
+        return found
+
+    def _error(self, reason: str) -> UnitFileError:
+        return UnitFileError(reason, self._text.count("\n", 0, self._at) + 1)
+
+    def _skip_blanks(self, section: str | None) -> int:
+        """Where the next thing begins; what stands before the first section is no part of it."""
+        if section is None:
+            found = _SECTION_OR_COMMENT.search(self._text, self._at)
+            self._at = found.start() if found else len(self._text)
+        while self._at < len(self._text) and self._text[self._at] in SPACE:
+            self._at += 1
+        return self._at
+
+    def _line(self) -> str:
+        """The rest of the line; moves to the next one."""
+        end = self._text.find("\n", self._at)
+        line = self._text[self._at : end if end >= 0 else len(self._text)]
+        self._at += len(line) + 1
+        return line
+
+    def _skip_comment(self) -> None:
+        """After a backslash a comment continues in the next line, as any line does."""
+        while self._line().removesuffix(" ").endswith("\\") and self._at < len(self._text):
+            pass
+
+    def _section(self) -> str:
+        end = self._text.find("]", self._at)
+        if end < 0:
+            raise self._error("unable to find end of section")
+        name = self._text[self._at + 1 : end]
+        self._at = end + 1
+        start = self._at
+        garbage = self._line().strip(SPACE).encode()
+        if garbage:
+            self._at = start
+            raise self._error(f"found garbage after section name : [{' '.join(map(str, garbage))}]")
+        return name
+
+    def _name(self) -> str:
+        self._check_length()
+        start = self._at
+        end = self._text.find("=", start)
+        line_end = min(
+            (at for at in (self._text.find(mark, start) for mark in "\n\r") if at >= 0),
+            default=len(self._text),
+        )
+        if not 0 <= end < line_end:
+            raise self._error("unexpected newline encountered while parsing option name")
+        self._at = end + 1
+        return self._text[start:end].strip(SPACE)
+
+    def _value(self) -> str:
+        """A value with the lines that continue it; a blank line ends it, and leaves a newline."""
+        lines: list[str] = []
+        while True:
+            self._check_length()
+            line = self._line()
+            if lines and not line.strip(SPACE):
+                lines.append("")
+                break
+            lines.append(line)
+            if not line.endswith("\\") or self._at > len(self._text):
+                break
+        value = "\n".join(lines)
+        return value.strip(SPACE) + ("\n" if value.endswith("\n") else "")
+
+    def _check_length(self) -> None:
+        """Where a name or a value begins, the end of the line has to be near."""
+        end = self._text.find("\n", self._at, self._at + MAX_LINE_BYTES)
+        if end < 0:
+            end = self._at + MAX_LINE_BYTES
+        if len(self._text[self._at : end].encode("utf-8", "replace")) >= MAX_LINE_BYTES:
+            raise self._error(f"line too long (max {MAX_LINE_BYTES} bytes)")

@@ -1,0 +1,163 @@
+"""Writes a file atomically, for confd, fleet, cloud-config and commands; members use `files.py`.
+
+Even after a crash, the destination is the old file or the new one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import re
+import stat
+import time
+from types import TracebackType
+from typing import Final, Self
+
+from kvraft.errors import CallerError
+from kvraft.lib.files import PosixFiles
+
+DEFAULT_MODE: Final = 0o644
+# A temporary file that is not locked by then was left behind: locking it takes microseconds.
+STALE_S: Final = 60.0
+_MAX_STEM_BYTES: Final = 200  # of a name's 255 bytes; the rest is for numbers and a suffix
+_REMOVABLE: Final = "0"  # begins the number of a temporary file, unless that is to be kept
+
+
+class FileError(CallerError):
+    """A file cannot be read or written; in the words that Go has for it."""
+
+
+class AtomicFile:
+    """A temporary file beside its destination. A context manager, which removes what is left of it.
+
+    With `keep` a complete file stays there for people to look at, if it was not put in place.
+
+    A lock on the open file tells other processes that it is still in use. To hold more files than
+    there are descriptors, give them a common `guard`, whose lock covers them all, and `close` them.
+    """
+
+    def __init__(
+        self, dest: str, keep: bool = False, guard: AtomicFile | None = None, suffix: str = ""
+    ) -> None:
+        """Makes an empty file. Raises FileError."""
+        directory, name = os.path.split(guard.dest if guard else dest)
+        name = os.fsencode(name)[:_MAX_STEM_BYTES].decode(errors="ignore")
+        self.dest: str = dest
+        self.keep = keep
+        self.replaced = False
+        self._filled = self._closed = False
+        start = os.path.join(directory, f".{name}{'' if keep else _REMOVABLE}")
+        if guard is None:
+            _sweep(directory, name, suffix)
+        elif not keep:
+            start = f"{guard.path}-"
+        while True:
+            self.path: str = f"{start}{int.from_bytes(os.urandom(4), 'big')}{suffix}"
+            flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+            try:
+                self._handle = os.open(self.path, flags, 0o600)
+                break
+            except FileExistsError:
+                continue
+            except OSError as error:
+                raise failed("open", self.path, error) from None
+        with contextlib.suppress(OSError):  # not every file system has locks
+            fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if not self._closed:
+            os.close(self._handle)
+        # Also after an error: that is when people want to look at it.
+        self.keep = self.keep and self._filled and (error is None or isinstance(error, Exception))
+        if not (self.replaced or self.keep):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(self.path)
+
+    def fill(self, data: bytes, mode: int | None, uid: int | None, gid: int | None) -> None:
+        """Write the content; without a mode that of the destination holds. Raises FileError."""
+        if mode is None:
+            mode = _mode_of(self.dest)
+        try:
+            with open(self._handle, "wb", closefd=False) as file:
+                file.write(data)
+            # Only root may give a file to another user; as with confd, that is no error.
+            with contextlib.suppress(PermissionError):
+                os.fchown(self._handle, -1 if uid is None else uid, -1 if gid is None else gid)
+            os.fchmod(self._handle, mode)  # after the owner, whose change clears setuid bits
+            self._filled = True
+        except OSError as error:
+            raise failed("write", self.path, error) from None
+
+    def close(self) -> None:
+        """Sync the content and release the descriptor, with its lock. Raises FileError."""
+        try:
+            os.fsync(self._handle)
+        except OSError as error:
+            raise failed("write", self.path, error) from None
+        self._closed = True
+        os.close(self._handle)
+
+    def replace(self) -> None:
+        """Rename it to its destination, safe from power cuts. Raises FileError."""
+        try:
+            if not self._closed:
+                os.fsync(self._handle)
+            os.rename(self.path, self.dest)
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise failed("rename", f"{self.path} {self.dest}", error) from None
+            self._write_into()  # something is mounted there, as container runtimes do with files
+        else:
+            self.replaced = True
+
+    def _write_into(self) -> None:
+        try:
+            with open(self.path, "rb") as staged, open(self.dest, "r+b") as file:
+                file.write(staged.read())
+                file.truncate()
+                status = os.fstat(staged.fileno())
+                os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
+        except OSError as error:
+            raise failed("write", self.dest, error) from None
+
+
+def _sweep(directory: str, name: str, suffix: str) -> None:
+    """Remove the temporary files of processes that were killed, or lost their power."""
+    left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE}\d+{re.escape(suffix)})(?:-\d+)?")
+    files = PosixFiles()
+    try:
+        found = list(filter(None, map(left.fullmatch, os.listdir(directory or "."))))
+    except OSError:
+        return  # making the file will say why
+    for match in found:
+        # A file without a guard is its own.
+        path, guard = (os.path.join(directory, each) for each in match.group(0, 1))
+        with contextlib.suppress(OSError):
+            if not os.path.islink(guard) and time.time() - files.modified_s(path) > STALE_S:
+                os.close(files.lock(guard))  # raises as long as its process lives
+                for each in {path, guard}:
+                    os.unlink(each)
+
+
+def _mode_of(path: str) -> int:
+    try:
+        return stat.S_IMODE(os.stat(path).st_mode)
+    except FileNotFoundError:
+        return DEFAULT_MODE
+    except OSError as error:
+        raise failed("stat", path, error) from None
+
+
+def failed(doing: str, path: str, error: OSError) -> FileError:
+    """The error of a file, with its path."""
+    return FileError(f"{doing} {path}: {(error.strerror or str(error)).lower()}")

@@ -1,0 +1,172 @@
+"""The errors that end a command, with text and exit code, and those of requests.
+
+    Failure             the complete text for stderr, and the exit code
+    +-- ConfigError     flags, variables or files from which no client can be made
+    Usage               something to print on stdout instead of running a command; no failure
+    RequestError        `text` is the bare reason
+    +-- ServerRefused   the server's own error object
+    +-- BadAnswer       the answer is not what an etcd server says
+    +-- NoEndpoints     the cluster publishes no client URL
+    +-- DeadlineExceeded    --total-timeout has passed
+    +-- ClusterUnavailable  no endpoint answered; `detail` lists the attempts
+    +-- TransportError  one attempt at one endpoint failed
+        +-- Answered    though the server answered
+            +-- MemberRefused     with a reason that etcd does not have
+
+A command turns a `RequestError` into a `Failure` in the style of its group: `command_failure` for
+the key commands, `bare_failure` for member, user, role and auth.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SERVER_ERROR
+
+INVALID_JSON = (
+    "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint."
+)
+EMPTY_BODY = "client: response body is empty"
+
+
+class RequestError(Exception):
+    @property
+    def text(self) -> str:
+        """One line without its end."""
+        return str(self)
+
+    @property
+    def detail(self) -> str:
+        return self.text
+
+
+class ServerRefused(RequestError):
+    def __init__(self, code: int, message: str, cause: str, index: int) -> None:
+        super().__init__(f"{code}: {message} ({cause}) [{index}]")
+        self.code = code
+
+
+class BadAnswer(RequestError):
+    """The answer cannot be understood."""
+
+
+class NoEndpoints(RequestError):
+    def __init__(self) -> None:
+        super().__init__("client: no endpoints available")
+
+
+class DeadlineExceeded(RequestError):
+    def __init__(self) -> None:
+        super().__init__("context deadline exceeded")
+
+
+class TransportError(RequestError):
+    """`dialing`: no connection came about. `unsent`: so, or because its time was up before."""
+
+    def __init__(self, text: str, *, dialing: bool = False, unsent: bool = False) -> None:
+        super().__init__(text)
+        self.dialing = dialing
+        self.unsent = dialing or unsent
+
+
+class Answered(TransportError):
+    """A server answered, but with a failure of its own, or is none of ours."""
+
+
+class MemberRefused(Answered):
+    """A member cannot do it, for a reason that etcd does not have."""
+
+
+class HeaderTimeout(TransportError):
+    """The session, which knows the endpoint, adds its URL to the text."""
+
+
+class ClusterUnavailable(RequestError):
+    def __init__(self, attempts: list[TransportError]) -> None:
+        super().__init__("client: etcd cluster is unavailable or misconfigured")
+        self.attempts = attempts
+
+    @property
+    def detail(self) -> str:
+        """The reason, then a line for each attempt and an empty one (less its end)."""
+        lines = [f"error #{number}: {error.text}\n" for number, error in enumerate(self.attempts)]
+        return self.text + "\n" + "".join(lines)
+
+    @property
+    def refusals(self) -> list[str]:
+        return [error.text for error in self.attempts if isinstance(error, MemberRefused)]
+
+    @property
+    def nobody_there(self) -> bool:
+        """No endpoint even accepted a connection."""
+        return all(error.dialing for error in self.attempts)
+
+
+class Failure(Exception):
+    """`text` goes to stderr as it is; `reason` helps to find a hint."""
+
+    def __init__(self, text: str, code: int, reason: RequestError | None = None) -> None:
+        super().__init__(text)
+        self.text = text
+        self.code = code
+        self.reason = reason
+
+
+class ConfigError(Failure):
+    """`message` is the bare text."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message + "\n", BAD_ARGUMENTS)
+        self.message = message
+
+
+def command_failure(error: RequestError, code: int = SERVER_ERROR) -> Failure:
+    """`Error:` and two spaces, as key commands, watches and the synchronisation end."""
+    return Failure(f"Error:  {error.detail}\n", code, error)
+
+
+def bare_failure(error: RequestError, code: int = BAD_ARGUMENTS) -> Failure:
+    """The bare text, as member, user, role and auth end; and what etcd has no words for."""
+    refusals = error.refusals if isinstance(error, ClusterUnavailable) else []
+    return Failure("\n".join([error.text, *refusals, ""]), code, error)
+
+
+def missing(what: str) -> Failure:
+    return Failure(f"Error:  {what} required\n", BAD_ARGUMENTS)
+
+
+def require_utf8(text: str, what: str) -> str:
+    """Raise Failure for a text that was no UTF-8 before "surrogateescape" let it pass.
+
+    A server would answer with U+FFFD in place of each other byte.
+    """
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        advice = "if it is Latin-1, `iconv -f ISO-8859-1 -t UTF-8` converts it"
+        raise Failure(f"Error:  {what} is not UTF-8; {advice}\n", BAD_ARGUMENTS) from None
+    return text
+
+
+class About(Enum):
+    """The questions about the program as a whole."""
+
+    COMMANDS = 1
+    VERSION = 2
+
+
+class Usage(Exception):
+    """Text for stdout instead of running a command.
+
+    The rest is for hints: `unknown` is the unknown command, `problem` says what is wrong with the
+    flags, and `about` is the question, if it is about the whole program.
+    """
+
+    def __init__(
+        self, text: str, *, unknown: str = "", problem: str = "", about: About | None = None
+    ) -> None:
+        super().__init__(text)
+        self.text = text
+        self.unknown = unknown
+        self.problem = problem
+        self.about = about

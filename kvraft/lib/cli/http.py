@@ -1,0 +1,250 @@
+"""HTTP for all commands: single exchanges, one kept connection per server, exact time limits.
+
+Which endpoint is asked is the business of `session`.
+
+Time is kept by two limits: an answer has to begin within --timeout (none for watches), and
+everything has to end by the deadline of the command. Neither counts the time that looking up names
+takes: a dead name server costs 5 s for each, and says nothing about the cluster.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvraft.lib.cli.endpoints import MAX_PORT, Url
+from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
+from kvraft.lib.http.answer import Broken, Silent, Unreachable
+from kvraft.lib.http.blocking import Connection, addresses_of, connect, encrypt, reason
+from kvraft.lib.http.fields import Headers, end_to_end
+from kvraft.lib.net.limits import NAME_FRESH_S
+from kvraft_cli.limits import MAX_ANSWER_BYTES
+
+if TYPE_CHECKING:
+    import ssl
+
+    from aiohappyeyeballs import AddrInfoType
+
+FORM = "application/x-www-form-urlencoded"
+JSON = "application/json"
+
+
+Dial = Callable[[float | None], socket.socket]
+"""Makes a connection within so many seconds. Raises Unreachable."""
+
+Receive = Callable[[bytes], object]
+_NOT_GOOD: Final = 300  # the first status that does not bring what was asked for
+
+
+class Reply:
+    def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
+        self.status = status
+        self.headers = headers
+        self.body = body
+
+
+class Transport:
+    """Exchanges with servers; keeps a connection to each for the next request.
+
+    With `dial`, that makes all connections, wherever a URL points.
+    """
+
+    def __init__(
+        self,
+        tls: Callable[[], ssl.SSLContext],
+        connect_timeout_s: float | None = None,
+        dial: Dial | None = None,
+    ) -> None:
+        self._tls = tls
+        self._connect_timeout_s = connect_timeout_s
+        self._dial_instead = dial
+        self._kept: dict[tuple[str, str], Connection] = {}
+        self._found: dict[tuple[str, int], tuple[Sequence[AddrInfoType], float]] = {}
+        self._looked_up_s = 0.0
+
+    def twin(self) -> Transport:
+        """Another one with the same settings, and connections of its own."""
+        other = Transport(self._tls, self._connect_timeout_s, self._dial_instead)
+        other._found = dict(self._found)
+        other._looked_up_s = self._looked_up_s
+        return other
+
+    def now_s(self) -> float:
+        """The clock of deadlines. It rests while a name is looked up."""
+        return time.monotonic() - self._looked_up_s
+
+    def close(self) -> None:
+        while self._kept:
+            self._kept.popitem()[1].close()
+
+    def exchange(
+        self,
+        method: str,
+        url: Url,
+        *,
+        headers: Sequence[tuple[str, str]] = (),
+        body: bytes | None = None,
+        deadline: float | None = None,
+        header_timeout_s: float | None = None,
+        receive: Receive | None = None,
+    ) -> Reply:
+        """Send one request and return its answer, with any status.
+
+        With `receive`, that gets the body piece by piece: there may be no end to it.
+        Raises TransportError, HeaderTimeout among them, and DeadlineExceeded.
+        """
+        _check(url)
+        if deadline is not None and self.now_s() >= deadline:
+            raise DeadlineExceeded
+        begins = None  # when the answer has to
+        try:
+            connection = self._kept_to(url)
+            if connection is None and self._dial_instead is None:
+                self._look_up(url.address)
+            if header_timeout_s is not None:
+                begins = self.now_s() + header_timeout_s
+            first = min((each for each in (deadline, begins) if each is not None), default=None)
+            connection = connection or self._dial(url, first)
+            try:
+                connection.ask(_request_bytes(method, url, headers, body), self._left_s(first))
+                reply = self._reply(connection, deadline, receive)
+            except BaseException:
+                connection.close()
+                raise
+        except (Unreachable, Broken) as error:
+            if isinstance(error, Broken) and error.reused and method == "GET":
+                # The server closed the idle connection just then; a read is safe to repeat.
+                return self.exchange(
+                    method,
+                    url,
+                    headers=headers,
+                    deadline=deadline,
+                    header_timeout_s=header_timeout_s,
+                    receive=receive,
+                )
+            unsent = isinstance(error, Unreachable)
+            if unsent or isinstance(error, Silent):
+                if deadline is not None and self.now_s() >= deadline:
+                    raise DeadlineExceeded from None
+                if begins is not None and self.now_s() >= begins:
+                    text = "client: endpoint exceeded header timeout"
+                    raise HeaderTimeout(text, unsent=unsent) from None
+            text = str(error)
+            raise TransportError(text, dialing=text.startswith("dial "), unsent=unsent) from None
+        if connection.answer.keep_alive:
+            self._kept[url.scheme, url.host] = connection
+        else:
+            connection.close()
+        return reply
+
+    def _left_s(self, moment: float | None) -> float | None:
+        return None if moment is None else max(moment - self.now_s(), 0.001)
+
+    def _kept_to(self, url: Url) -> Connection | None:
+        connection = self._kept.pop((url.scheme, url.host), None)
+        if connection is not None and connection.is_stale():
+            connection.close()
+            return None
+        return connection
+
+    def _look_up(self, address: tuple[str, int]) -> None:
+        """Renew old addresses; they outlast an outage of the resolver, but not their name."""
+        began_s = time.monotonic()
+        found, found_s = self._found.get(address, ((), 0.0))
+        if found and began_s - found_s < NAME_FRESH_S:
+            return
+        try:
+            found = addresses_of(*address)
+        except Unreachable as error:
+            from kvraft.lib.net.lookup import is_gone
+
+            if not found or is_gone(error.__cause__):
+                self._found.pop(address, None)
+                raise
+        finally:
+            self._looked_up_s += time.monotonic() - began_s
+        self._found[address] = found, time.monotonic()
+
+    def _dial(self, url: Url, end: float | None) -> Connection:
+        limits = [s for s in (self._left_s(end), self._connect_timeout_s) if s is not None]
+        limit_s = min(limits, default=None)
+        if self._dial_instead is not None:
+            sock = self._dial_instead(limit_s)
+        else:
+            try:
+                sock = connect(self._found[url.address][0], limit_s)
+            except Unreachable:
+                del self._found[url.address]  # it may have moved
+                raise
+        if url.scheme == "https":
+            sock = encrypt(sock, url.address[0], self._tls(), self._left_s(end))
+        return Connection(sock)
+
+    def _reply(
+        self, connection: Connection, deadline: float | None, receive: Receive | None
+    ) -> Reply:
+        answer, body = connection.answer, b""
+        if receive is None or answer.status >= _NOT_GOOD:
+            body = connection.read_all(self._left_s(deadline), MAX_ANSWER_BYTES)
+        else:
+            while piece := connection.read(self._left_s(deadline)):
+                receive(piece)
+        return Reply(answer.status, Headers(end_to_end(answer.fields)), body)
+
+
+def _check(url: Url) -> None:
+    """Raise TransportError if the URL names no server."""
+    if url.scheme not in ("http", "https"):
+        raise TransportError(f'unsupported protocol scheme "{url.scheme}"')
+    if not url.host:
+        raise TransportError("http: no Host in request URL")
+    if (port := url.address[1]) > MAX_PORT:
+        raise TransportError(f"dial tcp: address {port}: invalid port", dialing=True)
+
+
+def unix_socket(path: str) -> Dial:
+    def dial(timeout_s: float | None) -> socket.socket:
+        connection = socket.socket(socket.AF_UNIX)
+        connection.settimeout(timeout_s)
+        try:
+            connection.connect(path)
+        except OSError as error:
+            connection.close()
+            raise Unreachable(f"dial unix {path}: connect: {reason(error)}") from None
+        return connection
+
+    return dial
+
+
+def _request_bytes(
+    method: str, url: Url, headers: Sequence[tuple[str, str]], body: bytes | None
+) -> bytes:
+    lines = [
+        f"{method} {url.target} HTTP/1.1",
+        f"Host: {_without_zone(url.host)}",
+        "User-Agent: kvraftctl",
+        *(f"{name}: {value}" for name, value in headers),
+    ]
+    if url.user is not None and not any(name == "Authorization" for name, _ in headers):
+        lines.append(f"Authorization: {basic(url.user)}")
+    if body is not None:
+        lines.append(f"Content-Length: {len(body)}")
+    return "\r\n".join(lines).encode("utf-8", "surrogateescape") + b"\r\n\r\n" + (body or b"")
+
+
+def _without_zone(host: str) -> str:
+    """Drop the zone of an address: it means something on this machine only."""
+    if "%" not in host:
+        return host
+    name, _, rest = host.partition("%")
+    return name + rest[rest.find("]") :]
+
+
+def basic(credentials: str) -> str:
+    """The value of the header for `name:password`."""
+    import binascii
+
+    data = credentials.encode("utf-8", "surrogateescape")
+    return "Basic " + binascii.b2a_base64(data, newline=False).decode()

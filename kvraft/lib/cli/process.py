@@ -1,0 +1,62 @@
+"""Runs a command line program and ends the process.
+
+Text passes through as bytes, whatever the locale: words of the command line, values, output.
+An interrupt, or a reader of the output that has gone, ends the process as it does any program in C.
+"""
+
+from __future__ import annotations
+
+import gc
+import io
+import os
+import sys
+from collections.abc import Callable, Sequence
+from typing import NoReturn, TextIO
+
+from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+
+Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
+"""Takes the words behind the program's name and the three streams; returns the exit code."""
+
+
+def end_with(program: str, run: Run, argv: Sequence[str] | None = None) -> NoReturn:
+    """Run a program on this process's words and streams, and end the process."""
+    gc.set_threshold(50_000)  # what a command loads stays: no looking through it for garbage
+    words = [_as_utf8(word) for word in (sys.argv[1:] if argv is None else argv)]
+    stdin, stdout, stderr = _stream(sys.stdin, 0), _stream(sys.stdout, 1), _stream(sys.stderr, 2)
+    try:
+        code = run(words, stdin, stdout, stderr)
+        stdout.flush()
+        stderr.flush()
+    except KeyboardInterrupt:
+        _die_of("SIGINT")
+    except BrokenPipeError:
+        _die_of("SIGPIPE")
+    except OSError as error:  # the output cannot be written: programs catch all others
+        os.write(2, f"{program}: cannot write: {os.strerror(error.errno or 0)}\n".encode())
+        code = BAD_ARGUMENTS
+    # The interpreter's own end costs milliseconds and has nothing left to do.
+    os._exit(code)
+
+
+def _as_utf8(word: str) -> str:
+    """Decode a word as UTF-8 in any locale."""
+    return os.fsencode(word).decode("utf-8", "surrogateescape")
+
+
+def _stream(stream: TextIO | None, number: int) -> TextIO:
+    """A standard stream that takes any bytes; a closed one is replaced by nothing."""
+    if not isinstance(stream, io.TextIOWrapper):
+        stream = open(os.devnull, "r" if number == 0 else "w", encoding="utf-8")  # noqa: SIM115
+        assert isinstance(stream, io.TextIOWrapper)
+    stream.reconfigure(encoding="utf-8", errors="surrogateescape", newline="")
+    return stream
+
+
+def _die_of(name: str) -> NoReturn:
+    import signal
+
+    number = signal.Signals[name]
+    signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+    os._exit(128 + number)

@@ -1,0 +1,59 @@
+"""Output to a terminal without the characters that would steer it.
+
+Any client may write keys and values. Written as they are, they could move the cursor, set the
+title, or make one line look like another. On a terminal such characters are therefore shown as
+Python writes them, `\\x1b` for an escape; pipes and files get the bytes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, BinaryIO, TextIO, cast
+
+from kvraft.lib.go.quoting import visible
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+def on_one_line(text: str) -> str:
+    """A name as a terminal is shown it: it must not look like two."""
+    return visible(text.replace("\n", "\\n").replace("\t", "\\t"))
+
+
+class Screen:
+    """A standard stream that is a terminal, with the methods that commands use."""
+
+    def __init__(self, terminal: TextIO) -> None:
+        self.terminal = terminal
+
+    @property
+    def buffer(self) -> BinaryIO:
+        """The stream below, which takes bytes as they are."""
+        return self.terminal.buffer
+
+    def write(self, text: str) -> int:
+        self.terminal.write(visible(text))
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        self.terminal.writelines(map(visible, lines))
+
+    def flush(self) -> None:
+        self.terminal.flush()
+
+    def isatty(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self.terminal.fileno()
+
+
+def shown_safely(stream: TextIO) -> TextIO:
+    """The stream itself, or a `Screen` before it if it is a terminal."""
+    return cast("TextIO", Screen(stream)) if stream.isatty() else stream
+
+
+def drawing_on(stream: TextIO) -> TextIO:
+    """The terminal itself, for a bar and the like; texts on it have to be `visible`."""
+    terminal: TextIO = getattr(stream, "terminal", stream)
+    return terminal

@@ -1,0 +1,25 @@
+"""TLS for the client: contexts out of files."""
+
+from __future__ import annotations
+
+import ssl
+from typing import NamedTuple
+
+from kvraft.lib.cli.errors import ConfigError
+from kvraft.lib.net.tls import TlsError, command_context
+
+
+class TlsFiles(NamedTuple):
+    """The files that identify both sides; empty where none is given."""
+
+    ca: str
+    cert: str
+    key: str
+
+
+def make_context(files: TlsFiles) -> ssl.SSLContext:
+    """A context that verifies servers and shows the client's certificate. Raises ConfigError."""
+    try:
+        return command_context(*files)
+    except TlsError as error:
+        raise ConfigError(str(error)) from None

@@ -1,0 +1,262 @@
+"""Reads a YAML document as a tree that knows its lines.
+
+Values are counted while they are read, including those that an alias repeats. So a few lines cannot
+fill the memory, and code that walks through a tree needs no bound. As with go-yaml, `<<` counts at
+its position, and only the first document of a file is read. Pure: the parser, which not every
+installation has, is handed in by the callers.
+"""
+
+from __future__ import annotations
+
+import re
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from kvraft.errors import CallerError
+from kvraft.lib.go.goyaml import limits
+from kvraft.lib.go.goyaml.scalars import TAG, BadScalar, Value, resolve, tagged
+from kvraft.lib.go.quoting import quote
+
+_MERGE: Final = "<<"
+_NO_BLANK: Final = "a no-break space stands where YAML wants a blank"
+# Web pages and text processors put such a space after a key, or before one.
+_NO_BREAK: Final = re.compile("[ -]*+([^\\s:#]++:)?\xa0")
+# JSON writes a character beyond U+FFFF as two escapes; YAML does not.
+_SURROGATE_PAIR: Final = re.compile(
+    r"(?<!\\)((?:\\\\)*)\\u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})"
+)
+_INVALID: Final = re.compile("[^\t\n\r -~\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+
+
+class DocumentError(CallerError):
+    """The text is no YAML, or too large; says why, and in which line."""
+
+    def __init__(self, reason: str, line: int) -> None:
+        super().__init__(f"line {line}: {reason}")
+        self.reason = reason
+        self.line = line
+
+
+class Scalar(NamedTuple):
+    """One word, number or text."""
+
+    line: int
+    text: str  # as written, without quotes; `!!binary` is decoded
+    value: Value
+
+
+class Sequence(NamedTuple):
+    """A list."""
+
+    line: int
+    items: tuple[Node, ...]
+
+
+class Mapping(NamedTuple):
+    """Keys and their values, in order; a key may come twice."""
+
+    line: int
+    items: tuple[tuple[Scalar, Node], ...]
+
+
+Node = Scalar | Sequence | Mapping
+
+
+class Document(NamedTuple):
+    """The result; an empty document is a null."""
+
+    root: Node
+    next_line: int = 0  # of a second document, which is not read
+
+
+def decode(data: bytes) -> str:
+    """Decode a file in UTF-8 or UTF-16, with or without a byte order mark. Raises DocumentError."""
+    encoding = "utf-8-sig"
+    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        encoding = "utf-16"
+    elif 0 in data[:2]:  # half of an ASCII character in UTF-16 is zero
+        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        name = encoding[:6].rstrip("-").upper()
+        line = data.count(b"\n", 0, error.start) + 1
+        raise DocumentError(f"this is not {name}; save the file as UTF-8", line) from None
+
+
+def read(text: str, yaml: Any, max_values: int) -> Document:
+    """Read the first document, with PyYAML as `yaml`. Raises DocumentError."""
+    if invalid := _INVALID.search(text):
+        line = text.count("\n", 0, invalid.start()) + 1
+        raise DocumentError(f"YAML has no character {quote(invalid[0])}", line)
+    if text.lstrip()[:1] in ("{", "["):
+        text = _SURROGATE_PAIR.sub(_join_surrogates, text)
+    builder = _Builder(yaml, max_values)
+    try:
+        for event in yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
+            if builder.root is None:
+                builder.take(event)
+            elif isinstance(event, yaml.DocumentStartEvent):
+                return Document(builder.root, event.start_mark.line + 1)
+    except yaml.MarkedYAMLError as error:
+        if builder.root is None:
+            raise _document_error(error, text) from None
+    return Document(builder.root or Scalar(1, "", None))
+
+
+def _join_surrogates(pair: re.Match[str]) -> str:
+    """The character of two escapes, after escaped backslashes."""
+    code = (int(pair[2], 16) - 0xD800 << 10) + int(pair[3], 16) - 0xDC00 + 0x10000
+    return pair[1] + chr(code)
+
+
+def _document_error(error: Any, text: str) -> DocumentError:
+    """Improve the parser's message, which does not mention tabs and the start of a list."""
+    mark, begun = error.problem_mark or error.context_mark, error.context_mark
+    lines = text[: mark.index + 1].splitlines() or [""]
+    indentation = lines[-1][: len(lines[-1]) - len(lines[-1].lstrip())]
+    reason = error.problem
+    near = lines[-2:]  # a no-break space joins its line to the next one
+    for number, line in enumerate(near, len(lines) - len(near) + 1):
+        if _NO_BREAK.match(line):
+            return DocumentError(_NO_BLANK, number)
+    if "\t" in indentation and re.search("token|tab", reason):
+        reason = "a tab indents this line, where YAML wants blanks"
+    elif reason.endswith("start any token"):
+        reason = f"{quote(text[mark.index])} cannot begin a value without quotes"
+    elif begun and begun.line < mark.line and "block" not in error.context:
+        reason += f" {error.context} of line {begun.line + 1}"
+    return DocumentError(reason, mark.line + 1)
+
+
+class _Open:
+    """An unclosed list or map."""
+
+    def __init__(self, line: int, is_mapping: bool, anchor: str, left: int) -> None:
+        self.line = line
+        self.is_mapping = is_mapping
+        self.anchor = anchor
+        self.left = left  # the remaining number of values when it began
+        self.height = 1  # levels in it, its own included
+        self.items: list[Node] = []  # of a map, each key and its value
+        self.merges: set[int] = set()  # which of them are `<<`
+
+
+class _Anchored(NamedTuple):
+    """The value of an anchor."""
+
+    node: Node
+    size: int
+    height: int
+
+
+class _Builder:
+    """Makes a tree from the parser's events."""
+
+    def __init__(self, yaml: Any, max_values: int) -> None:
+        self.root: Node | None = None
+        self._max = self._left = max_values
+        self._open: list[_Open] = []
+        self._anchors: dict[str, _Anchored | _Open] = {}
+        self._steps = {
+            yaml.ScalarEvent: self._scalar,
+            yaml.AliasEvent: self._alias,
+            yaml.SequenceStartEvent: self._begin,
+            yaml.MappingStartEvent: self._begin,
+            yaml.SequenceEndEvent: self._end,
+            yaml.MappingEndEvent: self._end,
+        }
+        self._mapping = yaml.MappingStartEvent
+
+    def take(self, event: Any) -> None:
+        """Process the next event. Raises DocumentError."""
+        if step := self._steps.get(type(event)):
+            step(event, event.start_mark.line + 1)
+
+    def _count(self, size: int, height: int, line: int) -> None:
+        self._left -= size
+        if self._left < 0:
+            raise DocumentError(f"the document has more than {self._max} values", line)
+        if len(self._open) + height > limits.MAX_DEPTH:
+            raise DocumentError(f"nested more than {limits.MAX_DEPTH} levels deep", line)
+
+    def _add(self, node: Node, height: int) -> None:
+        if self._open:
+            parent = self._open[-1]
+            parent.items.append(node)
+            parent.height = max(parent.height, height + 1)
+        else:
+            self.root = node
+
+    def _scalar(self, event: Any, line: int) -> None:
+        text, tag, is_plain = event.value, event.tag, event.implicit[0]
+        size = 1 + len(text) // limits.CHARS_A_VALUE
+        self._count(size, 0, line)
+        if text == _MERGE and (is_plain or tag == f"{TAG}merge") and self._open:
+            self._open[-1].merges.add(len(self._open[-1].items))
+        value: Value = text
+        if tag is not None:
+            try:
+                value = tagged(tag, text)
+            except BadScalar as error:
+                raise DocumentError(str(error), line) from None
+        elif is_plain:
+            if _NO_BREAK.match(text) and self._is_own_line(line):
+                raise DocumentError(_NO_BLANK, line)
+            value = resolve(text)
+        node = Scalar(line, value if isinstance(value, str) else text, value)
+        if event.anchor is not None:
+            self._anchors[event.anchor] = _Anchored(node, size, 0)
+        self._add(node, 0)
+
+    def _is_own_line(self, line: int) -> bool:
+        """Whether a key could stand there: at the start, or in a line below another key."""
+        parent = self._open[-1] if self._open else None
+        if parent is None or not parent.items:
+            return parent is None or parent.is_mapping
+        return parent.is_mapping and parent.items[-1].line < line
+
+    def _alias(self, event: Any, line: int) -> None:
+        known = self._anchors.get(event.anchor)
+        if known is None:
+            raise DocumentError(f"no anchor &{event.anchor} stands before this *", line)
+        if isinstance(known, _Open):
+            raise DocumentError(f"the value of &{event.anchor} contains itself", line)
+        self._count(known.size, known.height, line)
+        self._add(known.node, known.height)
+
+    def _begin(self, event: Any, line: int) -> None:
+        begun = _Open(line, isinstance(event, self._mapping), event.anchor or "", self._left)
+        self._count(1, 1, line)
+        self._open.append(begun)
+        if begun.anchor:
+            self._anchors[begun.anchor] = begun
+
+    def _end(self, _event: Any, _line: int) -> None:
+        ended = self._open.pop()
+        node = (
+            Mapping(ended.line, tuple(_pairs(ended)))
+            if ended.is_mapping
+            else Sequence(ended.line, tuple(ended.items))
+        )
+        if self._anchors.get(ended.anchor) is ended:
+            self._anchors[ended.anchor] = _Anchored(node, ended.left - self._left, ended.height)
+        self._add(node, ended.height)
+
+
+def _pairs(ended: _Open) -> Iterator[tuple[Scalar, Node]]:
+    """The keys of a map with their values; `<<` is replaced by those of other maps."""
+    items = iter(ended.items)
+    for index, (key, value) in enumerate(zip(items, items, strict=True)):
+        if 2 * index in ended.merges:
+            # The last value of a key counts, and it has to be that of the first map.
+            maps = value.items[::-1] if isinstance(value, Sequence) else (value,)
+            for each in maps:
+                if not isinstance(each, Mapping):
+                    raise DocumentError("<< takes a map, or a list of maps", key.line)
+                yield from each.items
+        elif isinstance(key, Scalar):
+            yield key, value
+        else:
+            raise DocumentError("a key is one word", key.line)

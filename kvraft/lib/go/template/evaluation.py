@@ -1,0 +1,205 @@
+"""Computes pipelines: the values of operands, fields of values, calls of functions.
+
+Errors are `ExecutionError`s without a position: `at` is the last node that was looked at. Go's
+messages show this one, even if it is only a part of the wrong one.
+
+`execution` has the statements, and `verbs` prints the values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from enum import Enum
+from itertools import chain
+from typing import Final, TypeAlias
+
+from kvraft.lib.go.template.errors import ExecutionError
+from kvraft.lib.go.template.nodes import (
+    Call,
+    Chain,
+    Command,
+    Constant,
+    Dot,
+    Field,
+    Name,
+    Nil,
+    Operand,
+    Pipeline,
+    Variable,
+)
+from kvraft.lib.go.template.scope import Scope
+from kvraft.lib.go.template.signatures import (
+    ANY,
+    Function,
+    FunctionError,
+    accept,
+    accept_constant,
+    accept_nil,
+    function,
+)
+from kvraft.lib.go.template.values import MISSING, Struct, is_true, type_name
+
+
+class _Piped(Enum):
+    NOTHING = "comes through the pipe"
+
+
+_NOTHING: Final = _Piped.NOTHING
+Node: TypeAlias = Operand | Command | Call
+
+
+def _deciding(decisive: bool) -> Function:
+    """`and` or `or`. Gets its operands one by one: none after the deciding one is computed."""
+
+    @function("(interface {}, ...interface {}) interface {}")
+    def decide(operands: Iterable[object]) -> object:
+        value: object = None
+        for value in operands:
+            if is_true(value) == decisive:
+                break
+        return value
+
+    return decide
+
+
+AND_OR: Final[Mapping[str, Function]] = {"and": _deciding(False), "or": _deciding(True)}
+
+
+class Evaluation:
+    """Computes the pipelines of one rendering, with variables and dot of the last `enter`."""
+
+    def __init__(self, functions: Mapping[str, Function], scope: Scope) -> None:
+        self.at: Node | None = None
+        self.scope = scope
+        self._dot: object = MISSING
+        self._functions = functions
+
+    def enter(self, scope: Scope, dot: object) -> None:
+        """Compute with these variables, and with this dot."""
+        self.scope = scope
+        self._dot = dot
+
+    def pipeline(self, pipeline: Pipeline) -> object:
+        """The result of the last command, which is also assigned to the variables."""
+        self.at = pipeline
+        value: object = _NOTHING
+        for command in pipeline.commands:
+            value = self._value(command.first, command, value)
+            if value is None:
+                value = MISSING
+        if pipeline.variables:
+            keep = self.scope.assign if pipeline.assigns else self.scope.declare
+            for name in pipeline.variables:
+                keep(name, value)
+        return value
+
+    def _value(
+        self, operand: Operand, command: Command | None = None, piped: object = _NOTHING
+    ) -> object:
+        """The value of an operand.
+
+        The first operand of a command gets the arguments after it, and the piped value.
+        """
+        arguments = command.arguments if command else ()
+        if isinstance(operand, Pipeline):
+            _refuse_arguments(operand, arguments, piped)
+            return self.pipeline(operand)
+        self.at = operand
+        match operand:
+            case Field():
+                return self._fields(self._dot, operand, arguments, piped)
+            case Name(name=name):
+                return self._call(self._functions[name], name, command or operand, arguments, piped)
+            case Variable():
+                value = self.scope.get(operand.name)
+                if operand.names:
+                    return self._fields(value, operand, arguments, piped)
+            case Chain():
+                return self._fields(self._value(operand.operand), operand, arguments, piped)
+            case Constant():
+                value = operand.value
+            case Dot():
+                value = self._dot
+            case Nil():
+                _refuse_arguments(operand, arguments, piped)
+                raise ExecutionError("nil is not a command")
+        _refuse_arguments(operand, arguments, piped)
+        return value
+
+    def _fields(
+        self,
+        receiver: object,
+        node: Field | Variable | Chain,
+        arguments: tuple[Operand, ...],
+        piped: object,
+    ) -> object:
+        """`.a.b.c` of a value. The last name may be a method, which gets the arguments."""
+        *path, last = node.names
+        for name in path:
+            receiver = self._field(receiver, name, node, (), _NOTHING)
+        return self._field(receiver, last, node, arguments, piped)
+
+    def _field(
+        self,
+        receiver: object,
+        name: str,
+        node: Node,
+        arguments: tuple[Operand, ...],
+        piped: object,
+    ) -> object:
+        has_arguments = bool(arguments) or piped is not _NOTHING
+        if isinstance(receiver, Struct):
+            fields = receiver.fields()
+            if name in fields:
+                if has_arguments:
+                    raise ExecutionError(f"{name} has arguments but cannot be invoked as function")
+                return fields[name]
+            if (method := receiver.methods().get(name)) is not None:
+                return self._call(method, name, node, arguments, piped)
+        elif isinstance(receiver, dict):
+            if has_arguments:
+                raise ExecutionError(f"{name} is not a method but has arguments")
+            return receiver.get(name, MISSING)
+        elif receiver is MISSING:
+            return MISSING
+        elif receiver is None:
+            raise ExecutionError(f"nil pointer evaluating {ANY}.{name}")
+        raise ExecutionError(f"can't evaluate field {name} in type {type_name(receiver)}")
+
+    def _call(
+        self,
+        called: Function,
+        name: str,
+        node: Node,
+        arguments: tuple[Operand, ...],
+        piped: object,
+    ) -> object:
+        is_piped = piped is not _NOTHING
+        called.check_number(name, len(arguments), int(is_piped))
+        if called is AND_OR.get(name):
+            operands = (self._argument(argument, ANY) for argument in arguments)
+            return called.call(chain(operands, (piped,) if is_piped else ()))
+        given = [
+            self._argument(argument, called.type_of(position))
+            for position, argument in enumerate(arguments)
+        ]
+        if is_piped:
+            given.append(accept(piped, called.type_of(len(given))))
+        try:
+            return called.call(*given)
+        except FunctionError as error:
+            self.at = node
+            raise ExecutionError(f"error calling {name}: {error}") from error
+
+    def _argument(self, operand: Operand, wanted: str) -> object:
+        self.at = operand
+        if isinstance(operand, Constant):
+            return accept_constant(operand, wanted)
+        if isinstance(operand, Nil):
+            return accept_nil(wanted)
+        return accept(self._value(operand), wanted)
+
+
+def _refuse_arguments(operand: Operand, arguments: tuple[Operand, ...], piped: object) -> None:
+    if arguments or piped is not _NOTHING:
+        raise ExecutionError(f"can't give argument to non-function {operand}")

@@ -1,0 +1,204 @@
+"""Parses pipelines, which stand between `{{` and `}}`, and the variables that they declare.
+
+`parser` has the statements, such as `if`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Container
+from typing import Final, TypeVar
+
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.go.template import constants
+from kvraft.lib.go.template.cursor import Cursor
+from kvraft.lib.go.template.lexer import Kind, Token
+from kvraft.lib.go.template.limits import MAX_PARENTHESES
+from kvraft.lib.go.template.nodes import (
+    Chain,
+    Command,
+    Constant,
+    Dot,
+    Field,
+    Name,
+    Nil,
+    Operand,
+    Pipeline,
+    Variable,
+)
+
+_OPERANDS: Final = frozenset(
+    (
+        Kind.BOOL,
+        Kind.CHARACTER,
+        Kind.DOT,
+        Kind.FIELD,
+        Kind.LEFT,
+        Kind.NAME,
+        Kind.NIL,
+        Kind.NUMBER,
+        Kind.STRING,
+        Kind.VARIABLE,
+    )
+)
+_T = TypeVar("_T")
+
+
+class Declared:
+    """The variables that are declared at the current position of a template."""
+
+    def __init__(self) -> None:
+        self._names = ["$"]
+        self._counts = Counter(self._names)
+
+    def __contains__(self, name: str) -> bool:
+        return self._counts[name] > 0
+
+    def add(self, name: str) -> None:
+        self._names.append(name)
+        self._counts[name] += 1
+
+    def mark(self) -> int:
+        """A mark for `forget`."""
+        return len(self._names)
+
+    def forget(self, mark: int) -> None:
+        """Drop what was declared since `mark`."""
+        for name in self._names[mark:]:
+            self._counts[name] -= 1
+        del self._names[mark:]
+
+
+class PipelineParser:
+    """Parses pipelines from where the cursor stands."""
+
+    def __init__(self, cursor: Cursor, functions: Container[str]) -> None:
+        self.declared = Declared()
+        self._cursor = cursor
+        self._functions = functions
+        self._parentheses = 0
+
+    def pipeline(self, context: str, end: Kind = Kind.CLOSING) -> Pipeline:
+        """Parse a pipeline and the token after it; `context` is for messages."""
+        cursor = self._cursor
+        position = cursor.peek().position
+        variables, assigns = self._variables(context)
+        commands: list[Command] = []
+        while not cursor.take_if(end):
+            token = cursor.peek()
+            if token.kind not in _OPERANDS:
+                cursor.unexpected(cursor.take(), context)
+            commands.append(self._command())
+        if not commands:
+            cursor.fail(f"missing value for {context}")
+        for stage, command in enumerate(commands[1:], 2):
+            if isinstance(command.first, Constant | Dot | Nil):
+                cursor.fail(f"non executable command in pipeline stage {stage}")
+        return Pipeline(position, variables, assigns, tuple(commands))
+
+    def string(self, context: str) -> tuple[int, str]:
+        """The name of a template, a string that has to stand here; and its position."""
+        token = self._cursor.expect(Kind.STRING, context)
+        return token.position, self._meaning(constants.string, token)
+
+    def _variables(self, context: str) -> tuple[tuple[str, ...], bool]:
+        """The variables before `:=` or `=`, and whether it is `=`."""
+        cursor = self._cursor
+        names: list[str] = []
+        while cursor.peek().kind is Kind.VARIABLE:
+            following = cursor.peek_second()
+            is_list = following.kind is Kind.OTHER and following.text == ","
+            if not is_list and following.kind not in (Kind.ASSIGN, Kind.DECLARE):
+                break
+            names.append(cursor.take().text)
+            self.declared.add(names[-1])
+            cursor.take()
+            if not is_list:
+                return tuple(names), following.kind is Kind.ASSIGN
+            if context != "range" or len(names) > 1:
+                cursor.fail(f"too many declarations in {context}")
+            if cursor.peek().kind not in (Kind.VARIABLE, Kind.CLOSING, Kind.RIGHT):
+                cursor.fail("range can only initialize variables")
+        return tuple(names), False
+
+    def _command(self) -> Command:
+        cursor = self._cursor
+        position = cursor.peek().position
+        operands: list[Operand] = []
+        while (operand := self._operand()) is not None:
+            operands.append(operand)
+            if not cursor.peek().spaced:
+                break
+        following = cursor.peek()
+        if following.kind not in (Kind.CLOSING, Kind.RIGHT) and not cursor.take_if(Kind.PIPE):
+            cursor.unexpected(cursor.take(), "operand")
+        return Command(position, operands[0], tuple(operands[1:]))
+
+    def _operand(self) -> Operand | None:
+        term = self._term()
+        position = self._cursor.peek().position
+        names: list[str] = []
+        while term is not None and self._is_field_of_it():
+            names.append(self._cursor.take().text[1:])
+        if term is None or not names:
+            return term
+        match term:
+            case Field():
+                return Field(position, (*term.names, *names))
+            case Variable():
+                return Variable(position, term.name, tuple(names))
+            case Name() | Pipeline():
+                return Chain(position, term, tuple(names))
+        self._cursor.fail(f"unexpected . after term {quote(str(term))}")
+
+    def _is_field_of_it(self) -> bool:
+        token = self._cursor.peek()
+        return token.kind is Kind.FIELD and not token.spaced
+
+    def _term(self) -> Operand | None:
+        token = self._cursor.peek()
+        if token.kind not in _OPERANDS:
+            return None
+        self._cursor.take()
+        at, text = token.position, token.text
+        match token.kind:
+            case Kind.NAME:
+                if text not in self._functions:
+                    self._cursor.fail(f'function "{text}" not defined')
+                return Name(at, text)
+            case Kind.VARIABLE:
+                if text not in self.declared:
+                    self._cursor.fail(f'undefined variable "{text}"')
+                return Variable(at, text)
+            case Kind.FIELD:
+                return Field(at, (text[1:],))
+            case Kind.DOT:
+                return Dot(at)
+            case Kind.NIL:
+                return Nil(at)
+            case Kind.LEFT:
+                return self._parenthesized()
+        return self._constant(token)
+
+    def _constant(self, token: Token) -> Constant:
+        at, text = token.position, token.text
+        if token.kind is Kind.BOOL:
+            return Constant(at, text, text == "true")
+        if token.kind is Kind.STRING:
+            return Constant(at, text, self._meaning(constants.string, token))
+        read = constants.character if token.kind is Kind.CHARACTER else constants.number
+        return Constant(at, text, *self._meaning(read, token))
+
+    def _meaning(self, read: Callable[[str], _T], token: Token) -> _T:
+        try:
+            return read(token.text)
+        except ValueError as error:
+            self._cursor.fail(str(error))
+
+    def _parenthesized(self) -> Pipeline:
+        if self._parentheses == MAX_PARENTHESES:
+            self._cursor.fail(f"more than {MAX_PARENTHESES} parentheses within each other")
+        self._parentheses += 1
+        pipeline = self.pipeline("parenthesized pipeline", Kind.RIGHT)
+        self._parentheses -= 1
+        return pipeline

@@ -1,0 +1,199 @@
+"""`print`, `println` and `printf` of templates: Go's format strings, with Go's errors inside them.
+
+    %[flags][width][.precision]verb
+
+`*` takes width or precision from the operands, `[2]` before a `*` or a verb says which operand. A
+wrong format string does not end the rendering: the error stands in the result.
+
+`verbs` writes the values.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+from kvraft.lib.go.template.limits import MAX_PRINTF_NUMBER
+from kvraft.lib.go.template.values import MISSING, type_name
+from kvraft.lib.go.template.verbs import PLAIN, Style, text_of, written
+
+# Most directives have neither `*` nor `[n]`, and short numbers.
+_USUAL: Final = re.compile(r"([-+# 0]*)([0-9]{0,6})(?:\.([0-9]{0,6}))?([a-zA-Z%])")
+_FLAGS: Final = re.compile("[-+# 0]*")
+_NUMBER: Final = re.compile("[0-9]*")
+
+
+def join(operands: Sequence[object]) -> str:
+    """`print`: with a blank between two operands where neither is a string."""
+    pieces: list[str] = []
+    after_string = True
+    for operand in operands:
+        is_string = isinstance(operand, str)
+        if not is_string and not after_string:
+            pieces.append(" ")
+        pieces.append(text_of(operand))
+        after_string = is_string
+    return "".join(pieces)
+
+
+def join_line(operands: Sequence[object]) -> str:
+    """`println`: a blank between any two operands, and the end of the line."""
+    return " ".join(map(text_of, operands)) + "\n"
+
+
+def fill(template: str, operands: Sequence[object]) -> str:
+    """`printf`: replace the directives in `template`."""
+    return _Filling(template, operands).result()
+
+
+class _Filling:
+    """The state of one `printf`."""
+
+    def __init__(self, template: str, operands: Sequence[object]) -> None:
+        self._template = template
+        self._operands = operands
+        self._at = 0
+        self._operand = 0
+        self._reordered = False
+        self._index_is_good = True  # of the present directive
+        self._pieces: list[str] = []
+
+    def result(self) -> str:
+        """Replace all directives; to be called once."""
+        while (start := self._template.find("%", self._at)) >= 0:
+            self._pieces.append(self._template[self._at : start])
+            self._at = start + 1
+            self._directive()
+        self._pieces.append(self._template[self._at :])
+        if not self._reordered and self._operand < len(self._operands):
+            extra = ", ".join(map(_with_type, self._operands[self._operand :]))
+            self._pieces.append(f"%!(EXTRA {extra})")
+        return "".join(self._pieces)
+
+    def _directive(self) -> None:
+        self._index_is_good = True
+        match = _USUAL.match(self._template, self._at)
+        if match is None:
+            verb, style = self._unusual()
+        else:
+            self._at = match.end()
+            flags, width, precision, verb = match.groups()
+            style = _style(
+                flags, verb, int(width or 0), None if precision is None else int(precision or 0)
+            )
+        self._pieces.append(self._written(verb, style))
+
+    def _unusual(self) -> tuple[str, Style]:
+        """Verb and style of a directive that is not one of the usual ones, or wrong."""
+        flags = self._take(_FLAGS)
+        indexed = self._index()
+        starred = self._next() == "*"
+        width = self._size("%!(BADWIDTH)")
+        self._index_is_good &= starred or not indexed or width is None
+        indexed &= not starred
+        precision = None
+        if self._next() == "." and self._at + 1 < len(self._template):
+            self._at += 1
+            self._index_is_good &= not indexed
+            indexed = self._index()
+            if self._next() == "*":
+                indexed = False
+                precision = self._size("%!(BADPREC)", least=0)
+            else:
+                precision = self._size("") or 0
+        if not indexed:
+            self._index()
+        verb = self._next()
+        self._at += 1
+        return verb, _style(flags, verb, width or 0, precision)
+
+    def _written(self, verb: str, style: Style) -> str:
+        if not verb:
+            return "%!(NOVERB)"
+        if verb == "%":
+            return "%"
+        if not self._index_is_good:
+            return f"%!{verb}(BADINDEX)"
+        if self._operand >= len(self._operands):
+            return f"%!{verb}(MISSING)"
+        self._operand += 1
+        return written(self._operands[self._operand - 1], verb, style)
+
+    def _size(self, problem: str, least: int = -MAX_PRINTF_NUMBER) -> int | None:
+        """A width or precision, if there is one: digits, or an operand of at least `least`."""
+        if self._next() != "*":
+            digits = self._take(_NUMBER)
+            size = _small(digits)
+            if digits and size is None:
+                self._at = len(self._template)
+            return size
+        self._at += 1
+        if self._operand < len(self._operands):
+            operand = self._operands[self._operand]
+            self._operand += 1
+            if isinstance(operand, int) and not isinstance(operand, bool):
+                if least <= operand <= MAX_PRINTF_NUMBER:
+                    return operand
+        self._pieces.append(problem)
+        return None
+
+    def _index(self) -> bool:
+        """Read `[n]`, if it stands here: the next operand is then the n-th."""
+        if self._next() != "[":
+            return False
+        self._reordered = True
+        start = self._at + 1
+        end = self._template.find("]", start)
+        if end < 0 or len(self._template) < start + 2:  # `[]` at the end is one bracket to Go
+            self._at = start
+            self._index_is_good = False
+            return False
+        self._at = end + 1
+        inside = self._template[start:end]
+        number = _small(inside) if _NUMBER.fullmatch(inside) else None
+        if number is not None and 0 < number <= len(self._operands):
+            self._operand = number - 1
+        else:
+            self._index_is_good = False
+        return number is not None
+
+    def _next(self) -> str:
+        return self._template[self._at : self._at + 1]
+
+    def _take(self, pattern: re.Pattern[str]) -> str:
+        match = pattern.match(self._template, self._at)
+        assert match is not None, "these patterns match nothing as well"
+        self._at = match.end()
+        return match[0]
+
+
+def _small(digits: str) -> int | None:
+    if not digits or len(digits.lstrip("0")) > len(str(MAX_PRINTF_NUMBER)):
+        return None
+    number = int(digits)
+    return number if number <= MAX_PRINTF_NUMBER else None
+
+
+@lru_cache(maxsize=256)
+def _style(flags: str, verb: str, width: int, precision: int | None) -> Style:
+    left = "-" in flags or width < 0
+    general = verb == "v"
+    return Style(
+        left=left,
+        plus="+" in flags and not general,
+        sharp="#" in flags and not general,
+        zero="0" in flags and not left,
+        blank=" " in flags,
+        width=abs(width),
+        precision=precision,
+        with_names="+" in flags and general,
+        as_source="#" in flags and general,
+    )
+
+
+def _with_type(operand: object) -> str:
+    if operand is None or operand is MISSING:
+        return "<nil>"
+    return f"{type_name(operand)}={written(operand, 'v', PLAIN)}"

@@ -1,0 +1,115 @@
+"""The values of templates: Go's types, each as the nearest Python type.
+
+    | Go | here |
+    |---|---|
+    | string | `str`; a byte that is no UTF-8 is a lone surrogate (surrogateescape) |
+    | bool, int, float64, complex128 | `bool`, `int`, `float`, `complex` |
+    | uint8, other integer types | `Integer`, which knows the name of its type |
+    | nil | `None` |
+    | the missing entry of a map | `MISSING` |
+    | []T, and named types of lists | `Slice`, which knows its type |
+    | map[string]interface {} | `dict` |
+    | a struct | `Struct` |
+
+No I/O. Invariant: a value that a template can name is of one of these types.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from enum import Enum
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from kvraft.lib.go.template.signatures import Function
+
+STRINGS: Final = "[]string"
+INTEGERS: Final = "[]int"
+ANYTHING: Final = "[]interface {}"
+MAP: Final = "map[string]interface {}"
+
+
+_NAMES: Final[dict[type, str]] = {
+    str: "string",
+    bool: "bool",
+    int: "int",
+    float: "float64",
+    complex: "complex128",
+}
+
+
+class Missing(Enum):
+    """The type of `MISSING`."""
+
+    MISSING = "<no value>"
+
+
+MISSING: Final = Missing.MISSING
+"""The value of a key that a map does not have, and the dot of a template without data."""
+
+
+class Integer(int):
+    """An integer of another type than `int`, such as a byte of a string.
+
+    Some types have names for their numbers, which are printed instead: `November`.
+    """
+
+    type_name: str
+    name: str
+
+    def __new__(cls, value: int, type_name: str, name: str = "") -> Integer:
+        """`type_name` as Go writes it: `uint8`."""
+        made = super().__new__(cls, value)
+        made.type_name = type_name
+        made.name = name
+        return made
+
+
+class Slice(list[object]):
+    """A list. Its type, as Go writes it, names the one type of all its items.
+
+    A type of lists may have a name of its own, `memkv.KVPairs`; `plain_type` is then the type that
+    it is a name for, `[]memkv.KVPair`. Functions that want one of them take the other as well.
+    """
+
+    __slots__ = ("plain_type", "type_name")
+
+    def __init__(self, type_name: str, items: Iterable[object] = (), plain_type: str = "") -> None:
+        super().__init__(items)
+        self.type_name = type_name
+        self.plain_type = plain_type or type_name
+
+
+class Struct(ABC):
+    """The base of all values with fields, and perhaps methods."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def type_name(self) -> str:
+        """As Go writes it: `memkv.KVPair`."""
+
+    @abstractmethod
+    def fields(self) -> dict[str, object]:
+        """The exported fields in the order in which they are printed."""
+
+    def methods(self) -> dict[str, Function]:
+        return {}
+
+
+def type_name(value: object) -> str:
+    """The name of a value's type, as Go's error texts and `%T` write it."""
+    if (name := _NAMES.get(type(value))) is not None:
+        return name
+    if isinstance(value, Integer | Slice | Struct):
+        return value.type_name
+    return MAP if isinstance(value, dict) else "<nil>"
+
+
+def is_true(value: object) -> bool:
+    """Whether `if` takes this for true: everything except nothing, zero and empty values."""
+    if value is None or value is MISSING:
+        return False
+    return True if isinstance(value, Struct) else bool(value)

@@ -1,0 +1,232 @@
+"""Writes one value for one verb of `printf`. Values in the text of a template are written by `%v`.
+
+A verb that does not fit the value gives an error inside the text, `%!d(string=x)`: printing never
+ends a rendering. `printf` reads the format strings.
+
+Verbs for the address of a value (`%p`) or the bits of a float (`%b`, `%x`) are not there: to a
+template they are unknown verbs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.go.template.numbers import float_text
+from kvraft.lib.go.template.signatures import Function
+from kvraft.lib.go.template.strings import character, is_raw, to_bytes
+from kvraft.lib.go.template.values import MISSING, Integer, Struct, type_name
+
+_NIL: Final = "<nil>"
+_BASES: Final = {"v": "d", "d": "d", "b": "b", "o": "o", "O": "o", "x": "x", "X": "X"}
+_PREFIXES: Final = {"b": "0b", "x": "0x", "X": "0X"}
+_UNICODE_DIGITS: Final = 4
+_SHARP_DIGITS: Final = 6  # that `%#g` shows at least
+
+
+@dataclass(frozen=True, slots=True)
+class Style:
+    """The parts of a directive except its verb: the flags `- + # 0` and blank, width, precision."""
+
+    left: bool = False
+    plus: bool = False
+    sharp: bool = False
+    zero: bool = False
+    blank: bool = False
+    width: int = 0
+    precision: int | None = None
+    # of `%+v` and `%#v`, where the flags are about the whole value
+    with_names: bool = False
+    as_source: bool = False
+
+    def pad(self, text: str) -> str:
+        """Fill `text` up to the width."""
+        if self.left:
+            return text.ljust(self.width)
+        return text.rjust(self.width, "0" if self.zero else " ")
+
+    def pad_blank(self, text: str) -> str:
+        """The same without zeros, where they would change the value."""
+        return text.ljust(self.width) if self.left else text.rjust(self.width)
+
+
+PLAIN: Final = Style()
+
+
+def text_of(value: object) -> str:
+    """`%v`: how a value appears in the text that a template makes."""
+    return value if isinstance(value, str) else written(value, "v", PLAIN)
+
+
+def written(value: object, verb: str, style: Style) -> str:
+    if value is None or value is MISSING:
+        return style.pad(_NIL) if verb in "vT" else f"%!{verb}({_NIL})"
+    if verb == "T":
+        return _string(type_name(value), "s", style)
+    return _value(value, verb, style)
+
+
+def _value(value: object, verb: str, style: Style) -> str:
+    match value:
+        case str():
+            return _string(value, verb, style)
+        case bool():
+            if verb not in "tv":
+                return _bad(value, verb, style)
+            return style.pad("true" if value else "false")
+        case int():
+            return _integer(value, verb, style)
+        case float():
+            return _float(value, verb, style)
+        case complex():
+            return _complex(value, verb, style)
+        case list():
+            return _list(value, verb, style)
+        case dict():
+            return _map(value, verb, style)
+        case Struct():
+            return _struct(value, verb, style)
+    raise TypeError(f"{value!r} is no value that a template can have")
+
+
+def _bad(value: object, verb: str, style: Style) -> str:
+    return f"%!{verb}({type_name(value)}={_value(value, 'v', style)})"
+
+
+def _string(value: str, verb: str, style: Style) -> str:
+    if verb in "xX":
+        data = to_bytes(value)[: style.precision]
+        separator = (" 0x" if style.sharp else " ") if style.blank else ""
+        text = data.hex(separator[0]).replace(" ", separator) if separator else data.hex()
+        text = "0x" + text if style.sharp and data else text
+        return style.pad(text.upper() if verb == "X" else text)
+    if verb not in "vsq":
+        return _bad(value, verb, style)
+    text = value[: style.precision]
+    if verb == "q" or style.as_source:
+        if style.sharp and is_raw(text):
+            text = f"`{text}`"
+        else:
+            text = quote(text, ascii_only=style.plus)
+    return style.pad(text)
+
+
+def _integer(value: int, verb: str, style: Style) -> str:
+    if isinstance(value, Integer) and value.name and verb in "vsxXq" and not style.as_source:
+        return _string(value.name, verb, style)
+    if verb in _BASES:
+        if style.as_source and isinstance(value, Integer) and value.type_name.startswith("uint"):
+            return _digits(value, "x", replace(style, sharp=True))
+        return _digits(value, verb, style)
+    if verb == "c":
+        return style.pad(character(value))
+    if verb == "q":
+        return style.pad(quote(character(value), "'", ascii_only=style.plus))
+    if verb == "U":
+        least = max(style.precision or 0, _UNICODE_DIGITS)
+        text = f"U+{value % (1 << 64):0{least}X}"
+        shown = character(value)
+        if style.sharp and ord(shown) == value and shown.isprintable():
+            text += f" '{shown}'"
+        return style.pad_blank(text)
+    return _bad(value, verb, style)
+
+
+def _digits(value: int, verb: str, style: Style) -> str:
+    if style.precision == 0 and value == 0:
+        return " " * style.width
+    sign = "-" if value < 0 else "+" if style.plus else " " if style.blank else ""
+    # A precision asks for leading zeros as well, and then the flag for them does nothing.
+    least = style.precision
+    if least is None:
+        least = style.width - len(sign) if style.zero else 0
+    digits = f"{abs(value):{_BASES[verb]}}".rjust(least, "0")
+    prefix = "0o" if verb == "O" else ""
+    if style.sharp:
+        octal = "" if digits.startswith("0") else "0"
+        prefix += octal if verb in "oO" else _PREFIXES.get(verb, "")
+    return style.pad_blank(sign + prefix + digits)
+
+
+def _float(value: float, verb: str, style: Style) -> str:
+    if verb not in "veEfFgG":
+        return _bad(value, verb, style)
+    form = {"v": "g", "F": "f"}.get(verb, verb)
+    text = float_text(value, form, style.precision)
+    if text[-1] in "fN":
+        signed = text if text[0] in "+-" else "+" + text
+        if style.blank and not style.plus:
+            signed = signed.replace("+", " ")
+        bare = text == "NaN" and not (style.plus or style.blank)
+        return style.pad_blank(text if bare else signed)
+    if style.sharp:
+        text = _with_point(text, style.precision, form)
+    if text[0] != "-":
+        text = ("+" if style.plus else " " if style.blank else "") + text
+    if style.zero and text[0] in "+- ":
+        return text[0] + text[1:].rjust(style.width - 1, "0")
+    return style.pad(text)
+
+
+def _with_point(text: str, precision: int | None, form: str) -> str:
+    """A float that keeps its point, and with `g` the zeros after it."""
+    mantissa, mark, exponent = text.partition("E" if form == "G" else "e")
+    if "." not in mantissa:
+        mantissa += "."
+    if form in "gG":
+        digits = mantissa.lstrip("-").replace(".", "")
+        shown = len(digits.lstrip("0")) or 1
+        mantissa += "0" * ((_SHARP_DIGITS if precision is None else precision) - shown)
+    return mantissa + mark + exponent
+
+
+def _complex(value: complex, verb: str, style: Style) -> str:
+    if verb not in "veEfFgG":
+        return _bad(value, verb, style)
+    imaginary = _float(value.imag, verb, replace(style, plus=True))
+    return f"({_float(value.real, verb, style)}{imaginary}i)"
+
+
+def _item(value: object, verb: str, style: Style) -> str:
+    """A value inside another one, where nil fits every verb."""
+    if value is None:
+        return "interface {}(nil)" if style.as_source else _NIL
+    return _value(value, verb, style)
+
+
+def _list(value: list[object], verb: str, style: Style) -> str:
+    items = (_item(item, verb, style) for item in value)
+    if style.as_source:
+        return _as_source(value, items)
+    return f"[{' '.join(items)}]"
+
+
+def _map(value: dict[str, object], verb: str, style: Style) -> str:
+    items = (
+        f"{_string(key, verb, style)}:{_item(value[key], verb, style)}"
+        for key in sorted(value, key=to_bytes)
+    )
+    if style.as_source:
+        return _as_source(value, items)
+    return f"map[{' '.join(items)}]"
+
+
+def _struct(value: Struct, verb: str, style: Style) -> str:
+    if verb in "vsxXq" and not style.as_source and "String" in (methods := value.methods()):
+        own = methods["String"]
+        assert isinstance(own, Function)
+        return _string(str(own.call()), verb, style)
+    named = style.with_names or style.as_source
+    items = (
+        (f"{name}:" if named else "") + _item(field, verb, style)
+        for name, field in value.fields().items()
+    )
+    if style.as_source:
+        return _as_source(value, items)
+    return f"{{{' '.join(items)}}}"
+
+
+def _as_source(value: object, items: Iterable[str]) -> str:
+    return f"{type_name(value)}{{{', '.join(items)}}}"

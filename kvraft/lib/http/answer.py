@@ -1,0 +1,178 @@
+"""Parses answers: the bytes of a connection go in, one answer after another comes out.
+
+Pure. All our HTTP clients read with this, and fail with these errors, whether they wait on an event
+loop or block.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
+
+from kvraft.lib.http.fields import Fields, value_of
+from kvraft.lib.http.limits import MAX_ANSWER_HEAD_BYTES
+
+_BODILESS: Final = frozenset((204, 304))
+_END_OF_HEADERS: Final = re.compile(rb"\n\r?\n").search
+_FOLD: Final = re.compile(rb"\r?\n[ \t]+")
+_BARE_LF: Final = re.compile(rb"(?<!\r)\n")
+
+
+class Malformed(ValueError):
+    """The data is no HTTP, or not the answer to one request."""
+
+
+class Unreachable(Exception):
+    """No connection to the server: nothing has been sent."""
+
+
+class Broken(Exception):
+    """The connection was lost, or the time was up, after the request had left.
+
+    `reused`: the connection had served requests before, and nothing of an answer has come. The
+    server may have closed it just then.
+    """
+
+    def __init__(self, text: str, *, reused: bool = False) -> None:
+        super().__init__(text)
+        self.reused = reused
+
+
+class Silent(Broken):
+    """The server has not answered in the time that it may take."""
+
+
+class AnswerReader:
+    """Reads one answer, and after `begin` the next one. `close` it at the end: the parser refers to
+    its reader, and only the garbage collector could free the two."""
+
+    __slots__ = (
+        "_feed",
+        "_head_bytes",
+        "_head_only",
+        "_line_end",
+        "_parser",
+        "body",
+        "complete",
+        "fields",
+        "has_head",
+        "keep_alive",
+        "reason",
+    )
+
+    def __init__(self) -> None:
+        self._head_only = False
+        self._new_parser()
+        self._forget()
+
+    def begin(self, *, head_only: bool = False) -> None:
+        """Get ready for the next answer; that to a HEAD request has no body."""
+        if self._head_only:
+            self._new_parser()  # this one still waits for a body
+        self._head_only = head_only
+        self._forget()
+
+    def _new_parser(self) -> None:
+        self._parser = HttpResponseParser(self)
+        self._feed = self._parser.feed_data
+
+    def _forget(self) -> None:
+        self.fields: Fields = []
+        self.reason = b""
+        self.body: list[bytes] = []  # what has come and was not taken yet
+        self.has_head = self.complete = self.keep_alive = False
+        self._head_bytes = 0
+        self._line_end = b""  # held back until the next byte shows whether the line continues
+
+    def close(self) -> None:
+        """Read no more; what has been read stays."""
+        del self._parser, self._feed
+
+    # --- what has been read -------------------------------------------------------------
+
+    @property
+    def status(self) -> int:
+        """The code, once there is a head."""
+        return self._parser.get_status_code()
+
+    @property
+    def has_length(self) -> bool:
+        """Whether the head tells how long the body is, or that there is none."""
+        bodiless = self._head_only or self.status in _BODILESS
+        return bodiless or value_of(self.fields, b"content-length") is not None
+
+    def take_body(self) -> bytes:
+        """The part of the body that has arrived since the last call."""
+        body, self.body = self.body, []
+        if self._head_only:
+            return b""
+        return body[0] if len(body) == 1 else b"".join(body)
+
+    # --- reading ------------------------------------------------------------------------
+
+    def feed(self, data: bytes) -> None:
+        """Take the next bytes. Raises Malformed."""
+        try:
+            self._feed(data if self.has_head else self._feed_headers(data))
+        except HttpParserError as error:
+            raise Malformed(f"malformed answer: {error}") from error
+        except HttpParserUpgrade as error:
+            raise Malformed("malformed answer: it goes on in another protocol") from error
+        if not self.has_head:
+            self._head_bytes += len(data)
+            if self._head_bytes > MAX_ANSWER_HEAD_BYTES:
+                raise Malformed("the head of the answer is too long")
+        elif self._head_only:
+            self.complete = True
+            self.keep_alive = self.keep_alive and not self.body
+
+    def _feed_headers(self, data: bytes) -> bytes:
+        """Parse the data up to the end of the headers; returns the rest.
+
+        The parser rejects folded lines and bare line feeds, which RFC 9112 has clients accept.
+        """
+        data, self._line_end, start = self._line_end + data, b"", 0
+        while not self.has_head and start < len(data):
+            if found := _END_OF_HEADERS(data, start):
+                lines, start = data[start : found.end()], found.end()
+            else:
+                lines = data[start:].rstrip(b"\r\n")
+                self._line_end, start = data[start + len(lines) :], len(data)
+            self._feed(_BARE_LF.sub(b"\r\n", _FOLD.sub(b" ", lines)))
+        return data[start:]
+
+    def end(self) -> bool:
+        """Note that the connection has ended; whether the answer is complete with that."""
+        lengths = (b"content-length", b"transfer-encoding")
+        if self.has_head and all(value_of(self.fields, name) is None for name in lengths):
+            self.complete = True
+        self.keep_alive = False
+        return self.complete
+
+    # --- the parser's calls -------------------------------------------------------------
+
+    def on_status(self, reason: bytes) -> None:
+        """A piece of the reason. Raises ValueError, which the parser hands on as an error."""
+        if self.complete:
+            raise ValueError("a second answer, for which nobody has asked")
+        self.reason += reason
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self.has_head:
+            self.fields.append((name, value))
+
+    def on_headers_complete(self) -> None:
+        self.has_head = True
+        self.keep_alive = self._parser.should_keep_alive()
+
+    def on_body(self, data: bytes) -> None:
+        self.body.append(data)
+
+    def on_message_complete(self) -> None:
+        """All of it is here, unless it only announces the answer."""
+        if self._parser.get_status_code() < 200:
+            self._forget()
+        else:
+            self.complete = True

@@ -1,0 +1,259 @@
+"""HTTP over a plain socket, for programs without an event loop, `kvraftctl` above all.
+
+Failures are those of `answer`, which tell whether the request may have been executed. Their texts
+are Go's, as users of etcdctl know them. Loads as few modules as possible: a program that asks once
+spends more time on loading than on asking.
+
+All limits are seconds, and None is none.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from kvraft.lib.http.answer import AnswerReader, Broken, Malformed, Silent, Unreachable
+from kvraft.lib.http.limits import RECEIVE_BYTES, TCP_PROBE_S, TCP_PROBES
+from kvraft.lib.net.blocking import NoConnection, connect_first
+from kvraft.lib.net.limits import LOOKUP_S
+
+if TYPE_CHECKING:
+    import ssl
+
+    from aiohappyeyeballs import AddrInfoType
+
+
+class Connection:
+    """Takes one request at a time; `answer` is that to the last one. Useless after a failure."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._send_error: OSError | None = None
+        self._begun = False  # something of the answer has come
+        self._reused = False  # it has served an earlier request
+        self.answer = AnswerReader()
+
+    def ask(self, request: bytes, limit_s: float | None) -> AnswerReader:
+        """Send a request, and read its answer as far as the end of the head. Raises Broken."""
+        deadline_s = _deadline(limit_s)
+        self.answer.begin()
+        self._reused, self._begun = self._begun, False
+        try:
+            self._socket.settimeout(limit_s)
+            self._socket.sendall(request)
+        except OSError as error:
+            if _is_our_timeout(error):
+                raise Silent("i/o timeout") from None
+            self._send_error = error  # the server may have answered before it had read everything
+        while not self.answer.has_head:
+            self._receive(deadline_s)
+        return self.answer
+
+    def read(self, limit_s: float | None) -> bytes:
+        """The next part of the body, as soon as there is any; empty at its end. Raises Broken."""
+        deadline_s = _deadline(limit_s)
+        while not self.answer.body and not self.answer.complete:
+            self._receive(deadline_s)
+        return self.answer.take_body()
+
+    def read_all(self, limit_s: float | None, max_bytes: int) -> bytes:
+        """The rest of the body. Raises Broken, also if that is longer."""
+        deadline_s = _deadline(limit_s)
+        pieces: list[bytes] = []
+        while piece := self.read(_left_s(deadline_s)):
+            pieces.append(piece)
+            max_bytes -= len(piece)
+            if max_bytes < 0:
+                raise Broken("the answer is too large")
+        return b"".join(pieces)
+
+    def is_stale(self) -> bool:
+        """Whether the server has closed it since the last answer, or said something unasked."""
+        input_ = select.poll()
+        input_.register(self._socket, select.POLLIN)
+        return bool(input_.poll(0))
+
+    def close(self) -> None:
+        """The parts of the answer that were read stay, but for its status."""
+        self._socket.close()
+        self.answer.close()
+
+    def _receive(self, deadline_s: float | None) -> None:
+        try:
+            self._socket.settimeout(_left_s(deadline_s))
+            data = self._socket.recv(RECEIVE_BYTES)
+        except OSError as error:
+            raise self._lost(error) from error
+        if not data:
+            if not self.answer.end():
+                raise self._ended_early()
+            return
+        self._begun = True
+        try:
+            self.answer.feed(data)
+        except Malformed as error:
+            self.answer.keep_alive = False
+            if not self.answer.complete:  # data after a complete answer belongs to no request
+                raise Broken(_malformed(data)) from error
+
+    def _ended_early(self, text: str = "") -> Broken:
+        text = text or ("unexpected EOF" if self._begun else "EOF")
+        return Broken(text, reused=self._reused and not self._begun)
+
+    def _lost(self, error: OSError) -> Broken:
+        if _is_our_timeout(error):
+            return Silent("i/o timeout")
+        if hasattr(error, "library"):  # an ssl.SSLError; that module is loaded for https only
+            from ssl import SSLEOFError
+
+            from kvraft.lib.net.tls import describe
+
+            if isinstance(error, SSLEOFError):
+                return self._ended_early()
+            return Broken(describe(error, ""))
+        verb, error = ("write", self._send_error) if self._send_error else ("read", error)
+        return self._ended_early(f"{verb} {_addresses(self._socket)}: {verb}: {reason(error)}")
+
+
+def get(
+    server: str,
+    target: str,
+    limit_s: float,
+    headers: Sequence[str] = (),
+    context: ssl.SSLContext | None = None,
+) -> Connection:
+    """Send a GET to a server, which a URL names; the caller reads the body, and closes.
+
+    `limit_s` is for connecting, and for the beginning of the answer. Raises Unreachable or Broken.
+    """
+    from kvraft.lib.net.addresses import host_header, server_address
+
+    address = server_address(server)
+    sock = connect(addresses_of(address.host, address.port), limit_s)
+    if server.startswith("https:"):
+        from kvraft.lib.net.tls import usual_context
+
+        sock = encrypt(sock, address.host, context or usual_context(), limit_s)
+    connection = Connection(sock)
+    lines = [
+        f"GET {target} HTTP/1.1",
+        f"Host: {host_header(server)}",
+        "Connection: close",
+        *headers,
+    ]
+    try:
+        connection.ask("\r\n".join([*lines, "", ""]).encode(), limit_s)
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
+    """The addresses of a host. Raises Unreachable."""
+    # numbers and this name need no name server, and so no time limit
+    flags = 0 if host == "localhost" else socket.AI_NUMERICHOST
+    try:
+        # as bytes, ASCII names need no codec for international ones
+        name = host.encode() if host.isascii() else host
+        return socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=flags)
+    except (socket.gaierror, UnicodeError):
+        from kvraft.lib.net.lookup import look_up
+
+        try:
+            return look_up(host, port, LOOKUP_S)
+        except TimeoutError:
+            raise Unreachable(f"dial tcp: lookup {host}: i/o timeout") from None
+        except LookupError as error:
+            raise Unreachable(f"dial tcp: {error.args[0]}") from error.__cause__
+
+
+def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
+    """A connection to the first address that answers. Raises Unreachable."""
+    try:
+        sock = connect_first(addresses, limit_s)
+    except NoConnection as error:
+        from kvraft.lib.go.urls import join_host_port  # for failures only
+
+        why = f"connect: {reason(error)}" if error.errno else "i/o timeout"
+        where = join_host_port(*error.address[:2])
+        raise Unreachable(f"dial tcp {where}: {why}") from error
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    notice_loss(sock)
+    return sock
+
+
+def notice_loss(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
+    """Have the system notice that the server's machine is gone: a watch may wait for days.
+
+    `unacknowledged_ms` bounds the wait for the acknowledgement of what was sent; 0: the system's.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in (
+        ("TCP_KEEPIDLE", TCP_PROBE_S),
+        ("TCP_KEEPINTVL", TCP_PROBE_S),
+        ("TCP_KEEPCNT", TCP_PROBES),
+        ("TCP_USER_TIMEOUT", unacknowledged_ms),
+    ):
+        if hasattr(socket, name):  # Linux has all of them
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def encrypt(
+    sock: socket.socket, host: str, context: ssl.SSLContext, limit_s: float | None
+) -> socket.socket:
+    """Continue the connection over TLS, if the certificate names the host. Raises Unreachable."""
+    from kvraft.lib.net.addresses import certified_name
+    from kvraft.lib.net.tls import describe
+
+    sock.settimeout(limit_s)
+    try:
+        # Without close_notify, a body that ends with the connection may be truncated.
+        name = certified_name(host)
+        return context.wrap_socket(sock, server_hostname=name, suppress_ragged_eofs=False)
+    except OSError as error:
+        late = _is_our_timeout(error)
+        text = "net/http: TLS handshake timeout" if late else describe(error, host)
+        raise Unreachable(text) from error
+
+
+def reason(error: OSError) -> str:
+    """The system's words for a failure, as Go writes them."""
+    return os.strerror(error.errno).lower() if error.errno else str(error)
+
+
+def _deadline(limit_s: float | None) -> float | None:
+    return None if limit_s is None else time.monotonic() + limit_s
+
+
+def _left_s(deadline_s: float | None) -> float | None:
+    return None if deadline_s is None else max(deadline_s - time.monotonic(), 0.001)
+
+
+def _is_our_timeout(error: OSError) -> bool:
+    """Whether a time limit that was set here is over; an error of the system has a number."""
+    return isinstance(error, TimeoutError) and error.errno is None
+
+
+def _malformed(data: bytes) -> str:
+    from kvraft.lib.go.quoting import quote
+
+    line = data.partition(b"\n")[0].rstrip(b"\r").decode("utf-8", "surrogateescape")
+    broken = "net/http: HTTP/1.x transport connection broken"
+    return f"{broken}: malformed HTTP response {quote(line)}"
+
+
+def _addresses(sock: socket.socket) -> str:
+    try:
+        here, there = sock.getsockname(), sock.getpeername()
+    except OSError:
+        return "tcp ?"
+    if sock.family == socket.AF_UNIX:
+        return f"unix @->{there}"
+    from kvraft.lib.go.urls import join_host_port  # for failures only
+
+    return f"tcp {join_host_port(*here[:2])}->{join_host_port(*there[:2])}"

@@ -1,0 +1,297 @@
+"""One connection of a `Pool` to a server, on an event loop: one request at a time.
+
+An answer costs no task and no future: the connection tells its asker how far it has come.
+What matters about a failure is whether the request may have been executed: `Unreachable` says that
+nothing has been sent, `Broken` that it may have been, `Silent` that the server may still be at it.
+
+Invariants: a connection rests in its pool or has an asker, who hears of the end of an answer or of
+a failure, once; a connection on which anything is doubtful is not used again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import select
+import ssl
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, Protocol, cast
+
+from kvraft.lib.http.answer import AnswerReader, Malformed
+from kvraft.lib.http.answer import Broken as Broken
+from kvraft.lib.http.answer import Silent as Silent
+from kvraft.lib.http.answer import Unreachable as Unreachable
+from kvraft.lib.http.fields import end_to_end, value_of
+from kvraft.lib.http.limits import IDLE_CONNECTION_S, SMALL_ANSWER_BYTES
+from kvraft.lib.net.tls import refusal
+
+if TYPE_CHECKING:
+    from kvraft.lib.http.pool import Pool
+
+# Nearly all answers are small ones about keys, whose heads members write like this. Go's order of
+# what its server adds is not that of what a proxy passes on.
+_USUAL_ANSWER: Final = re.compile(
+    rb"HTTP/1\.1 ((?:20[01]|4\d\d|500) [^\r\n]+)\r\n(Content-Type: [^\r\n]+\r\n)"
+    rb"(X-Etcd-Cluster-Id: \w+\r\nX-Etcd-Index: \d+\r\n"
+    rb"(?:X-Raft-Index: \d+\r\nX-Raft-Term: \d+\r\n)?)"
+    rb"(Date: [^\r\n]+\r\n)(Content-Length: (\d{1,5})\r\n)\r\n"
+).match
+
+
+class Asker(Protocol):
+    """Asks a server, and hears of the answer."""
+
+    connection: Connection | None
+    """Where the request is; set by the connection."""
+
+    def begins(
+        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+    ) -> None:
+        """The answer begins; a small one comes whole.
+
+        `status` is the code and the reason; `headers` are lines, sorted by name, without what
+        concerns this connection only. `sized`: they state the length of the body, or there is none.
+        """
+
+    def goes_on(self, data: bytes, complete: bool) -> None:
+        """More of its body, or its end."""
+
+    def fails(self, error: Unreachable | Broken) -> None:
+        """There is no answer, or no more of it."""
+
+
+class Connection(asyncio.Protocol):
+    """See the module's description."""
+
+    __slots__ = (
+        "_asker",
+        "_begun",
+        "_ended",
+        "_fresh",
+        "_head_only",
+        "_input",
+        "_limit_s",
+        "_loop",
+        "_paused",
+        "_pool",
+        "_reader",
+        "_repeatable",
+        "_since_s",
+        "_used",
+        "loss_reason",
+        "endpoint",
+        "on_end",
+        "transport",
+    )
+
+    transport: asyncio.Transport
+
+    def __init__(self, pool: Pool, endpoint: str, loop: asyncio.AbstractEventLoop) -> None:
+        self.endpoint = endpoint
+        self._pool = pool
+        self._loop = loop
+        self._asker: Asker | None = None
+        self._limit_s: float | None = None
+        self._since_s = loop.time()  # the last sign of the server, or the end of the last request
+        self._head_only = False
+        self._paused = False
+        self._ended = False
+        self._used = False  # for a request before the present one
+        self._begun = False  # the asker has heard of the answer
+        self._fresh = True  # the reader has seen nothing of the answer
+        self._repeatable = b""  # a safe request on a reused connection, until the server responds
+        self._reader = AnswerReader()
+        self._input: select.poll | None = None
+        self.loss_reason = ""  # why it is over, once it is
+        self.on_end: Callable[[], None] | None = None  # for the caller that made it
+
+    # --- the asker's side --------------------------------------------------------------
+
+    def ask(
+        self,
+        asker: Asker,
+        request: bytes,
+        head_only: bool,
+        limit_s: float | None,
+        repeatable: bool = False,
+    ) -> None:
+        """Send a request; `limit_s` bounds each silence of the server.
+
+        `repeatable`: if the connection ends without any response, send it again on a new one.
+        """
+        self._repeatable = request if repeatable else b""
+        self._asker = asker
+        asker.connection = self
+        if head_only:
+            self._head_only = True
+            self._reader.begin(head_only=True)
+        self._limit_s = limit_s
+        self._since_s = self._loop.time()
+        self.transport.write(request)
+
+    def has_input(self) -> bool:
+        """Whether something has come that the loop has not read yet; if idle, that is the end.
+
+        The server may or may not have seen a request that is sent then.
+        """
+        return self._input is not None and bool(self._input.poll(0))
+
+    def pause(self) -> None:
+        """The asker can take no more for now."""
+        if not self._paused:
+            self._paused = True
+            self.transport.pause_reading()
+
+    def resume(self) -> None:
+        """The asker can take more again."""
+        if self._paused:
+            self._paused = False
+            self._since_s = self._loop.time()
+            self.transport.resume_reading()
+
+    def abort(self) -> None:
+        """End at once: a server notices that its client has gone."""
+        self._asker = None
+        self._pool.forget(self)
+        self.transport.abort()
+
+    def check_deadline(self, now_s: float) -> None:
+        """End it if it has been silent or idle for too long; called twice a second."""
+        if self.transport.get_write_buffer_size():
+            self._since_s = now_s  # the request is still leaving, which the kernel bounds
+            return
+        silent_s = now_s - self._since_s
+        if self._asker is None:
+            if silent_s > IDLE_CONNECTION_S:
+                self.abort()
+        elif self._limit_s is not None and silent_s > self._limit_s and not self._paused:
+            self._fail(Silent("no answer in the time that a member may take"))
+
+    # --- the transport -----------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's transports do not derive from asyncio's, they only behave like them.
+        self.transport = cast(asyncio.Transport, transport)
+        made = transport.get_extra_info("socket")
+        if made is not None:  # a connection within a process has none
+            self._input = select.poll()
+            self._input.register(made.fileno(), select.POLLIN)
+        self._pool.connections.add(self)
+
+    def eof_received(self) -> None:
+        """The server has closed the connection."""
+        self._ended = _closed_cleanly(self.transport.get_extra_info("ssl_object"))
+        self._pool.forget(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Tell the asker; this may be the end of its answer."""
+        self._pool.forget(self)
+        self.loss_reason = _loss_reason(exc)
+        asker = self._asker
+        if asker is not None:
+            self._asker = None
+            if self._ended and self._reader.end():
+                self._tell(asker, True)
+            elif self._repeatable:
+                asker.connection = None
+                self._pool.dial(
+                    self.endpoint, asker, self._repeatable, self._head_only, self._limit_s
+                )
+            else:
+                error = Broken(self.loss_reason, reused=self._used and self._fresh)
+                error.__cause__ = exc
+                asker.fails(error)
+        self._reader.close()
+        if self.on_end is not None:
+            self.on_end()
+
+    def data_received(self, data: bytes) -> None:
+        """Tell the asker what has come of its answer."""
+        asker = self._asker
+        if asker is None:
+            self.abort()  # there was no request
+            return
+        self._since_s = self._loop.time()
+        self._repeatable = b""
+        if self._fresh and not self._head_only:
+            usual = _USUAL_ANSWER(data)
+            if usual is not None:
+                status, kind, indices, date, length, size = usual.groups()
+                end = usual.end()
+                if len(data) == end + int(size):
+                    self._asker = None
+                    self._used = True
+                    self._pool.keep_idle(self)
+                    headers = b"".join((length, kind, date, indices))
+                    asker.begins(status, headers, True, data[end:], True)
+                    return
+        self._fresh = False
+        reader = self._reader
+        try:
+            reader.feed(data)
+        except Malformed as error:
+            self._fail(Broken(str(error)))
+            return
+        if reader.complete:
+            self._tell(asker, True)
+        elif reader.has_head and (self._begun or not self._is_small()):
+            self._tell(asker, False)
+
+    def _tell(self, asker: Asker, complete: bool) -> None:
+        """Hand on what is here. The connection is free before the asker hears of the end."""
+        reader, begun = self._reader, self._begun
+        body = reader.take_body()
+        status = b"%d %b" % (reader.status, reader.reason)
+        fields, sized = reader.fields, reader.has_length
+        if complete:
+            self._asker = None
+            self._become_idle()
+        else:
+            self._begun = True
+        if begun:
+            asker.goes_on(body, complete)
+        else:
+            asker.begins(status, end_to_end(fields), sized, body, complete)
+
+    def _become_idle(self) -> None:
+        """Wait for the next request, if this answer has ended as it should."""
+        clean = self._reader.keep_alive and not self._ended
+        self._begun = False
+        self._fresh = self._used = True
+        self.resume()
+        if clean:
+            self._reader.begin()
+            self._head_only = False
+            self._pool.keep_idle(self)
+        else:
+            self._pool.forget(self)
+            self.transport.close()
+
+    def _fail(self, error: Broken) -> None:
+        asker = self._asker
+        self.abort()
+        if asker is not None:
+            asker.fails(error)
+
+    def _is_small(self) -> bool:
+        """Whether the rest of this answer is worth waiting for."""
+        length = value_of(self._reader.fields, b"content-length")
+        return length is not None and int(length) <= SMALL_ANSWER_BYTES
+
+
+def _closed_cleanly(tls: ssl.SSLObject | None) -> bool:
+    """Whether the server ended the stream itself: over TLS only close_notify proves that.
+
+    asyncio reports both kinds of end alike. (RFC 9112, section 9.8.)
+    """
+    try:
+        return tls is None or not tls.read(1)
+    except ssl.SSLError as error:
+        return isinstance(error, ssl.SSLZeroReturnError)
+
+
+def _loss_reason(error: Exception | None) -> str:
+    """Why a connection has ended."""
+    if error is None:
+        return "the member has closed the connection"
+    return refusal(error) or str(error) or type(error).__name__

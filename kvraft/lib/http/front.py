@@ -1,0 +1,221 @@
+"""Protects a server that aiohttp runs: guards, deadlines, and a bound on connections.
+
+    runner = web.AppRunner(application, handler_cancellation=True)
+    await runner.setup()
+    front = ApplicationFront(runner, guards, log)
+    await front.open(host="127.0.0.1", port=0)
+    ...
+    await front.cleanup()
+
+aiohttp alone would wait for any client for ever. A client at a unix socket is a program of this
+machine, and may call the server by any name. For the discovery service, fleet's API and flannel.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from typing import Any, Final, cast
+
+from aiohttp import hdrs, web
+
+from kvraft.lib.http.guards import Guards
+from kvraft.lib.http.limits import IDLE_TIMEOUT_S
+from kvraft.lib.http.slots import ConnectionSlots, connection_cap, usual_backlog
+from kvraft.lib.http.usergate import gated
+
+# aiohttp logs a stack trace for each malformed request of a stranger.
+_QUIET: Final = logging.Logger("quiet", logging.CRITICAL)
+_OVERLOADED: Final = (
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n"
+    b"Content-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n"
+)
+
+
+class Connection(web.RequestHandler):
+    """A client's connection, which knows for how long it has waited for its client."""
+
+    def __init__(self, server: web.Server, slots: ConnectionSlots[Connection]) -> None:
+        super().__init__(
+            server,
+            loop=slots.loop,
+            keepalive_timeout=IDLE_TIMEOUT_S,
+            access_log=None,  # type: ignore[arg-type]  # documented as the way to have none
+            auto_decompress=False,
+            logger=_QUIET,
+        )
+        self.is_unix = False
+        self._slots = slots
+        self._client: asyncio.Transport | None = None
+        self._served: web.BaseRequest | None = None
+        self._begun = True  # who connects wants to ask; later, whether a request has begun
+        self._since_s = slots.loop.time()  # when this state began, or the client took something
+        self._unsent = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._client = cast(asyncio.Transport, transport)
+        self.is_unix = transport.get_extra_info("socket").family == socket.AF_UNIX
+        self._slots.connections.add(self)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._slots.connections.discard(self)
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        if not self._begun:
+            self._begun, self._since_s = True, self._slots.loop.time()
+        super().data_received(data)
+
+    async def serve(
+        self,
+        request: web.BaseRequest,
+        answer: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
+    ) -> web.StreamResponse:
+        """Have a request answered whose head is complete."""
+        self._served = request
+        try:
+            return await answer(request)
+        finally:
+            self._served = None
+            self._begun, self._since_s = False, self._slots.loop.time()
+
+    # --- for its slots ------------------------------------------------------------------
+
+    def check_deadline(self, now_s: float) -> None:
+        patience = self._slots.patience
+        unsent = 0 if self._client is None else self._client.get_write_buffer_size()
+        if unsent != self._unsent:
+            self._unsent, self._since_s = unsent, now_s
+        if unsent:
+            limit_s = patience.stall_s
+        elif self._served is not None:
+            if self._served.content.is_eof():
+                return  # it is the server that takes its time
+            limit_s = patience.request_s
+        else:
+            limit_s = patience.head_s if self._begun else patience.idle_s
+        if now_s - self._since_s > limit_s:
+            self.abort()
+        elif patience.gives_way and self.is_dispensable():
+            self._slots.dispensable.append(self)
+
+    def is_dispensable(self) -> bool:
+        return not self._unsent and (self._served is None or not self._served.content.is_eof())
+
+    def abort(self) -> None:
+        if self._client is not None:
+            self._client.abort()
+
+
+class Front:
+    """The listeners of one server, and all their connections."""
+
+    connection: type[Connection] = Connection
+
+    def __init__(
+        self,
+        server: web.Server,
+        guards: Guards,
+        log: logging.Logger,
+        max_connections: int | None = None,
+    ) -> None:
+        """By default as many connections as the process has descriptors for."""
+        loop = asyncio.get_running_loop()
+        self._server = server
+        self._guards = guards
+        self._log = log
+        self.slots: ConnectionSlots[Connection] = ConnectionSlots(
+            loop, max_connections or connection_cap(), log
+        )
+        self._listeners: list[asyncio.Server] = []
+        self._handler = server.request_handler
+        server.request_handler = self._serve
+
+    @property
+    def addresses(self) -> list[Any]:
+        return [sock.getsockname() for each in self._listeners for sock in each.sockets]
+
+    async def open(self, **where: Any) -> None:
+        """Listen there as well: at a `path`, or where `loop.create_server` is told to."""
+        loop = self.slots.loop
+        sock = where.get("sock")
+        is_unix = "path" in where or (sock is not None and sock.family == socket.AF_UNIX)
+        create = loop.create_unix_server if is_unix else loop.create_server
+        accept = self._accept if is_unix else gated(self._accept)
+        self._listeners.append(await create(accept, backlog=usual_backlog(), **where))
+        if len(self._listeners) == 1:
+            self.slots.start()
+
+    def close(self) -> None:
+        """Take no connection any more; those that there are belong to the server."""
+        for listener in self._listeners:
+            listener.close()
+        self.slots.stop()
+
+    def _accept(self) -> asyncio.Protocol:
+        slots = self.slots
+        if len(slots.connections) >= slots.max_connections and not slots.make_room():
+            return _TurnedAway()
+        return self.connection(self._server, slots)
+
+    async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
+        connection = request.protocol
+        assert isinstance(connection, Connection)
+        return await connection.serve(request, self.answer)
+
+    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Answer a request whose head is complete."""
+        if refusal := self._refusal(request):
+            return web.Response(status=HTTPStatus.FORBIDDEN, text=refusal.decode("latin-1"))
+        try:
+            return await self._handler(request)
+        except (ConnectionError, web.HTTPException):
+            raise  # the client has gone, or this is its answer: aiohttp knows how to deal with both
+        except Exception:
+            self._log.exception("a request could not be served")
+            return web.Response(status=HTTPStatus.INTERNAL_SERVER_ERROR)
+
+    def _refusal(self, request: web.BaseRequest) -> bytes:
+        """Why a request does not pass; empty if it does."""
+        if cast(Connection, request.protocol).is_unix:
+            return b""
+        host = request.headers.get(hdrs.HOST, "").encode("utf-8", "surrogateescape")
+        origin = request.headers.get(hdrs.ORIGIN)
+        guards, method = self._guards, request.method.encode()
+        return guards.refuses_host(host, request.raw_headers) or guards.refuses_origin(
+            method, None if origin is None else origin.encode("utf-8", "surrogateescape"), host
+        )
+
+
+class ApplicationFront(Front):
+    """The front of an application whose runner has been set up, and ends with it."""
+
+    def __init__(
+        self,
+        runner: web.AppRunner,
+        guards: Guards,
+        log: logging.Logger,
+        max_connections: int | None = None,
+    ) -> None:
+        assert runner.server is not None, "call setup() first"
+        super().__init__(runner.server, guards, log, max_connections)
+        self._runner = runner
+
+    async def cleanup(self) -> None:
+        """Close the addresses, and let open requests finish."""
+        self.close()
+        await self._runner.cleanup()
+
+
+class _TurnedAway(asyncio.Protocol):
+    """A connection beyond the bound: told so, and closed."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Answer before anything is asked."""
+        assert isinstance(transport, asyncio.Transport)
+        transport.write(_OVERLOADED)
+        transport.close()

@@ -1,0 +1,164 @@
+"""Judges the Host and Origin of requests, and makes the headers of cross-origin answers.
+
+A page of a foreign site must not reach a server through the user's browser: neither by a name of
+its own that resolves to the server's address (Host), nor by posting a form (Origin). Only browsers
+can be misled like that, so by default only requests that look like a browser's have to use one of
+the server's names: clients that reach it under any other name, as they could reach etcd 2.3, notice
+nothing. A list of further names makes the rule strict for all clients. Knows nothing of connections
+or routes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from kvraft.lib.http.limits import MAX_KNOWN_HOST_BYTES, MAX_KNOWN_HOSTS
+
+_HOST = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;=\['\]_~]*").fullmatch
+FOREIGN_HOST: Final = (
+    b"The host name %b is not one of this member's; "
+    b"start it with --host-whitelist to allow further names\n"
+)
+FOREIGN_ORIGIN: Final = b"Requests that change data are not accepted from other origins\n"
+CHANGING: Final = frozenset((b"PUT", b"POST", b"PATCH", b"DELETE"))
+READS_ONLY: Final = (
+    b"This member's web page may only read; start the member with --ui=edit to let it change data\n"
+)
+PAGE: Final = b"/ui/"
+"""Where the web page of a member lies. It calls from there, also if it was opened at `/`."""
+
+
+def host_name(host: bytes) -> bytes:
+    """The name in a Host header, without the port and in lower case."""
+    if host[:1] == b"[":
+        return host[1:].partition(b"]")[0].lower()
+    return host.partition(b":")[0].lower()
+
+
+def is_address(name: bytes) -> bool:
+    """Whether a host is written as an IP address, which no attacker can rebind."""
+    try:
+        ip_address(name.decode("ascii"))
+    except ValueError:
+        return False
+    return True
+
+
+_GRANTED: Final = (
+    b"Access-Control-Allow-Headers: accept, content-type, authorization\r\n"
+    b"Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n"
+    b"Access-Control-Allow-Origin: %b\r\n"
+)
+_BROWSER_HEADERS: Final = frozenset((b"origin", b"referer", b"sec-fetch-site", b"sec-fetch-mode"))
+
+
+def from_browser(fields: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Whether a request has the marks of a browser's; a page cannot remove them."""
+    for name, value in fields:
+        lowered = name.lower()
+        if lowered in _BROWSER_HEADERS:
+            return True
+        if lowered == b"user-agent" and value.startswith(b"Mozilla/"):
+            return True
+    return False
+
+
+class Refusals(NamedTuple):
+    """Advice for users who are refused though they mean no harm."""
+
+    host: bytes
+    """With `%b` for the host that was asked for."""
+    origin: bytes
+
+
+MEMBER: Final = Refusals(FOREIGN_HOST, FOREIGN_ORIGIN)
+
+
+class Guards:
+    """The rules of one client port; without rules everything well-formed passes."""
+
+    __slots__ = (
+        "_hosts",
+        "_origins",
+        "_refusals",
+        "known_hosts",
+        "needs_origin",
+        "page_reads_only",
+        "strict",
+    )
+
+    def __init__(
+        self,
+        hosts: Iterable[str] | None = None,
+        cors_origins: Iterable[str] = (),
+        *,
+        strict: bool = False,
+        refusals: Refusals = MEMBER,
+    ) -> None:
+        """`hosts`: names that pass beside addresses and localhost; None or `*`: any name.
+
+        `strict`: other names are refused to all clients, not to browsers only.
+        """
+        self.strict = strict
+        self._refusals = refusals
+        names = None if hosts is None else frozenset(name.lower().encode() for name in hosts)
+        self._hosts = None if names is None or b"*" in names else names | {b"localhost", b""}
+        self._origins = frozenset(origin.encode() for origin in cors_origins)
+        self.needs_origin = bool(self._origins)
+        self.known_hosts: set[bytes] = set()
+        self.page_reads_only = False  # see `accepts_page`
+
+    def is_well_formed(self, host: bytes) -> bool:
+        """Whether Go would take this for a Host header at all."""
+        return _HOST(host) is not None
+
+    def accepts_host(self, host: bytes) -> bool:
+        """Whether a well-formed host is one of ours; it may be remembered if so."""
+        if self._hosts is not None:
+            name = host_name(host)
+            if name not in self._hosts and not is_address(name):
+                return False
+        if self.needs_origin:
+            return True  # not remembered: the short way for known hosts adds no headers
+        if len(host) <= MAX_KNOWN_HOST_BYTES:
+            if len(self.known_hosts) >= MAX_KNOWN_HOSTS:
+                self.known_hosts.clear()
+            self.known_hosts.add(host)
+        return True
+
+    def refuses_host(self, host: bytes, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
+        """The answer to a request that calls the server by a foreign name; empty if it may."""
+        if self.accepts_host(host) or not (self.strict or from_browser(fields)):
+            return b""
+        return self._refusals.host % host
+
+    def refuses_origin(self, method: bytes, origin: bytes | None, host: bytes) -> bytes:
+        """The answer to a foreign page that would change something; empty if it may."""
+        if origin is None or method not in CHANGING or self.accepts_origin(origin, host):
+            return b""
+        return self._refusals.origin
+
+    def accepts_origin(self, origin: bytes, host: bytes) -> bool:
+        """Whether a page of this origin may change data here."""
+        if b"*" in self._origins or origin in self._origins:
+            return True
+        return origin.partition(b"://")[2] == host
+
+    def accepts_page(self, referer: bytes | None) -> bool:
+        """False for a change that the member's own web page sends while it may only read."""
+        path = (referer or b"").partition(b"://")[2].partition(b"/")[2]
+        return not (self.page_reads_only and path.startswith(PAGE[1:]))
+
+    def cors_headers(self, origin: bytes | None) -> bytes:
+        """The headers of the answer to a request from this origin.
+
+        Where it depends on the origin, caches are told so, also by the answers to others.
+        """
+        if b"*" in self._origins:
+            return _GRANTED % b"*"
+        if not self._origins:
+            return b""
+        return (_GRANTED % origin if origin in self._origins else b"") + b"Vary: Origin\r\n"

@@ -1,0 +1,245 @@
+"""Connections to servers, kept open between requests: for the client library and for proxies.
+
+The caller chooses the server, and decides about retries. Only a safe request that meets an idle
+connection just as the server closes it is repeated here, once (RFC 9112, section 9.3.1).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from kvraft.lib.http.blocking import notice_loss
+from kvraft.lib.http.connection import Asker, Connection, Silent, Unreachable
+from kvraft.lib.http.limits import LONGEST_DIAL_S, POOL_SWEEP_S
+from kvraft.lib.http.question import Question, Receive, Reply
+from kvraft.lib.http.stream import Stream
+from kvraft.lib.net.addresses import ServerAddress, server_address
+from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.sockets import connect
+from kvraft.lib.net.tls import refusal
+
+ContextSource = Callable[[], ssl.SSLContext]
+
+Dial = Callable[[str, Callable[[], Connection]], Coroutine[Any, Any, Connection]]
+"""Connects a new protocol with an endpoint. Raises OSError."""
+
+
+class Pool:
+    """Connections of one event loop; see the module's description."""
+
+    def __init__(
+        self,
+        context: ContextSource,
+        *,
+        dial_timeout_ms: int = 0,
+        write_timeout_ms: int = 0,
+        read_timeout_ms: int = 0,
+        answer_timeout_ms: int = 0,
+        dial: Dial | None = None,
+    ) -> None:
+        """Timeouts of 0 are none. `context` gives the TLS context for https, at each connection.
+
+        `answer_timeout_ms` is the longest that a server takes for what is no watch; it counts from
+        the end of the request, or from the last piece of the answer. `dial` makes connections in
+        another way than over TCP.
+        """
+        self._loop = asyncio.get_running_loop()
+        self._context = context
+        self._dial_s = dial_timeout_ms / 1000 or LONGEST_DIAL_S
+        self._write_timeout_ms = write_timeout_ms
+        limits_ms = [limit_ms for limit_ms in (read_timeout_ms, answer_timeout_ms) if limit_ms]
+        self._open_ended_s = read_timeout_ms / 1000 or None
+        self._prompt_s = min(limits_ms) / 1000 if limits_ms else None
+        self._connect = dial or self._connect_by_tcp
+        self.connections: set[Connection] = set()
+        self._idle: dict[str, dict[Connection, None]] = {}  # the last one is used first
+        self._dials: dict[Asker, asyncio.Task[Connection]] = {}
+        self._timer: asyncio.TimerHandle | None = None  # while there are connections
+
+    async def exchange(
+        self,
+        endpoint: str,
+        request: bytes,
+        *,
+        limit_s: float,
+        max_bytes: int,
+        safe: bool = True,
+        head_only: bool = False,
+        receive: Receive | None = None,
+    ) -> Reply:
+        """Ask one server, and wait for the whole answer. Raises Unreachable or Broken.
+
+        See `ask` and `Question` for the arguments.
+        """
+        question = Question(self._loop.create_future(), max_bytes, receive)
+        self.ask(endpoint, question, request, safe=safe, head_only=head_only)
+        try:
+            async with asyncio.timeout(limit_s):
+                return await question.answer
+        except TimeoutError as error:
+            raise _late(question) from error
+        finally:
+            if not question.over:
+                self.give_up(question)
+
+    async def open(
+        self, endpoint: str, request: bytes, limit_s: float, *, safe: bool = True
+    ) -> Stream:
+        """Ask one server, and wait until its answer begins. Raises Unreachable or Broken.
+
+        The caller reads the answer and closes it. See `ask` for `safe`.
+        """
+        stream = Stream(self)
+        self.ask(endpoint, stream, request, safe=safe)
+        try:
+            async with asyncio.timeout(limit_s):
+                await stream.begun
+        except BaseException as error:
+            failure = _late(stream)
+            stream.close()
+            if isinstance(error, TimeoutError):
+                raise failure from error
+            raise
+        return stream
+
+    def ask(
+        self,
+        endpoint: str,
+        asker: Asker,
+        request: bytes,
+        *,
+        safe: bool = True,
+        head_only: bool = False,
+        open_ended: bool = True,
+    ) -> None:
+        """Ask one server; the asker hears what comes of it, though not before this returns.
+
+        `safe`: the request may be repeated. `head_only`: it is a HEAD request. `open_ended`: the
+        answer may rightly be long in coming.
+        """
+        limit_s = self._open_ended_s if open_ended else self._prompt_s
+        while idle := self._idle.get(endpoint):
+            connection, _ = idle.popitem()
+            if safe or not connection.has_input():
+                connection.ask(asker, request, head_only, limit_s, repeatable=safe)
+                return
+            connection.abort()
+        self.dial(endpoint, asker, request, head_only, limit_s)
+
+    def dial(
+        self, endpoint: str, asker: Asker, request: bytes, head_only: bool, limit_s: float | None
+    ) -> None:
+        """Send a request on a new connection; see `Connection.ask`."""
+        dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
+        self._dials[asker] = task = self._loop.create_task(dial)
+        task.add_done_callback(partial(self._dialled, endpoint, asker, request, head_only, limit_s))
+
+    def give_up(self, asker: Asker) -> None:
+        """Drop the request of an asker that waits no longer, and its connection."""
+        if asker.connection is not None:
+            asker.connection.abort()
+        elif (task := self._dials.pop(asker, None)) is not None:
+            task.cancel()
+
+    async def close(self) -> None:
+        """Close all connections."""
+        if self._timer is not None:
+            self._timer.cancel()
+        dials = list(self._dials.values())
+        self._dials.clear()
+        for task in dials:
+            task.cancel()
+        if dials:
+            await asyncio.wait(dials)
+        for connection in list(self.connections):
+            connection.abort()
+        await asyncio.sleep(0)  # sockets are closed a turn of the loop later
+
+    # --- for connections ---------------------------------------------------------------
+
+    def keep_idle(self, connection: Connection) -> None:
+        """Keep a connection for the next request."""
+        idle = self._idle.get(connection.endpoint)
+        if idle is None:
+            idle = self._idle[connection.endpoint] = {}
+        idle[connection] = None
+
+    def forget(self, connection: Connection) -> None:
+        """Drop a connection, which takes no more requests."""
+        self.connections.discard(connection)
+        idle = self._idle.get(connection.endpoint)
+        if idle is not None:
+            idle.pop(connection, None)
+            if not idle:
+                del self._idle[connection.endpoint]
+
+    # --- within ------------------------------------------------------------------------
+
+    async def _connect_by_tcp(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
+        address = server_address(endpoint)
+        context = self._context() if endpoint.startswith("https:") else None
+        try:
+            async with asyncio.timeout(self._dial_s):  # for all of it, the name included
+                transport, connection = await connect(address, factory, self._dial_s, context)
+        except TimeoutError:
+            NAMES.doubt(address.host)
+            raise
+        notice_loss(transport.get_extra_info("socket"), self._write_timeout_ms)
+        return connection
+
+    def _dialled(
+        self,
+        endpoint: str,
+        asker: Asker,
+        request: bytes,
+        head_only: bool,
+        limit_s: float | None,
+        task: asyncio.Task[Connection],
+    ) -> None:
+        waits = self._dials.pop(asker, None) is not None
+        if task.cancelled():
+            return
+        error = task.exception()
+        if not waits:
+            if error is None:
+                task.result().abort()
+        elif error is not None:
+            failure = Unreachable(_dial_reason(error, server_address(endpoint)))
+            failure.__cause__ = error
+            asker.fails(failure)
+        elif task.result() in self.connections:
+            if self._timer is None:
+                self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
+            task.result().ask(asker, request, head_only, limit_s)
+        else:  # the server has ended it at once: it may not like our certificate
+            asker.fails(Unreachable(task.result().loss_reason))
+
+    def _sweep(self) -> None:
+        now_s = self._loop.time()
+        for connection in list(self.connections):
+            connection.check_deadline(now_s)
+        self._timer = None
+        if self.connections:
+            self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
+
+
+def _late(asker: Asker) -> Unreachable | Silent:
+    """The error of an answer that did not come in time."""
+    return Unreachable("timeout") if asker.connection is None else Silent("timeout")
+
+
+def _dial_reason(error: BaseException, address: ServerAddress) -> str:
+    """Why there is no connection: some errors have no text of their own."""
+    if said := refusal(error):
+        return said
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"tls: the certificate of {address.host} is not good: {error.verify_message}"
+    if isinstance(error, TimeoutError) and not error.errno:
+        return "timeout"
+    if isinstance(error, OSError) and error.strerror and not isinstance(error, ssl.SSLError):
+        return f"dial tcp {address.header}: {error.strerror.lower()}"
+    return str(error) or type(error).__name__

@@ -1,0 +1,90 @@
+"""A request whose whole answer is awaited; made by `Pool.exchange`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvraft.lib.http.connection import Broken, Connection, Unreachable
+from kvraft.lib.http.fields import Headers
+from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+
+Receive = Callable[[bytes], object]
+
+_REFUSALS: Final = 300  # the first status that does not bring what was asked for
+
+
+class Reply(NamedTuple):
+    """A complete answer."""
+
+    status: int
+    headers: Headers
+    body: bytes
+
+
+class Question:
+    """An `Asker` that collects a whole answer for a future.
+
+    A success of more than `max_bytes` is refused; of a page that explains at length why there is
+    none, the beginning is enough. With `receive`, that gets the body of a success in pieces.
+    """
+
+    __slots__ = (
+        "_headers",
+        "_max_bytes",
+        "_pieces",
+        "_receive",
+        "_size",
+        "_status",
+        "answer",
+        "over",
+        "connection",
+    )
+
+    def __init__(
+        self, answer: asyncio.Future[Reply], max_bytes: int, receive: Receive | None = None
+    ) -> None:
+        self.connection: Connection | None = None
+        self.answer = answer
+        self.over = False  # the connection will say no more
+        self._max_bytes = max_bytes
+        self._receive = receive
+        self._status = 0
+        self._headers = b""
+        self._pieces: list[bytes] = []
+        self._size = 0
+
+    def begins(
+        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+    ) -> None:
+        self._status = int(status[:3])
+        self._headers = headers
+        self.goes_on(body, complete)
+
+    def goes_on(self, data: bytes, complete: bool) -> None:
+        self.over = complete
+        if self.answer.done():
+            return
+        good = self._status < _REFUSALS
+        if good and self._receive is not None:
+            try:
+                self._receive(data)
+            except Exception as error:
+                self.answer.set_exception(error)
+                return
+        else:
+            self._pieces.append(data)
+            self._size += len(data)
+        if good and self._size > self._max_bytes:
+            text = f"the answer has more than {self._max_bytes} bytes"
+            self.answer.set_exception(Broken(text))
+        elif complete or (not good and self._size > MAX_REFUSAL_BYTES):
+            self.answer.set_result(
+                Reply(self._status, Headers(self._headers), b"".join(self._pieces))
+            )
+
+    def fails(self, error: Unreachable | Broken) -> None:
+        self.over = True
+        if not self.answer.done():
+            self.answer.set_exception(error)

@@ -1,0 +1,84 @@
+"""An answer that is read as it comes, such as a watch; made by `Pool.open`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from kvraft.lib.http.connection import Broken, Connection, Unreachable
+from kvraft.lib.http.fields import Headers
+from kvraft.lib.http.limits import UNREAD_BYTES
+
+if TYPE_CHECKING:
+    from kvraft.lib.http.pool import Pool
+
+
+class Stream:
+    """An `Asker` for one reader, who gets pieces by `read`.
+
+    A slow reader makes the server wait. `close` it in the end.
+    """
+
+    def __init__(self, pool: Pool) -> None:
+        self.connection: Connection | None = None
+        self.status = 0
+        self.headers = Headers(b"")
+        self.begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._pool = pool
+        self._unread = bytearray()
+        self._ended = False
+        self._error: Unreachable | Broken | None = None
+        self._news = asyncio.Event()
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether nothing has come that was not read; the end of the answer counts as something."""
+        return not self._unread and not self._ended
+
+    async def read(self) -> bytes:
+        """The next part of the body, as soon as there is any; empty at the end. Raises Broken.
+
+        May be cancelled without a loss.
+        """
+        await self._news.wait()
+        if not self._unread and self._error is not None:
+            raise self._error
+        data = bytes(self._unread)
+        self._unread.clear()
+        if not self._ended:
+            self._news.clear()
+            if self.connection is not None:
+                self.connection.resume()
+        return data
+
+    def close(self) -> None:
+        if not self._ended:
+            self._ended = True
+            self._pool.give_up(self)
+        self._news.set()
+
+    # --- see `Asker` --------------------------------------------------------------------
+
+    def begins(
+        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+    ) -> None:
+        self.status = int(status[:3])
+        self.headers = Headers(headers)
+        if not self.begun.done():
+            self.begun.set_result(None)
+        self.goes_on(body, complete)
+
+    def goes_on(self, data: bytes, complete: bool) -> None:
+        self._unread += data
+        self._ended = complete
+        if data or complete:
+            self._news.set()
+        if not complete and len(self._unread) > UNREAD_BYTES and self.connection is not None:
+            self.connection.pause()
+
+    def fails(self, error: Unreachable | Broken) -> None:
+        self._ended = True
+        self._error = error
+        self._news.set()
+        if not self.begun.done():
+            self.begun.set_exception(error)

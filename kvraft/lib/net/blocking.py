@@ -1,0 +1,115 @@
+"""Connections for programs without an event loop: the first address of a host that answers.
+
+The same rule as in `sockets`: while an address has not answered after a quarter of a second, the
+next one is tried as well, so that one whose packets are dropped never uses up the whole time. Loads
+next to nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import time
+from collections.abc import Iterator, Sequence
+from itertools import chain, zip_longest
+from typing import TYPE_CHECKING, Any
+
+from kvraft.lib.net.limits import DIAL_STAGGER_S
+
+if TYPE_CHECKING:
+    from aiohappyeyeballs import AddrInfoType
+
+
+class NoConnection(OSError):
+    """None of the addresses has answered; `address` is the first that failed, and why."""
+
+    def __init__(self, number: int, address: tuple[Any, ...]) -> None:
+        """`number` 0: the time was up."""
+        super().__init__(number, os.strerror(number) if number else "timed out")
+        self.address = address
+
+
+class _Attempts:
+    """Connections that are being made."""
+
+    def __init__(self) -> None:
+        self.open: dict[int, tuple[socket.socket, tuple[Any, ...]]] = {}
+        self.failure: NoConnection | None = None
+        self._answers = select.poll()
+
+    def begin(self, info: AddrInfoType) -> None:
+        address = info[4]
+        try:
+            sock = socket.socket(info[0], socket.SOCK_STREAM)
+        except OSError as error:  # no IPv6 on this machine
+            self._failed(error.errno, address)
+            return
+        try:
+            sock.setblocking(False)
+            sock.connect(address)
+        except BlockingIOError:
+            pass  # it has begun
+        except OSError as error:
+            sock.close()
+            self._failed(error.errno, address)
+            return
+        self.open[sock.fileno()] = sock, address
+        self._answers.register(sock, select.POLLOUT)
+
+    def answered(self, wait_s: float | None) -> socket.socket | None:
+        """The first that is connected within this time; those that were refused are dropped."""
+        for handle, _ in self._answers.poll(None if wait_s is None else max(0, wait_s * 1000)):
+            sock, address = self.open.pop(handle)
+            self._answers.unregister(handle)
+            number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if not number:
+                return sock
+            sock.close()
+            self._failed(number, address)
+        return None
+
+    def close(self) -> None:
+        for sock, _ in self.open.values():
+            sock.close()
+
+    def _failed(self, number: int | None, address: tuple[Any, ...]) -> None:
+        self.failure = self.failure or NoConnection(number or 0, address)
+
+
+def connect_first(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
+    """A connected socket, which blocks. Raises NoConnection."""
+    deadline_s = None if limit_s is None else time.monotonic() + limit_s
+    untried = alternating(addresses)
+    attempts = _Attempts()
+    try:
+        more = next(untried, None)
+        while more or attempts.open:
+            if more:
+                attempts.begin(more)
+                more = next(untried, None)
+            left_s = None if deadline_s is None else deadline_s - time.monotonic()
+            if left_s is not None and left_s <= 0:
+                break
+            if not attempts.open:
+                continue
+            stagger_s = DIAL_STAGGER_S if more else None
+            waits = [limit for limit in (left_s, stagger_s) if limit is not None]
+            sock = attempts.answered(min(waits, default=None))
+            if sock is not None:
+                sock.setblocking(True)
+                return sock
+        if attempts.open:
+            raise NoConnection(0, next(iter(attempts.open.values()))[1])
+        assert attempts.failure is not None, "there was an address"
+        raise attempts.failure
+    finally:
+        attempts.close()
+
+
+def alternating(addresses: Sequence[AddrInfoType]) -> Iterator[AddrInfoType]:
+    """Both address families in turn, as one of them may be unreachable."""
+    first = [info for info in addresses if info[0] == addresses[0][0]]
+    others = [info for info in addresses if info[0] != addresses[0][0]]
+    pairs = chain.from_iterable(zip_longest(first, others))
+    return (info for info in pairs if info is not None)

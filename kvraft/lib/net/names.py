@@ -1,0 +1,183 @@
+"""Looks up host names in threads of their own, and keeps the addresses for all clients.
+
+The system's resolver cannot be interrupted, and takes 5 s and more for each name while the first
+name server is dead. So no look-up counts towards the time that connecting may take; there is one
+per name at a time for all clients; and old addresses stay in use while the name servers fail, but
+not once the name is reported to be gone: its address may belong to another host (RFC 8767).
+A client that fails to connect casts `doubt` on a name: a host may have moved.
+
+`NAMES` serves all threads and event loops of the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kvraft.lib.net import limits
+from kvraft.lib.net.lookup import is_gone
+
+if TYPE_CHECKING:
+    from aiohappyeyeballs import AddrInfoType
+
+Ask = Callable[[str], "list[AddrInfoType]"]
+"""What a host name leads to, with any port. Blocks; raises OSError."""
+
+
+def ask_system(host: str, port: int = 0) -> list[AddrInfoType]:
+    """The system's answer, hosts file and search list included. Blocks; raises OSError."""
+    try:
+        return list(socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM))
+    except UnicodeError as error:  # a label that is empty or too long
+        raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
+
+
+class _Kept(NamedTuple):
+    addresses: list[AddrInfoType]
+    found_s: float
+    doubted: bool = False
+
+
+class HostNames:
+    """See the module's description."""
+
+    def __init__(self, ask: Ask = ask_system, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._ask = ask
+        self._now_s = now_s
+        self._kept: dict[str, _Kept] = {}
+        self.forget_threads()
+
+    def forget_threads(self) -> None:
+        """Start without running lookups; a fork inherits them, but not their threads."""
+        self._lock = threading.Lock()
+        self._asked: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not answered yet
+        self._waiting: deque[str] = deque()  # those of them that no thread has taken
+        self._threads = 0
+
+    async def addresses(self, host: str, port: int) -> list[AddrInfoType]:
+        """The addresses of a host. Raises OSError if it has none."""
+        kept = _numeric(host) or self._fresh(host)
+        if kept is None:
+            kept = await self._looked_up(host)
+        return [(*info[:4], (_with_zone(info[4]), port, *info[4][2:])) for info in kept]
+
+    async def prepare(self, host: str) -> None:
+        """Look a name up before a time limit begins, so that it does not count.
+
+        That it has no address shows when it is dialled.
+        """
+        try:
+            await self.addresses(host, 0)
+        except OSError:
+            return
+
+    def doubt(self, host: str) -> None:
+        """Note that no address answered: the name is looked up again before its next use."""
+        with self._lock:
+            if kept := self._kept.get(host):
+                self._kept[host] = kept._replace(doubted=True)
+
+    def _fresh(self, host: str) -> list[AddrInfoType] | None:
+        kept = self._kept.get(host)
+        if kept is None or kept.doubted or self._now_s() - kept.found_s >= limits.NAME_FRESH_S:
+            return None
+        return kept.addresses
+
+    async def _looked_up(self, host: str) -> list[AddrInfoType]:
+        """The answer to a new question; the old one if that takes long, or fails."""
+        kept = self._kept.get(host)
+        if kept is not None and self._now_s() - kept.found_s >= limits.NAME_KEPT_S:
+            kept = None
+        answer = asyncio.wrap_future(self._question(host))
+        try:
+            await asyncio.wait([answer], timeout=None if kept is None else limits.NAME_PATIENCE_S)
+            found = answer.result() if answer.done() else None
+        finally:
+            answer.cancel()  # this loop may end before the thread does
+        if isinstance(found, list):
+            return found
+        if kept is not None and not is_gone(found):
+            return kept.addresses
+        assert found is not None, "without an old answer the new one is waited for"
+        raise found
+
+    # --- the threads ----------------------------------------------------------------------
+
+    def _question(self, host: str) -> Future[list[AddrInfoType] | OSError]:
+        """The question that is being asked about this name, or a new one."""
+        with self._lock:
+            if host in self._asked:
+                return self._asked[host]
+            answer: Future[list[AddrInfoType] | OSError] = Future()
+            if (fresh := self._fresh(host)) is not None:  # it has come since the caller looked
+                answer.set_result(fresh)
+                return answer
+            self._asked[host] = answer
+            answer.set_running_or_notify_cancel()  # nobody cancels it for others
+            self._waiting.append(host)
+            if self._threads >= limits.NAME_THREADS:
+                return answer
+            self._threads += 1
+        # Outside the lock: under gevent the worker runs in this thread, before `start` returns.
+        try:
+            # A daemon: a process does not wait for a dead name server to end.
+            threading.Thread(target=self._work, name="names", daemon=True).start()
+        except RuntimeError:  # Python 3.12 starts no threads in atexit handlers
+            self._work()
+        return answer
+
+    def _work(self) -> None:
+        while True:
+            with self._lock:
+                if not self._waiting:
+                    self._threads -= 1
+                    return
+                host = self._waiting.popleft()
+            found = self._answer(host)
+            with self._lock:
+                answer = self._asked.pop(host)
+                if isinstance(found, list):
+                    self._keep(host, found)
+                elif is_gone(found):
+                    self._kept.pop(host, None)
+            answer.set_result(found)
+
+    def _answer(self, host: str) -> list[AddrInfoType] | OSError:
+        try:
+            return self._ask(host)
+        except OSError as error:
+            return error
+
+    def _keep(self, host: str, found: list[AddrInfoType]) -> None:
+        self._kept.pop(host, None)
+        self._kept[host] = _Kept(found, self._now_s())
+        if len(self._kept) > limits.NAMES_KEPT:
+            del self._kept[next(iter(self._kept))]  # the one that was looked up longest ago
+
+
+NAMES: Final = HostNames()
+"""What this process knows."""
+os.register_at_fork(after_in_child=NAMES.forget_threads)
+
+
+def _with_zone(address: tuple[Any, ...]) -> str:
+    """The address as text; event loops lose the number beside it that stands for the zone."""
+    host = str(address[0])
+    return f"{host}%{address[3]}" if len(address) > 3 and address[3] and "%" not in host else host
+
+
+def _numeric(host: str) -> list[AddrInfoType] | None:
+    """An address as it is written; None for a name."""
+    try:
+        return list(
+            socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        )
+    except (OSError, UnicodeError):
+        return None

@@ -1,0 +1,147 @@
+"""Services of a domain: its SRV records, as the name servers of this machine have them.
+
+Where no name server listens, dnspython waits until all its time is up: the sockets that it uses
+hear nothing of a port that is closed. So it is given connected ones, and a machine whose name
+server is down says so at once. The reasons are in Go's words, as scripts know them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from concurrent.futures import Future
+from typing import Any, Final, NamedTuple
+
+import dns.exception
+import dns.message
+import dns.nameserver
+import dns.query
+import dns.resolver
+from dns.rdtypes.IN.SRV import SRV
+
+from kvraft.lib.net.limits import SERVICES_S
+
+_MISSING: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)
+
+
+class Service(NamedTuple):
+    """One record; `target` as it stands there, with a dot at its end."""
+
+    target: str
+    port: int
+    priority: int
+    weight: int
+
+    @property
+    def host(self) -> str:
+        """The host without that dot."""
+        return self.target.rstrip(".") or "."
+
+
+class ServicesUnknown(LookupError):
+    """There are no records, or no answer; the text has the name, the server, the reason."""
+
+    def __init__(self, text: str, missing: bool = False) -> None:
+        super().__init__(text)
+        self.missing = missing
+        """The domain has none, for certain."""
+
+
+def look_up(name: str) -> list[Service]:
+    """The records of `_service._tcp.domain`, those to be used first in front.
+
+    Blocks for half a minute while a name server is silent. Raises ServicesUnknown.
+    """
+    try:
+        resolver = dns.resolver.Resolver()
+    except (dns.exception.DNSException, OSError) as error:
+        raise ServicesUnknown(f"lookup {name}: no name server: {error}") from None
+    servers = [str(server) for server in resolver.nameservers]
+    where = f"lookup {name} on {servers[0]}:{resolver.port}" if servers else f"lookup {name}"
+    resolver.nameservers = [_NameServer(server, resolver.port) for server in servers]
+    try:
+        answer = resolver.resolve(name, "SRV", search=True, lifetime=SERVICES_S)
+    except _MISSING:
+        raise ServicesUnknown(f"{where}: no such host", missing=True) from None
+    except (dns.exception.DNSException, OSError, UnicodeError) as error:
+        raise ServicesUnknown(f"{where}: {_reason(error)}") from None
+    records = [record for record in answer if isinstance(record, SRV)]
+    records.sort(key=lambda record: (record.priority, -record.weight))
+    return [
+        Service(record.target.to_text(), record.port, record.priority, record.weight)
+        for record in records
+    ]
+
+
+async def find(name: str) -> list[Service]:
+    """As `look_up`, without blocking the loop; the caller may give up, and the process end."""
+    found: Future[list[Service]] = Future()
+    found.set_running_or_notify_cancel()
+
+    def work() -> None:
+        try:
+            found.set_result(look_up(name))
+        except Exception as error:
+            found.set_exception(error)
+
+    threading.Thread(target=work, name="services", daemon=True).start()
+    return await asyncio.wrap_future(found)
+
+
+class _Connected(socket.socket):
+    """A socket for datagrams to one address, which the system refuses if no program listens."""
+
+    def sendto(self, data: Any, *_address: Any) -> int:
+        """To that address: not every system lets one name it again."""
+        return self.send(data)
+
+
+class _NameServer(dns.nameserver.Do53Nameserver):
+    """A name server that is asked over a connected socket."""
+
+    def query(
+        self,
+        request: dns.message.QueryMessage,
+        timeout: float,
+        source: str | None,
+        source_port: int,
+        max_size: bool,
+        one_rr_per_rrset: bool = False,
+        ignore_trailing: bool = False,
+    ) -> dns.message.Message:
+        if max_size:  # over TCP, which is refused at once anyway
+            return super().query(
+                request, timeout, source, source_port, True, one_rr_per_rrset, ignore_trailing
+            )
+        numeric = socket.AI_NUMERICHOST
+        found = socket.getaddrinfo(self.address, self.port, type=socket.SOCK_DGRAM, flags=numeric)
+        family, kind, protocol, _, address = found[0]
+        with _Connected(family, kind, protocol) as sock:
+            sock.setblocking(False)
+            sock.connect(address)
+            return dns.query.udp(
+                request,
+                self.address,
+                timeout,
+                self.port,
+                sock=sock,
+                raise_on_truncation=True,
+                one_rr_per_rrset=one_rr_per_rrset,
+                ignore_trailing=ignore_trailing,
+                ignore_errors=True,
+                ignore_unexpected=True,
+            )
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, dns.exception.Timeout):
+        return "i/o timeout"
+    if isinstance(error, dns.resolver.NoNameservers):
+        # Of each server: its name, whether over TCP, the port, and what came instead of an answer.
+        causes = [cause for _, _, _, cause, _ in error.kwargs.get("errors", ())]
+        if any(isinstance(cause, ConnectionRefusedError) for cause in causes):
+            return "connection refused: no name server listens there"
+        if "REFUSED" in causes:
+            return "server misbehaving: it refuses to answer this machine"
+    return "server misbehaving"

@@ -1,0 +1,75 @@
+"""Connections on an event loop, to whichever address of a host answers first.
+
+A firewall that drops packets says nothing, so the next address is tried as well after a quarter of
+a second, IPv6 and IPv4 in turn. (RFC 8305.) Looking up the name is outside the time limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import ssl
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from kvraft.lib.net import limits
+from kvraft.lib.net.names import NAMES
+
+if TYPE_CHECKING:
+    import socket
+
+    from aiohappyeyeballs import AddrInfoType
+
+    from kvraft.lib.net.addresses import ServerAddress
+
+_Made = TypeVar("_Made", bound=asyncio.BaseProtocol)
+
+
+async def connect(
+    address: ServerAddress,
+    factory: Callable[[], _Made],
+    limit_s: float,
+    context: ssl.SSLContext | None,
+) -> tuple[asyncio.Transport, _Made]:
+    """Connect a new protocol with a server, over TLS if there is a context.
+
+    `limit_s` is for one address, and once more for the TLS handshake. Raises OSError, which
+    TimeoutError is.
+    """
+    addresses = await NAMES.addresses(address.host, address.port)
+    loop = asyncio.get_running_loop()
+    name = None if context is None else address.certified
+    try:
+        async with asyncio.timeout(limit_s + limits.DIAL_STAGGER_S * (len(addresses) - 1)):
+            sock = await _first(addresses)
+        async with asyncio.timeout(limit_s):
+            return await loop.create_connection(
+                factory, sock=sock, ssl=context, server_hostname=name
+            )
+    except OSError:
+        NAMES.doubt(address.host)
+        raise
+
+
+async def connect_streams(
+    address: ServerAddress, limit_s: float, context: ssl.SSLContext | None = None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """As `connect`, with a pair of streams."""
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader(loop=loop)
+    transport, protocol = await connect(
+        address, lambda: asyncio.StreamReaderProtocol(reader, loop=loop), limit_s, context
+    )
+    return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+
+
+async def _first(addresses: list[AddrInfoType]) -> socket.socket:
+    from aiohappyeyeballs import start_connection  # a member without others needs no sockets
+
+    try:
+        return await start_connection(addresses, happy_eyeballs_delay=limits.DIAL_STAGGER_S)
+    except OSError as error:
+        if error.errno is None:
+            raise
+        # The same words on every event loop, without the address: URLs are named by who reports.
+        raise OSError(error.errno, os.strerror(error.errno)) from error

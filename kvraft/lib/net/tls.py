@@ -1,0 +1,270 @@
+"""TLS for all that connects to a server, and what both sides need of certificate files.
+
+Members, the client library, kvraftctl and the tools of operators make their contexts here, so that
+a file which one of them takes is good for all. Verification follows etcd, that is Go: what is
+trusted may be an authority, an intermediate one, or the server's own certificate; and an authority
+needs no keyUsage, which Python demands by default from 3.13 on. The messages about unusable files
+are those of etcd, with a remark where they leave people alone.
+
+Knows nothing of what runs over a connection. `kvraftctl` loads this for https only.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache
+from typing import Final
+
+from kvraft.errors import KvraftError
+from kvraft.lib.limits import MAX_PEM_BYTES
+
+
+class TlsError(KvraftError):
+    """Certificate files cannot be used; the text is for the operator."""
+
+
+# --- contexts ------------------------------------------------------------------------------
+
+
+def client_context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.SSLContext:
+    """The context of a client, with its certificate if there is one. Raises TlsError.
+
+    Without `ca_file` the system's authorities are trusted. The key may stand in `cert_file`, too.
+    Blocks for some milliseconds.
+    """
+    context = bare_client_context()
+    trust(context, ca_file)
+    if cert_file:
+        load_certificate(context, cert_file, key_file or cert_file)
+    return context
+
+
+def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLContext:
+    """The context for the TLS flags of a command, checked in etcdctl's order. Raises TlsError."""
+    if cert_file and not key_file:
+        with suppress(TlsError):
+            key_file = cert_file if b"PRIVATE KEY-----" in read(cert_file) else ""
+    if bool(cert_file) != bool(key_file):
+        pair = f"[key: {key_file}, cert: {cert_file}]"
+        raise TlsError(f"KeyFile and CertFile must both be present{pair}")
+    for path in filter(None, (cert_file, key_file, ca_file)):
+        read(path)
+    context = bare_client_context()
+    with suppress(TlsError):  # a file without a certificate: no server is trusted, as with etcdctl
+        trust(context, ca_file)
+    if cert_file:
+        load_certificate(context, cert_file, key_file)
+    return context
+
+
+@cache
+def usual_context() -> ssl.SSLContext:
+    """The context of clients that were given no files; reading the system's takes 20 ms, once."""
+    return client_context()
+
+
+def bare_client_context() -> ssl.SSLContext:
+    """A context without authorities."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # Early releases of Python 3.11 set this option, which hides a truncated response.
+    context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", ssl.Options(0))
+    harden(context)
+    return context
+
+
+def harden(context: ssl.SSLContext) -> None:
+    """Set what holds for all contexts, whichever side they are for."""
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+
+
+def trust(context: ssl.SSLContext, path: str) -> None:
+    """Trust what is in a file, or the system's authorities if it is not given. Raises TlsError."""
+    if not path:
+        context.load_default_certs(
+            ssl.Purpose.CLIENT_AUTH
+            if context.protocol == ssl.PROTOCOL_TLS_SERVER
+            else ssl.Purpose.SERVER_AUTH
+        )
+        return
+    data = read(path)
+    try:
+        if "CERTIFICATE" in _pem_types(data):
+            context.load_verify_locations(path)
+    except OSError as error:  # ssl.SSLError is one
+        raise TlsError(f"cannot use the CA file {path}: {reason(error)}") from error
+    if not context.cert_store_stats()["x509"]:
+        raise TlsError(f"there is no certificate in the CA file {path}: nobody could be trusted")
+
+
+def load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
+    """Identify ourselves with this certificate and key. Raises TlsError."""
+    _check_pair(cert_file, key_file)
+    try:
+        context.load_cert_chain(cert_file, key_file, _no_password(key_file))
+    except OSError as error:
+        raise TlsError(_pair_reason(error, cert_file, key_file)) from error
+
+
+def read(path: str) -> bytes:
+    """The content of a file. Raises TlsError."""
+    try:
+        with open(path, "rb") as file:
+            return file.read(MAX_PEM_BYTES)
+    except OSError as error:
+        verb = "read" if isinstance(error, IsADirectoryError) else "open"
+        raise TlsError(f"{verb} {path}: {(error.strerror or str(error)).lower()}") from error
+
+
+# --- what is wrong with files --------------------------------------------------------------
+
+# Advice for the operator about certificates that OpenSSL refuses to use.
+_WEAKNESSES: Final = {
+    "CA_MD_TOO_WEAK": "it is signed with SHA-1 or MD5, which prove nothing any more: renew it",
+    "EE_KEY_TOO_SMALL": "its key is too short: renew it with RSA 2048 or P-256",
+    "CA_KEY_TOO_SMALL": "the key of its authority is too short: renew both",
+}
+
+
+def _no_password(path: str) -> Callable[[], str]:
+    def ask() -> str:
+        raise TlsError(
+            f"tls: failed to parse private key: the key in {path} is encrypted, and there is "
+            "nobody to ask for the word; write it without one: openssl pkey -in OLD -out NEW"
+        )
+
+    return ask
+
+
+def _pair_reason(error: OSError, cert_file: str, key_file: str) -> str:
+    code = getattr(error, "reason", None)
+    if code == "KEY_VALUES_MISMATCH":
+        return "tls: private key does not match public key"
+    if code in ("KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+        return "tls: private key type does not match public key type"
+    if code is None and not isinstance(error, ssl.SSLError):
+        return f"open {cert_file}: {error.strerror or error}"
+    cannot = f"tls: cannot use {cert_file} with {key_file}: {reason(error)}"
+    weakness = _WEAKNESSES.get(code or "")
+    return f"{cannot} ({weakness})" if weakness else cannot
+
+
+def _check_pair(cert_file: str, key_file: str) -> None:
+    """Say what is wrong in the words of etcd, where OpenSSL would only say `PEM lib`."""
+    certificate, key = read(cert_file), read(key_file)
+    found = list(_pem_types(certificate))
+    if not found:
+        raise TlsError("tls: failed to find any PEM data in certificate input")
+    if "CERTIFICATE" not in found:
+        if len(found) == 1 and found[0].endswith("PRIVATE KEY"):
+            raise TlsError(
+                "tls: failed to find certificate PEM data in certificate input, but did find a "
+                "private key; PEM inputs may have been switched"
+            )
+        raise TlsError(
+            'tls: failed to find "CERTIFICATE" PEM block in certificate input after skipping PEM '
+            f"blocks of the following types: [{' '.join(found)}]"
+        )
+    found = list(_pem_types(key))
+    if not found:
+        raise TlsError("tls: failed to find any PEM data in key input")
+    if not any(kind.endswith("PRIVATE KEY") for kind in found):
+        if found == ["CERTIFICATE"]:
+            raise TlsError(
+                "tls: found a certificate rather than a key in the PEM for the private key"
+            )
+        raise TlsError(
+            'tls: failed to find PEM block with type ending in "PRIVATE KEY" in key input after '
+            f"skipping PEM blocks of the following types: [{' '.join(found)}]"
+        )
+
+
+def _pem_types(data: bytes) -> Iterator[str]:
+    for line in data.splitlines():
+        if line.startswith(b"-----BEGIN ") and line.rstrip().endswith(b"-----"):
+            yield line.rstrip()[11:-5].decode("ascii", "replace")
+
+
+# --- what is wrong with a connection -------------------------------------------------------
+
+_ALERT: Final = r"(?i)\b(?:sslv3|tlsv1|tlsv13)[_ ](?:alert[_ ])?([a-z_ ]+)"
+# Go's words for an alert, where they are not OpenSSL's.
+_GO_WORDS: Final = {
+    "bad record mac": "bad record MAC",
+    "certificate expired": "expired certificate",
+    "certificate revoked": "revoked certificate",
+    "certificate unknown": "unknown certificate",
+    "decode error": "error decoding message",
+    "decrypt error": "error decrypting message",
+    "insufficient security": "insufficient security level",
+    "protocol version": "protocol version not supported",
+    "unknown ca": "unknown certificate authority",
+    "user cancelled": "user canceled",
+}
+_NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
+_OF_CERTIFICATES: Final = ("certificate", "handshake failure", "access denied")
+# OpenSSL's codes for a certificate without a trusted authority.
+_UNKNOWN_AUTHORITY: Final = (2, 18, 19, 20, 21)
+_EXPIRED: Final = (9, 10)
+_WRONG_NAME: Final = (62, 64)
+
+
+def refusal(error: BaseException) -> str:
+    """Why the other side ended a connection, in Go's words; empty if it did not say so.
+
+    With TLS 1.3 the client's handshake is over before the server has looked at its certificate: a
+    refusal arrives in place of an answer, perhaps wrapped into the error of some library.
+    """
+    found = re.search(_ALERT, str(error))
+    if found is None:
+        return ""
+    words = found[1].replace("_", " ").strip().lower()
+    return f"remote error: tls: {_GO_WORDS.get(words, words)}"
+
+
+def refuses_certificate(error: BaseException) -> bool:
+    """Whether the other side refused our certificate: it has not looked at the request then."""
+    said = refusal(error)
+    return any(word in said for word in _OF_CERTIFICATES)
+
+
+def speaks_no_tls(error: BaseException) -> bool:
+    """Whether a handshake failed because the other side answered in another protocol."""
+    return getattr(error, "reason", None) in _NO_TLS
+
+
+def reason(error: OSError) -> str:
+    """The part of an OpenSSL error that means something to people."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return error.verify_message
+    code = getattr(error, "reason", None)
+    return code.replace("_", " ").lower() if code else str(error.strerror or error)
+
+
+def describe(error: OSError, host: str) -> str:
+    """Why a connection with TLS failed, in its handshake or after it, in Go's words."""
+    if said := refusal(error):
+        return said
+    if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code in _UNKNOWN_AUTHORITY:
+            return "x509: certificate signed by unknown authority"
+        if error.verify_code in _EXPIRED:
+            return "x509: certificate has expired or is not yet valid"
+        if error.verify_code in _WRONG_NAME:
+            return f"x509: certificate is not valid for {host}"
+        return f"x509: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        text = (error.reason or str(error)).lower().replace("_", " ")
+        if text == "unexpected eof while reading":
+            return "EOF"
+        if speaks_no_tls(error):
+            return "tls: first record does not look like a TLS handshake"
+        return f"tls: {text}"
+    if isinstance(error, EOFError) or not error.errno:
+        return "EOF"
+    return os.strerror(error.errno).lower()

@@ -1,0 +1,244 @@
+"""Runs a server or daemon from its start to its end, and keeps systemd informed.
+
+Each program but confd calls `run` with a function that starts its `Server`. SIGINT and SIGTERM stop
+it in order, a second one at once; SIGHUP has it read its files again, unless it means that the
+terminal is gone; SIGUSR1 does nothing, as in etcd.
+
+Invariant: when `run` returns, `start` has returned or been cancelled, and its server has stopped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import resource
+import signal
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final
+
+from kvraft.errors import StorageError
+from kvraft.lib.files import has_terminal
+from kvraft.lib.program import limits, logs, process
+from kvraft.lib.program.descriptors import count_descriptors
+from kvraft.lib.program.notify import Notifier
+from kvraft.lib.program.process import ExitStatus
+from kvraft.lib.program.refusal import StartRefused
+
+_SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
+SHUTDOWN_SIGNALS: Final = tuple(_SIGNAL_NAMES)
+_TICK_S: Final = 1.0
+_WAITING_TICK_S: Final = 0.05
+_EXTENSION_S: Final = 120.0
+"""How much longer a start may take that reads a large log, or waits for other members."""
+_EXTEND_EVERY_S: Final = 30.0
+_DESCRIPTOR_CHECK_S: Final = 5.0
+_DESCRIPTOR_WARNING_S: Final = 60.0
+"""Once a minute is enough for a warning that stays true."""
+
+_log = logs.logger("etcdserver")
+_os_log = logs.logger("osutil")
+
+
+class Server(ABC):
+    """What a program has to offer: a member, a proxy, a daemon."""
+
+    @abstractmethod
+    def ready(self) -> bool:
+        """Whether clients are served."""
+
+    @abstractmethod
+    def status(self) -> str:
+        """One line for people."""
+
+    def reload(self) -> None:  # noqa: B027 - most have nothing to read
+        """Read again what may have been renewed, such as certificates."""
+
+    async def hand_over(self) -> None:  # noqa: B027 - most have no duties
+        """Give duties to others before stopping."""
+
+    @abstractmethod
+    async def stop(self) -> None:
+        """End in order."""
+
+
+class Shutdown:
+    """The end of the process: whether it has begun, and with which status."""
+
+    def __init__(self) -> None:
+        self.future: asyncio.Future[ExitStatus] = asyncio.get_running_loop().create_future()
+
+    def begin(self, how: ExitStatus) -> None:
+        """Only the first call counts, but a second signal ends the process at once."""
+        if not self.future.done():
+            self.future.set_result(how)
+        elif isinstance(how, signal.Signals):
+            _os_log.log(logs.NOTICE, "received %s signal again, not waiting", _SIGNAL_NAMES[how])
+            process.die_by(how)
+
+    def fatal(self, error: BaseException) -> None:
+        """Log an error that ends the process, and stop, acknowledging nothing more."""
+        _log.critical("%s", error, exc_info=None if isinstance(error, StorageError) else error)
+        logging.shutdown()
+        if isinstance(error, StorageError):
+            # The state of the disk is unknown now: no orderly stop may write to it again.
+            os._exit(1)
+        self.begin(1)
+
+
+Start = Callable[[Shutdown], Coroutine[Any, Any, Server]]
+"""Starts the server, or raises StartRefused; the server uses the `Shutdown` for later errors."""
+
+
+async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS) -> ExitStatus:
+    """Run a server until one of the signals or a failure ends it."""
+    loop = asyncio.get_running_loop()
+    shutdown = Shutdown()
+    for number in signals:
+        loop.add_signal_handler(number, shutdown.begin, number)
+    hangup = Hangup()
+    hangup.handle(lambda: None)  # nothing has been read yet
+    notifier = Notifier(os.environ)
+    starting = asyncio.ensure_future(start(shutdown))
+    while not starting.done() and not shutdown.future.done():
+        notifier.still_starting(_EXTENSION_S)
+        await asyncio.wait(
+            (starting, shutdown.future),
+            timeout=_EXTEND_EVERY_S,
+            return_when=asyncio.FIRST_COMPLETED,
+        )
+    if not starting.done():  # a signal while it waits for others
+        starting.cancel()
+        await asyncio.wait((starting,))
+    if starting.cancelled():
+        return _logged(await shutdown.future)
+    try:
+        server = starting.result()
+    except StartRefused as refusal:
+        logs.emit(refusal.lines)
+        # Until the next try `systemctl status` shows this, and nothing of the log.
+        notifier.status(" ".join(line.text for line in refusal.lines))
+        notifier.close()
+        return refusal.code
+    return await _serve(server, shutdown, notifier, hangup)
+
+
+async def _serve(
+    server: Server, shutdown: Shutdown, notifier: Notifier, hangup: Hangup
+) -> ExitStatus:
+    supervised = Supervision(server, notifier)
+
+    def reload() -> None:
+        notifier.reloading()
+        server.reload()
+        notifier.ready()
+
+    hangup.handle(reload)
+    supervised.start()
+    how = _logged(await shutdown.future)
+    notifier.stopping()
+    if isinstance(how, signal.Signals):
+        await server.hand_over()
+    await server.stop()
+    await supervised.stop()
+    notifier.close()
+    return how
+
+
+def _logged(how: ExitStatus) -> ExitStatus:
+    if isinstance(how, signal.Signals):
+        _os_log.log(logs.NOTICE, "received %s signal, shutting down...", _SIGNAL_NAMES[how])
+    return how
+
+
+class Hangup:
+    """Tells the two meanings of SIGHUP apart: the terminal is gone, or read your files again.
+
+    A terminal that is closed, or a shell that ends, means the first. The process then dies of the
+    signal on the spot, as most programs do: an orderly stop would still hold the ports when the
+    next start comes. Without a terminal, or with `nohup`, the signal only means the second. Made
+    when the process starts: its terminal at that time decides.
+    """
+
+    def __init__(self) -> None:
+        ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN  # by nohup
+        self._from_terminal = has_terminal() and not ignored
+
+    def handle(self, reload: Callable[[], None]) -> None:
+        """From now on call `reload` when files are to be read again; needs a running loop."""
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGHUP, self._on_signal, reload)
+
+    def _on_signal(self, reload: Callable[[], None]) -> None:
+        if self._from_terminal:
+            now_s = asyncio.get_running_loop().time()
+            self._die_with_terminal(os.getppid(), now_s + limits.HANGUP_S)
+        reload()
+
+    def _die_with_terminal(self, parent: int, deadline_s: float) -> None:
+        """Die if the terminal is gone, or the shell goes; both may come just after the signal."""
+        if not has_terminal() or os.getppid() != parent:
+            process.die_by(signal.SIGHUP)
+        loop = asyncio.get_running_loop()
+        if loop.time() < deadline_s:
+            loop.call_later(limits.HANGUP_POLL_S, self._die_with_terminal, parent, deadline_s)
+
+
+class Supervision:
+    """Tells systemd the state of a running server, flushes merged log lines, counts open files.
+
+    One timer does it once a second; more often until systemd has heard that the start is complete.
+    """
+
+    def __init__(self, server: Server, notifier: Notifier) -> None:
+        self._server = server
+        self._notifier = notifier
+        self._waiting = notifier.connected
+        self._timer: asyncio.TimerHandle | None = None
+        self._count: asyncio.Task[None] | None = None
+        self._next_extension_s = self._next_count_s = self._next_warning_s = 0.0
+
+    def start(self) -> None:
+        self._notifier.start_watchdog()
+        self._tick()
+
+    async def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._count is not None:
+            await asyncio.gather(self._count, return_exceptions=True)
+        logs.flush_repeats()
+
+    def _tick(self) -> None:
+        loop = asyncio.get_running_loop()
+        now_s = loop.time()
+        self._report(now_s)
+        if now_s >= self._next_count_s:
+            self._next_count_s = now_s + _DESCRIPTOR_CHECK_S
+            self._count = loop.create_task(self._check_descriptors(), name="descriptors")
+        logs.flush_repeats()
+        self._timer = loop.call_later(_WAITING_TICK_S if self._waiting else _TICK_S, self._tick)
+
+    def _report(self, now_s: float) -> None:
+        if not self._notifier.connected:
+            return
+        if self._waiting and self._server.ready():
+            self._waiting = False
+            self._notifier.ready()
+        elif self._waiting and now_s >= self._next_extension_s:
+            self._next_extension_s = now_s + _EXTEND_EVERY_S
+            self._notifier.still_starting(_EXTENSION_S)
+        self._notifier.status(self._server.status())
+
+    async def _check_descriptors(self) -> None:
+        limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if limit == resource.RLIM_INFINITY:
+            return
+        used = await asyncio.to_thread(count_descriptors)
+        now_s = asyncio.get_running_loop().time()
+        if used >= limit // 5 * 4 and now_s >= self._next_warning_s:
+            self._next_warning_s = now_s + _DESCRIPTOR_WARNING_S
+            _log.warning(
+                "80%% of the file descriptor limit is used [used = %d, limit = %d]", used, limit
+            )

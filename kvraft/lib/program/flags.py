@@ -1,0 +1,349 @@
+"""Command lines and environment variables by the rules of Go's `flag` package.
+
+`-name x`, `--name x`, `-name=x` and `--name=x` are the same; a boolean takes a value only after
+`=`; parsing stops at the first word that is no flag; the last of a repeated flag wins. A variable
+counts if the command line lacks its flag. The texts of errors are Go's, since scripts match them.
+
+A program declares its flags as the fields of its settings, a `NamedTuple` with defaults; see
+`flags_of`. The server has a table instead (`start/serverflags.py`), which also makes its help.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, NoReturn
+
+from kvraft.lib.go.durations import parse_whole
+from kvraft.lib.go.quoting import quote, without_credentials
+from kvraft.lib.go.urls import UrlError, check_url, join_host_port, parse_urls, split_host_port
+from kvraft.lib.program.logs import LogLine
+
+_UNSIGNED: Final = (
+    r"(?P<hex>0[xX](?:_?[0-9a-fA-F])+)|(?P<bin>0[bB](?:_?[01])+)"
+    r"|(?P<oct>0[oO]?(?:_?[0-7])+)|(?P<dec>0|[1-9](?:_?[0-9])*)"
+)
+_BASES: Final = {"hex": 16, "bin": 2, "oct": 8, "dec": 10}
+_TRUE: Final = frozenset(("1", "t", "T", "TRUE", "true", "True"))
+_FALSE: Final = frozenset(("0", "f", "F", "FALSE", "false", "False"))
+
+
+class Exit(NamedTuple):
+    """The result of a command line that starts nothing: an exit code, and a text to print."""
+
+    code: int
+    text: str
+    on_stdout: bool = False
+
+    def exit(self) -> NoReturn:
+        """Print the text, without the passwords of URLs in it, and end the process."""
+        (sys.stdout if self.on_stdout else sys.stderr).write(without_credentials(self.text))
+        sys.exit(self.code)
+
+
+class FlagSyntaxError(Exception):
+    """The command line cannot be read; the text is the line to print."""
+
+
+class HelpWanted(Exception):
+    """`-h` or `--help` was found."""
+
+
+class FlagValueError(ValueError):
+    """A value does not suit its flag; the text is the reason alone."""
+
+
+class Flag(NamedTuple):
+    """One flag: how its text is read, and its value if it is not given.
+
+    An `action` is no setting, such as `-version`, and so counts on the command line only.
+    """
+
+    name: str
+    read: Callable[[str], object]
+    default: object
+    boolean: bool = False
+    ignored: bool = False
+    action: bool = False
+    help: str = ""
+
+
+class FlagSet:
+    """The flags of one program and the values they have got so far."""
+
+    def __init__(self, flags: Iterable[Flag]) -> None:
+        self._flags = {flag.name: flag for flag in flags}
+        self._values: dict[str, object] = {flag.name: flag.default for flag in self._flags.values()}
+        self.given: set[str] = set()
+        self.lines: list[LogLine] = []
+
+    def names(self) -> list[str]:
+        return sorted(self._flags)
+
+    def parse(self, argv: Sequence[str]) -> list[str]:
+        """Take the flags from a command line; returns the words after them."""
+        words = deque(argv)
+        while words and len(words[0]) > 1 and words[0].startswith("-"):
+            word = words.popleft()
+            if word == "--":
+                break
+            self._parse_one(word, words)
+        return list(words)
+
+    def set(self, name: str, text: str) -> None:
+        """Give a flag its value; raises `FlagValueError`."""
+        flag = self._flags[name]
+        if flag.ignored:
+            notice = f'flag "-{name}" is no longer supported - ignoring.'
+            self.lines.append(LogLine(logging.WARNING, "flags", notice))
+        else:
+            self._values[name] = flag.read(text)
+        self.given.add(name)
+
+    def fields(self, names: Iterable[str], **others: object) -> dict[str, Any]:
+        """The arguments for a class of settings: `others`, and the flags that its fields name."""
+        values = {name.replace("-", "_"): value for name, value in self._values.items()}
+        return {name: values[name] for name in names if name in values} | others
+
+    def text(self, name: str) -> str:
+        """The value of a flag that holds text."""
+        value = self._values[name]
+        assert isinstance(value, str)
+        return value
+
+    def number(self, name: str) -> int:
+        """The value of a flag that holds a number."""
+        value = self._values[name]
+        assert isinstance(value, int)
+        return value
+
+    def boolean(self, name: str) -> bool:
+        value = self._values[name]
+        assert isinstance(value, bool)
+        return value
+
+    def items(self, name: str) -> tuple[str, ...]:
+        """The value of a flag that holds a list."""
+        value = self._values[name]
+        assert isinstance(value, tuple)
+        return value
+
+    def read_environment(self, environ: Mapping[str, str], prefix: str) -> None:
+        """Fill flags from variables named `<prefix>_<FLAG>`; empty ones count as unset.
+
+        Raises `FlagValueError` for the first value that does not suit, after all have been read.
+        """
+        settings = [name for name, flag in sorted(self._flags.items()) if not flag.action]
+        by_variable = {self._variable(prefix, name): name for name in settings}
+        shadowed = {variable for variable, name in by_variable.items() if name in self.given}
+        used: set[str] = set()
+        first_error: FlagValueError | None = None
+        for variable, name in by_variable.items():
+            text = environ.get(variable, "")
+            if not text or variable in shadowed:
+                continue
+            used.add(variable)
+            self._note(f"recognized and used environment variable {variable}={text}")
+            try:
+                self.set(name, text)
+            except FlagValueError as error:
+                reason = f"invalid value {quote(text)} for {variable}: {error}"
+                first_error = first_error or FlagValueError(reason)
+        for variable in environ:
+            if variable in shadowed:
+                self._note(
+                    f"recognized environment variable {variable}, "
+                    "but unused: shadowed by corresponding flag "
+                )
+            elif variable not in used and variable.startswith(prefix + "_"):
+                # Without its value: it may be the password of another program.
+                self._note(f"unrecognized environment variable {variable}", logging.WARNING)
+        if first_error:
+            raise first_error
+
+    def _parse_one(self, word: str, words: deque[str]) -> None:
+        text = word[2:] if word.startswith("--") else word[1:]
+        if not text or text[0] in "-=":
+            raise FlagSyntaxError(f"bad flag syntax: {word}")
+        name, equals, value = text.partition("=")
+        flag = self._flags.get(name)
+        if flag is None:
+            if name in ("h", "help"):
+                raise HelpWanted
+            raise FlagSyntaxError(f"flag provided but not defined: -{name}")
+        if not equals:
+            if flag.boolean:
+                value = "true"
+            elif words:
+                value = words.popleft()
+            else:
+                raise FlagSyntaxError(f"flag needs an argument: -{name}")
+        try:
+            self.set(name, value)
+        except FlagValueError as error:
+            which = (
+                f"boolean value {quote(value)} for"
+                if flag.boolean
+                else (f"value {quote(value)} for flag")
+            )
+            raise FlagSyntaxError(f"invalid {which} -{name}: {error}") from None
+
+    def _note(self, text: str, level: int = logging.INFO) -> None:
+        self.lines.append(LogLine(level, "flags", text))
+
+    @staticmethod
+    def _variable(prefix: str, name: str) -> str:
+        return f"{prefix}_{name.upper().replace('-', '_')}"
+
+
+# --- how the text of a value is read ---------------------------------------------------
+
+
+def read_text(text: str) -> str:
+    """Anything."""
+    return text
+
+
+def read_boolean(text: str) -> bool:
+    """The twelve spellings of true and false that Go knows."""
+    if text in _TRUE:
+        return True
+    if text in _FALSE:
+        return False
+    raise FlagValueError("parse error")
+
+
+def read_unsigned(text: str) -> int:
+    """An unsigned number of 64 bits in the syntax of Go's integer literals."""
+    found = re.fullmatch(_UNSIGNED, text)
+    if found is None:
+        raise FlagValueError("parse error")
+    kind = found.lastgroup
+    assert kind is not None
+    digits = text.replace("_", "")
+    if kind == "oct":
+        digits = digits.lstrip("0oO") or "0"
+    number = int(digits, _BASES[kind])
+    if number >> 64:
+        raise FlagValueError("value out of range")
+    return number
+
+
+def read_time(unit: str) -> Callable[[str], int]:
+    """For a flag that counts whole units of time: takes that number, or a duration like `30s`."""
+
+    def read(text: str) -> int:
+        try:
+            return read_unsigned(text)
+        except FlagValueError:
+            if not re.match(r"[0-9.]+[^0-9.]", text):
+                raise  # Go's text, which scripts match
+        try:
+            return parse_whole(text, unit)
+        except ValueError as error:
+            raise FlagValueError(str(error)) from None
+
+    return read
+
+
+def read_urls(text: str, allow_path: bool = False) -> tuple[str, ...]:
+    """Comma separated URLs, sorted."""
+    try:
+        return parse_urls(text.split(","), allow_path)
+    except UrlError as error:
+        raise FlagValueError(str(error)) from None
+
+
+def read_choice(*choices: str) -> Callable[[str], str]:
+    """Takes one of these words only."""
+
+    def read(text: str) -> str:
+        if text not in choices:
+            raise FlagValueError("invalid value")
+        return text
+
+    return read
+
+
+def read_words(text: str) -> tuple[str, ...]:
+    """Comma separated words, each once, in the order given."""
+    words = (word.strip() for word in text.split(","))
+    return tuple(dict.fromkeys(word for word in words if word))
+
+
+def read_repeated() -> Callable[[str], tuple[str, ...]]:
+    """For a flag that may be repeated: all that was given so far."""
+    given: list[str] = []
+
+    def read(text: str) -> tuple[str, ...]:
+        given.append(text)
+        return tuple(given)
+
+    return read
+
+
+def read_origins(text: str) -> tuple[str, ...]:
+    """Comma separated CORS origins; `*` stands for all of them."""
+    origins = read_words(text)
+    for origin in origins:
+        try:
+            check_url(origin)
+        except UrlError as error:
+            raise FlagValueError(f"Invalid CORS origin: {error}") from None
+    return origins
+
+
+def read_ip_port(text: str) -> str:
+    """An IP address and a port, as the flags of etcd 0.4 took them."""
+    try:
+        host, port = split_host_port(text.strip())
+    except UrlError as error:
+        raise FlagValueError(str(error)) from None
+    import ipaddress  # for the flags of etcd 0.4 only
+
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        raise FlagValueError("bad IP in address specification") from None
+    if not re.fullmatch(r"[+-]?[0-9]+", port):
+        raise FlagValueError("bad port in address specification")
+    return join_host_port(str(address), port)
+
+
+def refuse(name: str) -> Callable[[str], str]:
+    """For a flag that is known only to be gone."""
+
+    def read(_text: str) -> str:
+        raise FlagValueError(f'flag "-{name}" is no longer supported.')
+
+    return read
+
+
+def flags_of(
+    defaults: Mapping[str, object],
+    actions: Collection[str] = (),
+    **readers: Callable[[str], object],
+) -> list[Flag]:
+    """One flag for each field of a class of settings: -dry-run for `dry_run: bool = False`.
+
+    A field without a default is no flag. The default says how a value is read, unless `readers`
+    has a function for that field. A flag whose default is an empty tuple may be repeated.
+    For `actions`, see `Flag.action`.
+    """
+    found = []
+    for field, default in defaults.items():
+        read = readers.get(field) or _READERS.get(type(default)) or read_repeated()
+        boolean = isinstance(default, bool)
+        name = field.replace("_", "-")
+        found.append(Flag(name, read, default, boolean, action=field in actions))
+    return found
+
+
+_READERS: Final[Mapping[type, Callable[[str], object]]] = {
+    str: read_text,
+    int: read_unsigned,
+    bool: read_boolean,
+}

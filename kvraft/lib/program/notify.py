@@ -1,0 +1,130 @@
+"""Tells systemd the state of the process, by the protocol of sd_notify(3).
+
+Used by `daemon.py`. Messages go to the socket in `$NOTIFY_SOCKET`; without that variable there are
+none. They say that the program is ready, reloads or stops. If `$WATCHDOG_USEC` is set, the event
+loop reports at half that interval, so that systemd restarts a process whose loop is stuck. While
+the socket is full, which happens when a machine starts, messages wait here; the loop does not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from kvraft.lib.program import limits
+from kvraft.lib.program.logs import logger
+
+_MICROSECONDS: Final = 1_000_000
+_FULL: Final = frozenset((errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM))
+
+_log = logger("etcdmain")
+
+
+class Notifier:
+    """The connection to systemd, if it has started this process."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._socket: socket.socket | None = None
+        path = environ.get("NOTIFY_SOCKET", "")
+        if path:
+            try:
+                self._socket = _connected(path)
+            except OSError as error:
+                _log.error("failed to notify systemd for readiness: %s", error)
+        self.watchdog_s = _watchdog_s(environ) if self._socket is not None else None
+        self._status = ""
+        self._timer: asyncio.TimerHandle | None = None
+        self._unsent: dict[str, str] = {}  # the newest message of each kind, oldest first
+        self._retry: asyncio.TimerHandle | None = None
+
+    @property
+    def connected(self) -> bool:
+        """Whether systemd listens."""
+        return self._socket is not None
+
+    def ready(self) -> None:
+        """Tell that the start, or a reload, is complete."""
+        self._send("READY=1")
+
+    def stopping(self) -> None:
+        self._send("STOPPING=1")
+
+    def reloading(self) -> None:
+        """Tell that settings are read again; `ready` has to follow."""
+        self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
+
+    def status(self, text: str) -> None:
+        """One line for people who ask for the service's state; repeating it costs nothing."""
+        if text != self._status:
+            self._status = text
+            self._send("STATUS=" + text.replace("\n", " "))
+
+    def still_starting(self, seconds: float) -> None:
+        """The start goes on and may take so much longer from now."""
+        self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * _MICROSECONDS)}")
+
+    def start_watchdog(self) -> None:
+        """Report from the running loop from now on, if that is asked for."""
+        if self.watchdog_s is not None:
+            self._send("WATCHDOG=1")
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(self.watchdog_s / 2, self.start_watchdog)
+
+    def close(self) -> None:
+        """Stop all messages."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._retry is not None:
+            self._retry.cancel()
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+    def _send(self, text: str) -> None:
+        """Send it as soon as there is room, after the messages that wait already."""
+        kind = text.partition("=")[0]
+        self._unsent.pop(kind, None)
+        self._unsent[kind] = text
+        if self._retry is None:
+            self._flush()
+
+    def _flush(self) -> None:
+        self._retry = None
+        while self._unsent and self._socket is not None:
+            kind, text = next(iter(self._unsent.items()))
+            try:
+                self._socket.send(text.encode())
+            except OSError as error:
+                if error.errno in _FULL:
+                    loop = asyncio.get_running_loop()
+                    self._retry = loop.call_later(limits.NOTIFY_RETRY_S, self._flush)
+                    return
+                _log.warning("could not notify systemd (%s): %s", text, error)
+            del self._unsent[kind]
+
+
+def _connected(path: str) -> socket.socket:
+    made = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    try:
+        made.setblocking(False)
+        # An at sign stands for the zero byte of an abstract name.
+        made.connect("\0" + path[1:] if path.startswith("@") else path)
+    except OSError:
+        made.close()
+        raise
+    return made
+
+
+def _watchdog_s(environ: Mapping[str, str]) -> float | None:
+    """The time after which systemd misses a sign of life; None if it expects none of ours."""
+    if environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
+        return None
+    text = environ.get("WATCHDOG_USEC", "")
+    if not text.isascii() or not text.isdigit() or int(text) == 0:
+        return None
+    return int(text) / _MICROSECONDS

@@ -1,0 +1,83 @@
+"""Prepares a process for a long-running program, and ends it: event loop, signals, exit status.
+
+Used by the `main.py` of each server and daemon, before `daemon.run` and after it.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import logging
+import os
+import signal
+import sys
+from collections.abc import Callable, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+
+from kvraft.lib.files import descriptor_identity, fill_standard_streams
+from kvraft.lib.program.logs import LineFormatter, formatter_for
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+T = TypeVar("T")
+ExitStatus = int | signal.Signals
+"""An exit code, or the signal that has ended the process."""
+
+SWITCH_INTERVAL_SECONDS: Final = 0.0005
+"""How long the disk thread may wait for the interpreter when the loop is busy (default 5 ms)."""
+_SIGQUIT_EXIT_CODE: Final = 2
+_STANDARD_ERROR: Final = 2
+
+
+def runner() -> Callable[[Coroutine[Any, Any, T]], T]:
+    """`uvloop.run` where that is installed, `asyncio.run` elsewhere."""
+    try:
+        import uvloop
+    except ImportError:
+        import asyncio
+
+        return asyncio.run
+    return uvloop.run
+
+
+def log_formatter(log_format: str, environ: Mapping[str, str]) -> LineFormatter:
+    """The format of lines to standard error, which may be systemd's journal."""
+    named = environ.get("JOURNAL_STREAM", "")
+    return formatter_for(log_format, bool(named) and named == descriptor_identity(_STANDARD_ERROR))
+
+
+def prepare() -> None:
+    """Make a process that is stuck or crashes tell where, and let threads take turns quickly.
+
+    SIGABRT, by which a watchdog ends a process, shows what every thread was doing; SIGQUIT does so
+    as well, with exit code 2, as in a Go program. SIGUSR1 does nothing, as in etcd.
+    """
+    fill_standard_streams()
+    faulthandler.enable(_STANDARD_ERROR)
+    signal.signal(signal.SIGQUIT, _dump)
+    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+    sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
+
+
+def run_to_end(program: Coroutine[Any, Any, ExitStatus]) -> NoReturn:
+    """Run it, and end the process as it says."""
+    how = runner()(program)
+    if isinstance(how, signal.Signals):
+        die_by(how)
+    sys.exit(how)
+
+
+def die_by(number: signal.Signals) -> None:
+    """End as the signal asks, so that the parent sees it; as pid 1 a signal would be ignored."""
+    logging.shutdown()
+    if os.getpid() == 1:
+        os._exit(0)
+    # Both may have been inherited: ignored from a shell's background, blocked from anywhere.
+    signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
+    os.kill(os.getpid(), number)
+
+
+def _dump(_number: int, _frame: FrameType | None) -> None:
+    faulthandler.dump_traceback(all_threads=True)
+    os._exit(_SIGQUIT_EXIT_CODE)

@@ -1,0 +1,432 @@
+"""Runs the command of `kvraftctl lock` or `kvraft-confd -exec`, and stops all that it starts.
+
+    owner ─┬─ supervisor ── command ── ...
+           └─ relay
+
+The *supervisor* adopts orphans and exits after the last process of the command. It is in a session
+of its own, so it still stops them if the owner, or the owner's process group, is killed or
+suspended. If the supervisor is killed, the owner kills them.
+
+The *command* stays in the owner's process group, and inherits what the owner inherited:
+descriptors, terminal, environment, signal mask and ignored signals. So a signal to that group, such
+as Ctrl-C, reaches the command directly and must not be forwarded as well. The kernel does not say
+whether a signal was sent to a group; the *relay*, which is in the group too, finds out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import math
+import os
+import resource
+import select
+import shutil
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, NoReturn
+
+from kvraft.lib.program import processtree
+from kvraft.lib.program.limits import (
+    DEADLINE_POLL_S,
+    GROUP_SIGNAL_S,
+    LEFTOVER_S,
+    MAX_SUPERVISOR_MESSAGE_BYTES,
+)
+
+_FAULTS: Final = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
+_IGNORED_BY_PYTHON: Final = {signal.SIGPIPE, signal.SIGXFSZ}
+_CATCHABLE: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+_SUSPENDING: Final = {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
+FORWARDED: Final[Collection[int]] = _CATCHABLE - _FAULTS - _IGNORED_BY_PYTHON - {signal.SIGCHLD}
+"""All signals but those that the kernel sends about the owner's own actions."""
+FATAL: Final = {*FORWARDED} - _SUSPENDING - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
+"""The forwarded signals that terminate a process by default."""
+_SHELL: Final = b"/bin/sh"
+_CANNOT_RUN: Final = 126  # exit codes, as in shells
+_NOT_FOUND: Final = 127
+_SIGNAL_BASE: Final = 128
+
+
+class Supervisor:
+    """The owner's handle for one run of a command.
+
+    It forks, so create it before any thread, connection or signal handler. After `start`, pass the
+    signals in FORWARDED to `forward`, and call `poll` after each SIGCHLD. The owner adopts orphans,
+    and has to reap them.
+    """
+
+    def __init__(self, name: str, command: Sequence[bytes], grace_s: float) -> None:
+        """`name` begins the messages on stderr; `grace_s` is the time from SIGTERM to SIGKILL."""
+        self.pid = 0
+        self.expired = False  # whether the command was stopped because of its deadline
+        self._name = name
+        self._status: int | None = None
+        self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs:
+            tree = _Tree(name, _Command(command), grace_s, theirs)
+            self._helpers = [_fork(b"kv-supervisor", tree.supervise, self._channel)]
+        self._relay, signals = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with signals:
+            relay = _fork(b"kv-relay", lambda: _relay(signals, self._channel), self._relay)
+        self._helpers.append(relay)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+    def start(self, variables: Mapping[str, str]) -> None:
+        """Start the command, with these variables added to its environment."""
+        processtree.adopt_orphans()
+        _send(self._channel, "start", variables)
+        self._read_report()
+
+    def set_deadline(self, term_in_s: float, kill_in_s: float) -> None:
+        """Have all processes stopped at these times, unless a later call postpones that."""
+        _send(self._channel, "deadline", _now() + term_in_s, _now() + kill_in_s)
+
+    def forward(self, number: int) -> None:
+        """Forward a signal that the owner has received. SIGTERM stops all processes."""
+        if not _send(self._relay, number):
+            _send(self._channel, "forward", number, -math.inf)
+
+    def send(self, pid: int, number: int) -> None:
+        """Signal one process, if it still is one of the command's."""
+        _send(self._channel, "send", pid, number)
+
+    def poll(self) -> int | None:
+        """The command's exit code or negated signal, once all of its processes are gone."""
+        while self._status is None and _readable([self._channel], 0):
+            if not self._read_report():
+                processtree.kill_all(os.getpid())
+                if any(map(processtree.is_alive, processtree.descendants(os.getpid()))):
+                    break
+                _announce(self._name, "the supervisor process died; killed the command")
+                self._status = -signal.SIGKILL
+        return self._status
+
+    def close(self) -> None:
+        """Stop the command if it still runs, and wait until all of its processes are gone."""
+        self._relay.close()
+        self._channel.close()
+        while self._helpers:
+            pid = self._helpers.pop()
+            processtree.send(pid, signal.SIGCONT)
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(pid, 0)
+
+    def _read_report(self) -> bool:
+        """False if the supervisor is gone."""
+        match _receive(self._channel):
+            case ["started", pid]:
+                self.pid = pid
+            case ["suspended", number]:
+                if processtree.is_stopped(self.pid):  # a shell only sees whether the owner is
+                    handler = signal.signal(number, signal.SIG_DFL)
+                    signal.raise_signal(number)
+                    signal.signal(number, handler)
+            case ["exited", status, expired]:
+                self._status, self.expired = status, expired
+            case _:
+                return False
+        return True
+
+
+def catch(numbers: Collection[int]) -> None:
+    """Have these signals written to the descriptor of `signal.set_wakeup_fd`, and nothing else."""
+    for number in numbers:
+        signal.signal(number, lambda *_: None)
+
+
+def exit_as(status: int) -> NoReturn:
+    """Exit with a status of `Supervisor.poll`: shells and systemd tell signals from exit codes."""
+    if status < 0:
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # keep the command's core file
+        if -status in _CATCHABLE:
+            signal.signal(-status, signal.SIG_DFL)
+        signal.raise_signal(-status)
+        status = _SIGNAL_BASE - status  # pid 1 cannot kill itself
+    os._exit(status)
+
+
+class _Command:
+    """A command line, and the signal state that this process inherited."""
+
+    def __init__(self, words: Sequence[bytes]) -> None:
+        self._words = list(words)
+        self._owner = b"%d" % os.getpid()
+        self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+        self._ignored = {n for n in _CATCHABLE if signal.getsignal(n) == signal.SIG_IGN}
+        self._ignored -= _IGNORED_BY_PYTHON
+
+    def execute(self, name: str, variables: Mapping[str, str]) -> NoReturn:
+        """Replace this process, as execvp(3) does."""
+        code, program = _CANNOT_RUN, self._words[0]
+        try:
+            processtree.die_with_parent()  # in case the owner and the supervisor are both killed
+            environ = self._environ() | {k.encode(): v.encode() for k, v in variables.items()}
+            signal.set_wakeup_fd(-1)
+            for number in _CATCHABLE:
+                signal.signal(number, signal.SIG_IGN if number in self._ignored else signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
+            program = shutil.which(program) or program
+            try:
+                os.execvpe(program, self._words, environ)
+            except OSError as error:
+                if error.errno != errno.ENOEXEC:
+                    raise
+            os.execve(_SHELL, [_SHELL, program, *self._words[1:]], environ)  # a script without #!
+        except OSError as error:
+            cause = os.strerror(error.errno or 0).lower()
+            if error.errno == errno.ENOENT:
+                code = _NOT_FOUND
+                if shutil.which(program):
+                    cause = "its interpreter does not exist; check the #! line and its line ending"
+            _announce(name, f"cannot run {os.fsdecode(program)}: {cause}")
+        finally:
+            os._exit(code)
+
+    def _environ(self) -> dict[bytes, bytes]:
+        try:  # `os.environ` has the LC_CTYPE that Python adds in the C locale
+            with open("/proc/self/environ", "rb") as file:
+                entries = (entry.partition(b"=") for entry in file.read().split(b"\0"))
+                environ = {name: value for name, equals, value in entries if name and equals}
+        except OSError:
+            environ = dict(os.environb)
+        if environ.get(b"LISTEN_PID") == self._owner:  # systemd's sockets are for the command
+            environ[b"LISTEN_PID"] = b"%d" % os.getpid()
+        return environ
+
+
+class _Tree:
+    """The command's processes, as the supervisor process manages them."""
+
+    def __init__(self, name: str, command: _Command, grace_s: float, owner: socket.socket) -> None:
+        self._name = name
+        self._command = command
+        self._grace_s = grace_s
+        self._owner = owner
+        self._owner_pid = os.getpid()
+        self._group = os.getpgrp()
+        self._main = 0
+        self._status: int | None = None
+        self._started_s = math.inf
+        self._deadline_term_s = self._deadline_kill_s = math.inf
+        self._leftover_term_s = self._grace_kill_s = math.inf
+        self._expired = False
+        self._killed = False
+        self._terminated: set[int] = set()  # the processes that have had SIGTERM
+        self._suspended_by = 0  # the signal, until the owner is notified or the command continues
+        self._suspend_requested = False
+
+    def supervise(self) -> None:
+        """Handle the owner's requests until the last process is gone."""
+        processtree.adopt_orphans()
+        while not self._main:
+            if not self._handle_request():
+                return
+        wakeups, wakeup_writer = socket.socketpair()
+        wakeup_writer.setblocking(False)
+        signal.set_wakeup_fd(wakeup_writer.fileno(), warn_on_full_buffer=False)
+        catch([signal.SIGCHLD])
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
+        sources = [wakeups, self._owner]
+        while self._reap():
+            self._report_suspension()
+            ready = _readable(sources, self._enforce_times())
+            if wakeups in ready:
+                wakeups.recv(MAX_SUPERVISOR_MESSAGE_BYTES)
+            if self._owner in ready and not self._handle_request():
+                sources.remove(self._owner)
+                self._terminate()
+        self._report("exited", self._status, self._expired)
+        self._resume_owner()
+
+    def _handle_request(self) -> bool:
+        """False if the owner is gone."""
+        match _receive(self._owner):
+            case ["start", variables]:
+                self._start(variables)
+            case ["deadline", term_s, kill_s]:
+                if _now() < self._deadline_term_s:  # one that has passed is final
+                    self._deadline_term_s, self._deadline_kill_s = term_s, kill_s
+            case ["forward", number, group_signaled_s]:
+                self._forward(number, group_signaled_s)
+            case ["send", pid, number]:
+                if pid in self._all():
+                    processtree.send(pid, number)
+            case _:
+                return False
+        return True
+
+    def _start(self, variables: Mapping[str, str]) -> None:
+        """The command waits until a signal to the owner's group no longer reaches this process."""
+
+        def become() -> NoReturn:
+            os.close(gate_writer)
+            if not os.read(gate, 1):  # the supervisor was killed
+                os._exit(_CANNOT_RUN)
+            self._command.execute(self._name, variables)
+
+        gate, gate_writer = os.pipe()
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, statuses are discarded
+        self._main = processtree.fork(become)
+        self._started_s = _now()
+        os.setsid()
+        os.write(gate_writer, b".")
+        self._report("started", self._main)
+
+    def _forward(self, number: int, group_signaled_s: float) -> None:
+        # The owner may have been suspended before it could forward the signal that suspended it.
+        recent = number in _SUSPENDING or _now() - group_signaled_s < GROUP_SIGNAL_S
+        to_group = recent and group_signaled_s > self._started_s
+        if number in _SUSPENDING or number == signal.SIGCONT:
+            self._suspend_requested = number != signal.SIGCONT
+        if number == signal.SIGTERM and not self._terminated:
+            self._terminate(to_group)
+        else:
+            self._signal([self._main] if self._status is None else self._all(), number, to_group)
+
+    def _reap(self) -> bool:
+        """False if no process is left."""
+        try:
+            for pid, status in processtree.reap(os.WUNTRACED | os.WCONTINUED):
+                if pid != self._main or self._status is not None:
+                    continue
+                self._suspended_by = os.WSTOPSIG(status) if os.WIFSTOPPED(status) else 0
+                if os.WIFEXITED(status) or os.WIFSIGNALED(status):
+                    self._status = os.waitstatus_to_exitcode(status)
+                    self._leftover_term_s = _now() + LEFTOVER_S
+                elif os.WIFCONTINUED(status):
+                    self._resume_owner()
+        except ChildProcessError:
+            return False
+        return True
+
+    def _report_suspension(self) -> None:
+        """Suspend the owner for job control, but not for a SIGSTOP to the command alone."""
+        if self._suspended_by == signal.SIGSTOP and self._suspend_requested:
+            self._suspended_by = signal.SIGTSTP
+        if self._suspended_by in _SUSPENDING:
+            self._report("suspended", self._suspended_by)
+            self._suspended_by = 0
+
+    def _enforce_times(self) -> float:
+        """Send the signals that are due; returns the seconds until the next check."""
+        now_s = _now()
+        kill_s = min(self._deadline_kill_s, self._grace_kill_s)
+        self._expired |= now_s >= self._deadline_term_s
+        if now_s >= kill_s:
+            if self._status is None:
+                processtree.send(self._main, signal.SIGKILL)
+            processtree.kill_all(os.getpid())
+            if not self._killed:  # after the kill, since stderr may block
+                _announce(self._name, "the command did not stop in time; sent SIGKILL")
+            self._killed = True
+        elif self._terminated:
+            # A process that was forked during SIGTERM has missed it, and has lost its parent.
+            missed = [pid for pid in self._all() if pid not in self._terminated]
+            orphans = [pid for pid in missed if processtree.parent(pid) == os.getpid()]
+            self._signal(orphans, signal.SIGTERM)
+        elif self._expired:
+            self._terminate()
+        elif now_s >= self._leftover_term_s:
+            self._terminate()
+            _announce(self._name, "the command left processes running; sent them SIGTERM")
+        times = (self._deadline_term_s, self._leftover_term_s, kill_s, self._grace_kill_s)
+        return min([DEADLINE_POLL_S, *(due_s - now_s for due_s in times if due_s > now_s)])
+
+    def _terminate(self, skip_group: bool = False) -> None:
+        """Send SIGTERM to all processes and begin the grace period, unless that is done."""
+        if not self._terminated:
+            self._grace_kill_s = min(self._grace_kill_s, _now() + self._grace_s)
+            self._signal(self._all(), signal.SIGTERM, skip_group)
+
+    def _signal(self, pids: list[int], number: int, skip_group: bool = False) -> None:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                if not (skip_group and os.getpgid(pid) == self._group):
+                    processtree.send(pid, number)
+            if number == signal.SIGTERM:
+                self._terminated.add(pid)
+                if processtree.is_stopped(pid):
+                    processtree.send(pid, signal.SIGCONT)
+
+    def _all(self) -> list[int]:
+        """Without /proc, only the main process is known."""
+        return processtree.descendants(os.getpid()) or (
+            [self._main] if self._status is None else []
+        )
+
+    def _report(self, *message: object) -> None:
+        if _send(self._owner, *message):
+            processtree.send(self._owner_pid, signal.SIGCHLD)
+
+    def _resume_owner(self) -> None:
+        if os.getppid() == self._owner_pid and processtree.is_stopped(self._owner_pid):
+            processtree.send(self._owner_pid, signal.SIGCONT)
+
+
+def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
+    """Pass on each of the owner's signals, with the time when this process received it too."""
+    processtree.die_with_parent()
+    received_s: dict[int, float] = {}
+    signal.set_wakeup_fd(-1)
+    for number in FORWARDED:
+        signal.signal(number, lambda number, _: received_s.update({number: _now()}))
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
+    while message := _receive(owner):
+        number = message[0]
+        if number in _SUSPENDING and signal.SIGCONT in received_s:  # which discards a pending one
+            received_s[number] = received_s[signal.SIGCONT]
+        _send(supervisor, "forward", number, received_s.pop(number, -math.inf))
+
+
+def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> int:
+    def become() -> NoReturn:
+        try:
+            owners_end.close()
+            processtree.set_title(title)  # `pkill -9 kvraftctl` must not match this process
+            work()
+        except BaseException:
+            sys.excepthook(*sys.exc_info())
+        finally:
+            os._exit(0)
+
+    return processtree.fork(become)
+
+
+def _send(channel: socket.socket, *message: object) -> bool:
+    """False if either end is closed."""
+    try:
+        channel.send(json.dumps(message).encode())
+    except OSError:
+        return False
+    return True
+
+
+def _receive(channel: socket.socket) -> Any:
+    """The next message; None if the other process is gone."""
+    try:
+        return json.loads(channel.recv(MAX_SUPERVISOR_MESSAGE_BYTES) or "null")
+    except ConnectionResetError:  # reported once, ahead of the messages that are still queued
+        return _receive(channel)
+
+
+def _readable(sources: list[socket.socket], timeout_s: float) -> list[socket.socket]:
+    poll = select.poll()  # `select` fails if over 1,000 descriptors were inherited
+    for source in sources:
+        poll.register(source, select.POLLIN)
+    ready = dict(poll.poll(timeout_s * 1000))
+    return [source for source in sources if source.fileno() in ready]
+
+
+def _announce(name: str, text: str) -> None:
+    with contextlib.suppress(OSError):
+        os.write(2, os.fsencode(f"{name}: {text}\n"))
+
+
+def _now() -> float:
+    """This clock also runs while the machine is suspended, as the TTL of a lock does."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)

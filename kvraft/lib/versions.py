@@ -1,0 +1,60 @@
+"""The versions whose behaviour these programs have; their own is `kvraft.__version__`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Final
+
+from kvraft import __version__
+from kvraft.errors import StorageError
+from kvraft.lib import limits
+
+SERVER_VERSION: Final = "2.3.8"
+"""What clients and scripts are told, and may rely on."""
+
+CLUSTER_VERSION: Final = "2.3.0"
+"""What all members agree on: the release without its patches."""
+
+FLEET_VERSION: Final = "1.0.0"
+"""What a machine of a fleet says it runs; fleetctl warns if that is newer than itself."""
+
+BUILD: Final = "plain" if str(limits.__file__).endswith(".py") else "compiled"
+"""Which of the two builds of kvraft this is: they differ in speed alone."""
+
+# How these write their own names; loading `platform` for it would cost every start 3 ms.
+_PYTHONS: Final = {"cpython": "CPython", "pypy": "PyPy"}
+
+
+class Downgrade(StorageError):
+    """The cluster works in a way that this version does not know."""
+
+
+def check_version(cluster_version: str) -> None:
+    """Raise Downgrade if the cluster has agreed on more than this version can do."""
+    if release(cluster_version) > release(SERVER_VERSION):
+        raise Downgrade(
+            f"cluster cannot be downgraded (current version: {SERVER_VERSION} is lower than "
+            f"determined cluster version: {major_minor(cluster_version)})."
+        )
+
+
+def release(version: str) -> tuple[int, ...]:
+    """Major and minor number of a version."""
+    return tuple(int(part) for part in version.split(".")[:2] if part.isdigit())
+
+
+def major_minor(version: str) -> str:
+    """A version without its patch, as texts for people name it."""
+    return ".".join(version.split(".")[:2])
+
+
+def version_text() -> str:
+    """The text of `--version`; tools read its first line only."""
+    python = sys.implementation.name
+    return (
+        f"etcd Version: {SERVER_VERSION}\n"
+        f"kvraft Version: {__version__} ({BUILD} build)\n"
+        f"Python Version: {_PYTHONS.get(python, python)} {sys.version.split()[0]}\n"
+        f"OS/Arch: {sys.platform}/{os.uname().machine}\n"
+    )

@@ -1,0 +1,100 @@
+"""The command `kvraft`: from its arguments to a running process, and to its exit code.
+
+Exit codes are those of etcd 2.3: 2 for unreadable flags, 1 for settings or a data directory that
+cannot be used and for a failure while running; after SIGINT or SIGTERM the process ends by that
+signal, or as pid 1 with 0. `lifecycle.py` runs the server in between.
+
+Loading modules takes most of a start, so each subcommand loads its own.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from typing import NoReturn
+
+from kvraft.lib.versions import version_text
+
+TOOLS = ("backup", "restore", "verify")
+"""Subcommands for operators, in `kvraft/tools`."""
+DEV = "dev"
+"""The subcommand that runs a cluster in one process."""
+LAB = "lab"
+"""The subcommand that runs the hosts of a cloud-config on this machine."""
+
+_HINT = '"kvraft dev" starts a cluster to try things out, "kvraft --help" explains all flags'
+
+
+def main(argv: list[str] | None = None) -> None:
+    """Entry point of the command `kvraft`; ends the process."""
+    words = _as_flags(sys.argv[1:] if argv is None else argv)
+    if words == ["--version"]:  # scripts ask for it again and again
+        sys.stdout.write(version_text())
+        sys.exit()
+    if words and words[0] in TOOLS:
+        from kvraft.tools.admin.commands import COMMANDS
+
+        sys.exit(COMMANDS[words[0]](words[1:]))
+    if words and words[0] == DEV:
+        from kvraft.tools.dev.main import main as dev
+
+        dev(words[1:])
+    if words and words[0] == LAB:
+        from kvraft.tools.lab.main import main as lab
+
+        lab(words[1:])
+    _serve(words)
+
+
+def _serve(words: list[str]) -> NoReturn:
+    """Run a server, or check its settings; ends the process."""
+    gc.disable()  # loaded modules stay: a search for garbage in them takes a tenth of a start
+    from kvraft.lib.program import descriptors, logs, process
+    from kvraft.server.bootstrap import settings as server_settings
+
+    outcome = server_settings.parse(words, os.environ)
+    formatter = process.log_formatter(outcome.log_format, os.environ)
+    if isinstance(outcome, server_settings.Exit):
+        status = server_settings.report(outcome, sys.stdout, sys.stderr, formatter)
+        if words and not words[0].startswith("-") and sys.stderr.isatty():
+            print(f"hint: {_suggestion(words) or _HINT}", file=sys.stderr)
+        sys.exit(status)
+    if sys.flags.optimize:
+        sys.exit("kvraft: run without -O: the assertions guard the data")
+    if outcome.check:
+        from kvraft.tools.admin import check
+
+        try:
+            sys.exit(check.run(outcome, sys.stdout))
+        except BrokenPipeError:  # as in `| head`; the flush at exit must not fail again
+            del sys.stdout
+            sys.exit(1)
+    logs.configure(outcome.log_level, outcome.log_package_levels, formatter=formatter)
+    logs.emit(outcome.lines)
+    log = logs.logger("etcdmain")
+    for line in version_text().splitlines():
+        log.info("%s", line)
+    process.prepare()
+    from kvraft.server import lifecycle
+
+    gc.freeze()
+    gc.enable()
+    descriptors.raise_descriptor_limit()
+    process.run_to_end(lifecycle.run(outcome))
+
+
+def _suggestion(words: list[str]) -> str:
+    """The line with a command that exists; empty if nothing resembles the one typed."""
+    from difflib import get_close_matches
+    from shlex import join
+
+    close = get_close_matches(words[0], (*TOOLS, DEV, LAB, "version", "help"), n=1)
+    return f'did you mean "{join(["kvraft", *close, *words[1:]])}"?' if close else ""
+
+
+def _as_flags(words: list[str]) -> list[str]:
+    """The words, with `version`, `help` and `help COMMAND` as flags."""
+    if words == ["version"]:
+        return ["--version"]
+    return [*words[1:], "--help"] if words[:1] == ["help"] else words

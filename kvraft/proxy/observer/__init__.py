@@ -1,1 +1,0 @@
-"""A proxy that remembers: it answers reads and watches from a copy of the keys."""

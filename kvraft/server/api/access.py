@@ -1,0 +1,416 @@
+"""Checks credentials in front of the keys, and of what only root may change.
+
+While auth is off a request costs one look at `AuthStore.guarded`. While it is on, a request without
+credentials and one with a password that was proven before are decided at once, from what is in
+memory; any other password is checked in a thread first. Until the member knows everything that
+was committed before its start, auth may be on or off, and requests wait.
+(etcd-2.3.8.md, sections 22.1, 22.6 and 22.7.)
+
+A change that was allowed here may still be judged anew: see `outcomes.Judge`.
+
+Invariant: each request is answered by exactly one of `run` and a refusal.
+"""
+
+from __future__ import annotations
+
+import binascii
+import logging
+import re
+from asyncio import AbstractEventLoop
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH, by_user
+from kvraft.core.auth.model import GUEST, ROOT, User
+from kvraft.core.auth.permission import PermissionVerdict, below, decide_guest, decide_user
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.node import Directory, File, Node
+from kvraft.core.store.request import Op, Request
+from kvraft.server.api.auth_store import AuthStore
+from kvraft.server.api.errors import TOO_MANY_LOGINS, UNAUTHORIZED, ErrorCode
+from kvraft.server.api.excerpt import excerpt
+from kvraft.server.api.exchange import Exchange
+from kvraft.server.api.limits import GUEST_LOG_INTERVAL_S
+from kvraft.server.api.params import Params
+from kvraft.server.api.password import Passwords
+from kvraft.server.api.service import Service
+from kvraft.server.api.startup import StartupQueue
+
+INSUFFICIENT: Final = "Insufficient credentials"
+BUSY: Final = "too many passwords are being checked or changed; try again"
+# As strict as Go: the library's own strictness differs between its versions.
+_BASE64: Final = re.compile(
+    rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"
+).fullmatch
+_log: Final = logging.getLogger("kvraft.etcdhttp")
+
+
+class Credentials(NamedTuple):
+    """The name and password that a client sends."""
+
+    name: str
+    password: bytes
+
+
+def parse_basic(header: bytes) -> Credentials | None:
+    """Read an Authorization header; None if it is of another scheme or malformed."""
+    encoded = header[6:]
+    if header[:6].lower() != b"basic " or not _BASE64(encoded):
+        return None
+    decoded = binascii.a2b_base64(encoded)
+    name, colon, password = decoded.partition(b":")
+    if not colon:
+        return None
+    return Credentials(name.decode("utf-8", "surrogateescape"), password)
+
+
+def authorization(exchange: Exchange) -> bytes:
+    """The Authorization header of a request; empty if there is none."""
+    return (exchange.field(b"authorization") or b"").strip(b" \t")
+
+
+class NeededPermission(NamedTuple):
+    """The permission that a request on keys needs."""
+
+    path: bytes
+    write: bool
+    recursive: bool = False
+    """As the client's request has it; a user then needs a pattern that ends in a star."""
+    tree: bool = False
+    """It is a change that may remove what is below the path, too."""
+
+
+class _Refusals(NamedTuple):
+    """Answers to a request that must not be carried out, in the style of its route."""
+
+    credentials: Callable[[], None]
+    busy: Callable[[], None]
+
+
+class _MessageReply:
+    """Takes the refusal of an operation for a route whose errors are plain messages."""
+
+    def __init__(self, exchange: Exchange) -> None:
+        self._exchange = exchange
+
+    def refuse(self, _code: ErrorCode, _cause: bytes, _index: int) -> None:
+        """The member does not know enough to decide, and has not come to know it in time."""
+        self._exchange.respond_message(500, "Internal Server Error")
+
+
+class AccessControl:
+    """The checks of one client port."""
+
+    def __init__(self, service: Service, loop: AbstractEventLoop, startup: StartupQueue) -> None:
+        self._service = service
+        self._loop = loop
+        self._startup = startup
+        self.passwords = Passwords(loop)
+        self.auth = AuthStore(service, self.passwords)
+        self._guest_logged_s = -float(GUEST_LOG_INTERVAL_S)
+
+    def close(self) -> None:
+        """Check no more passwords."""
+        self.passwords.close()
+
+    # --- keys ---------------------------------------------------------------------------
+
+    def permission_for(self, request: Request, recursive: bool) -> NeededPermission:
+        """The permission that a change needs; `recursive`: see `admit_change`."""
+        return NeededPermission(request.path, True, recursive, self._takes_tree(request))
+
+    def passes_guest_change(self, request: Request) -> bool:
+        """As `passes_guest`, for a change that may reach further than its path."""
+        return not self._takes_tree(request) and self.passes_guest(request.path, write=True)
+
+    def passes_guest(self, path: bytes, write: bool) -> bool:
+        """Whether a plain request without credentials may go on at once.
+
+        If not, it has to go through `admit`, which knows why.
+        """
+        if not self._service.accepting():
+            return False
+        if not self.auth.enabled:
+            return True
+        verdict = decide_guest(self.auth.rules(GUEST), path, write)
+        if not verdict.allowed:
+            return False
+        self._note_guest()
+        self._count(verdict)
+        return True
+
+    def passes_user(self, header: bytes, needed: NeededPermission) -> int:
+        """The authority that lets a plain request go on at once: a password that was proven before.
+
+        If that is nothing, the request has to go through `admit`, which knows why.
+        """
+        credentials = parse_basic(header)
+        if credentials is None or needed.tree or not self._service.accepting():
+            return 0
+        if not self.auth.enabled:
+            return BY_SWITCH
+        name, password = credentials
+        user = self.auth.user(name) if name else None
+        if user is None or not self.passwords.recall(name, user.password, password):
+            return 0
+        verdict = decide_user(user.roles or (), self.auth.rules, *needed[:3])
+        if not verdict.allowed:
+            return 0
+        self._service.store.stats.gets_success += 1
+        self._count(verdict)
+        return by_user(user)
+
+    def admit(self, exchange: Exchange, needed: NeededPermission, run: Callable[[], None]) -> None:
+        """Carry out a request on keys, or refuse it.
+
+        `run` is called in the turn in which the request was judged, and `exchange` tells by what.
+        """
+        if not self._service.accepting():
+            self._startup.hold(lambda: self.admit(exchange, needed, run), exchange)
+            return
+        if not self.auth.enabled:
+            exchange.judged_by = BY_SWITCH
+            run()
+            return
+        if needed.path == b"/" and exchange.path[-1:] != b"/":
+            # So the original judges `/v2/keys`, which `/*` does not cover.
+            needed = needed._replace(path=b"")
+        header = authorization(exchange)
+        if not header:
+            self._admit_guest(exchange, needed, run)
+            return
+
+        def judge(user: User) -> None:
+            roles = user.roles or ()
+            verdict = decide_user(roles, self.auth.rules, *needed[:3])
+            self._count(verdict)
+            if verdict.allowed and needed.tree:
+                verdict = decide_user(roles, self.auth.rules, below(needed.path), True, True)
+            if verdict.allowed:
+                exchange.judged_by = by_user(user)
+                run()
+            else:
+                shown = excerpt(user.name), excerpt(needed.path)
+                _log.warning("auth: invalid access for user %s on key %s.", *shown)
+                _refuse(exchange)
+
+        refusals = _Refusals(
+            lambda: _refuse(exchange),
+            lambda: exchange.refuse(TOO_MANY_LOGINS, BUSY.encode(), 0),
+        )
+        self._authenticate(exchange, header, judge, refusals)
+
+    def admit_change(
+        self, exchange: Exchange, request: Request, recursive: bool, run: Callable[[], None]
+    ) -> None:
+        """Carry out a change of keys, or refuse it: judged by what it would do.
+
+        `recursive`: the client says so, whether it means anything to this change or not.
+        """
+        needed = self.permission_for(request, recursive)
+        if exchange.path[-1:] == b"/" and self._names_directory(request):
+            needed = needed._replace(path=_of_directory(exchange, request.path))
+        self.admit(exchange, needed, run)
+
+    def _names_directory(self, request: Request) -> bool:
+        """Whether a trailing slash means a directory, as in `admit_read`: a file is none."""
+        if request.op == Op.CREATE_IN_ORDER:
+            return True  # it touches nothing but what is below
+        kind = self._kind_of(request.path)
+        if request.op == Op.UPDATE:
+            return kind is Directory
+        return (request.directory or request.recursive) and kind is not File
+
+    def _takes_tree(self, request: Request) -> bool:
+        """Whether a change may take away a tree, now or when its time has come."""
+        if request.op == Op.DELETE:
+            return request.recursive
+        if request.ttl_seconds is None:
+            return False
+        return request.directory or (
+            request.op == Op.UPDATE and self._kind_of(request.path) is Directory
+        )
+
+    def admit_read(
+        self, exchange: Exchange, path: bytes, params: Params, run: Callable[[], None]
+    ) -> None:
+        """Carry out a read or a watch, or refuse it.
+
+        A trailing slash in the request means a directory, which `/a/*` lets read. A file is no
+        directory however it is spelled, nor is what a watch still waits for.
+        """
+        if exchange.path[-1:] == b"/":
+            kind = self._kind_of(path)
+            if kind is Directory or (kind is None and not params.wait):
+                path = _of_directory(exchange, path)
+        self.admit(exchange, NeededPermission(path, False, params.recursive), run)
+
+    def _kind_of(self, path: bytes) -> type[Node] | None:
+        try:
+            return type(self._service.store.get(path))
+        except StoreError:
+            return None
+
+    def judge_again(
+        self, exchange: Exchange, request: Request | None, go_on: Callable[[], None]
+    ) -> None:
+        if request is None:
+            self.require_root(exchange, go_on)
+        else:
+            self.admit_change(exchange, request, request.recursive, go_on)
+
+    def _admit_guest(
+        self, exchange: Exchange, needed: NeededPermission, run: Callable[[], None]
+    ) -> None:
+        self._note_guest()
+        rules = self.auth.rules(GUEST)
+        verdict = decide_guest(rules, needed.path, needed.write)
+        self._count(verdict)
+        if verdict.allowed and needed.tree:
+            verdict = decide_guest(rules, below(needed.path), True, tree=True)
+        if verdict.allowed:
+            exchange.judged_by = BY_GUEST
+            run()
+        else:
+            shown = excerpt(needed.path)
+            _log.warning("auth: invalid access for unauthenticated user on resource %s.", shown)
+            _refuse(exchange)
+
+    def _note_guest(self) -> None:
+        """Log that there are requests without credentials, at most once a second."""
+        now_s = self._loop.time()
+        if now_s - self._guest_logged_s >= GUEST_LOG_INTERVAL_S:
+            self._guest_logged_s = now_s
+            _log.warning("auth: no authorization provided, checking guest access")
+
+    def _count(self, verdict: PermissionVerdict) -> None:
+        """Count the roles that were looked up: the original reads them from its store."""
+        stats = self._service.store.stats
+        stats.gets_success += verdict.found
+        stats.gets_fail += verdict.missing
+
+    # --- everything else ----------------------------------------------------------------
+
+    def when_known(self, exchange: Exchange, run: Callable[[], None]) -> None:
+        """Go on once this member knows everything that was committed before its start."""
+        if self._service.accepting():
+            run()
+        else:
+            self._startup.hold(run, _MessageReply(exchange))
+
+    def require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
+        """Go on if auth is off or the client is an administrator, or answer 401."""
+        if self.auth.guarded:
+            self.when_known(exchange, lambda: self._require_root(exchange, run))
+        else:
+            exchange.judged_by = BY_SWITCH
+            run()
+
+    def recognise_root(self, exchange: Exchange, told: Callable[[bool], None]) -> None:
+        """Tell whether this is an administrator, also while auth is off."""
+        self.recognise(exchange, lambda user: told(user is not None and ROOT in (user.roles or ())))
+
+    def recognise(self, exchange: Exchange, told: Callable[[User | None], None]) -> None:
+        """Tell which user this is; None without a name, or with a wrong password."""
+        header = authorization(exchange)
+        if not header:
+            told(None)
+            return
+        refusals = _Refusals(lambda: told(None), lambda: exchange.respond_message(503, BUSY))
+        self._authenticate(exchange, header, told, refusals)
+
+    def _require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
+        if not self.auth.enabled:
+            exchange.judged_by = BY_SWITCH
+            run()
+            return
+
+        def insufficient() -> None:
+            exchange.respond_message(401, INSUFFICIENT)
+
+        def judge(user: User) -> None:
+            if ROOT in (user.roles or ()):
+                exchange.judged_by = by_user(user)
+                run()
+            else:
+                _log.warning(
+                    "auth: user %s does not have the root role for resource %s.",
+                    excerpt(user.name),
+                    excerpt(exchange.path),
+                )
+                insufficient()
+
+        header = authorization(exchange)
+        if not header:
+            insufficient()
+            return
+        refusals = _Refusals(insufficient, lambda: exchange.respond_message(503, BUSY))
+        self._authenticate(exchange, header, judge, refusals)
+
+    # --- credentials --------------------------------------------------------------------
+
+    def _authenticate(
+        self,
+        exchange: Exchange,
+        header: bytes,
+        accepted: Callable[[User], None],
+        refusals: _Refusals,
+    ) -> None:
+        credentials = parse_basic(header)
+        if credentials is None:
+            _log.warning("auth: malformed basic auth encoding")
+            refusals.credentials()
+            return
+        name, password = credentials
+        user = self.auth.user(name) if name else None
+        stats = self._service.store.stats
+        if user is None:
+            expected = None
+            stats.gets_fail += 1
+        else:
+            expected = user.password
+            stats.gets_success += 1
+
+        def known(matches: bool | None) -> None:
+            present = self.auth.user(name) if name else None
+            if matches is None:
+                refusals.busy()
+            elif (None if present is None else present.password) != expected:
+                # Changed while it was checked.
+                self._authenticate(exchange, header, accepted, refusals)
+            elif present is None:
+                _log.warning("auth: no such user: %s.", excerpt(name))
+                refusals.credentials()
+            elif not matches:
+                _log.warning("auth: incorrect password for user: %s.", excerpt(name))
+                refusals.credentials()
+            else:
+                accepted(present)
+
+        matches = self.passwords.recall(name, expected, password)
+        if matches is None:
+            self.passwords.check(name, expected, password, _address(exchange), known)
+        else:
+            known(matches)
+
+
+def require_root(exchange: Exchange, run: Callable[[], None]) -> None:
+    """Call `run` if the client may administer the cluster, at once or later; otherwise answer 401.
+
+    For handlers of routes that change more than keys. Nothing may have been answered before.
+    """
+    exchange.member.access.require_root(exchange, run)
+
+
+def _of_directory(exchange: Exchange, path: bytes) -> bytes:
+    """The path of a directory, with the trailing slash if the request has one."""
+    return path + b"/" if exchange.path[-1:] == b"/" and path != b"/" else path
+
+
+def _address(exchange: Exchange) -> str:
+    peer = exchange.transport.get_extra_info("peername")
+    return str(peer[0]) if peer else ""
+
+
+def _refuse(exchange: Exchange) -> None:
+    exchange.refuse(UNAUTHORIZED, INSUFFICIENT.encode(), 0)

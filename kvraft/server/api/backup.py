@@ -1,0 +1,179 @@
+"""Streams a consistent copy of everything that this member holds: `/v2/admin/backup`.
+
+Ours, etcd 2.3 has nothing like it. What is sent is a frozen view of the store: writes go on
+meanwhile. Slices are taken on the loop and framed in a thread, only as fast as the client reads.
+A copy says at its end that it is whole, so the client notices an answer that breaks off.
+
+    GET /v2/admin/backup[?quorum=true]
+
+With `quorum` it holds every write that was acknowledged anywhere before the request; without, what
+this member has applied, which also works when there is no leader. While auth is off all may
+have one, but the hashes of passwords are for administrators: for others they are left out, and a
+header says so. Must not know the file format.
+"""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.core.auth.model import USERS
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.machine import MachineNotSaved
+from kvraft.server.api.access import require_root
+from kvraft.server.api.exchange import Exchange
+from kvraft.server.api.limits import MAX_BACKUPS
+from kvraft.server.api.params import BadParameters, get_params
+from kvraft.server.api.response import message
+from kvraft.server.api.routes import Router
+from kvraft.server.api.service import Service
+
+if TYPE_CHECKING:
+    from kvraft.server.api.service import Backup
+
+PATH: Final = b"/v2/admin/backup"
+_BUSY: Final = f"{MAX_BACKUPS} backups are being sent already, try again later"
+_WITHOUT_PASSWORDS: Final = b"X-Kvraft-Left-Out: passwords\r\n"
+_BINARY: Final = b"Content-Type: application/octet-stream\r\n"
+
+
+class BackupResponse:
+    """Sends one backup; at most one part of it is being made or waits for the client."""
+
+    __slots__ = ("_backup", "_ended", "_exchange", "_loop", "_parts", "_working")
+    is_watch = False
+
+    def __init__(
+        self,
+        exchange: Exchange,
+        backup: Backup,
+        loop: AbstractEventLoop,
+        ended: Callable[[], None],
+    ) -> None:
+        self._exchange = exchange
+        self._backup: Backup | None = backup
+        self._parts: Iterator[Callable[[], bytes]] = backup.parts()
+        self._loop = loop
+        self._ended = ended
+        self._working = False
+
+    def resume(self) -> None:
+        """Go on in the next turn of the loop."""
+        if not self._working:
+            self._working = True
+            self._loop.call_soon(self._step)
+
+    def wind_up(self) -> None:
+        """A part of a backup is of no use, so it is written to the end while there is time."""
+
+    def abandon(self) -> None:
+        """Let the store forget the view."""
+        backup, self._backup = self._backup, None
+        if backup is not None:
+            backup.close()
+            self._ended()
+
+    def _step(self) -> None:
+        if self._backup is None or self._exchange.paused:
+            self._working = False
+            return
+        try:
+            part = next(self._parts, None)
+        except MachineNotSaved:  # the member's log tells which method is to blame
+            self.abandon()
+            self._exchange.break_off()
+            return
+        if part is None:
+            self.abandon()
+            self._exchange.end_stream()
+        else:
+            self._loop.run_in_executor(None, part).add_done_callback(self._made)
+
+    def _made(self, part: Any) -> None:
+        self._working = False
+        if self._backup is None:
+            return
+        self._exchange.chunk(part.result())
+        if not self._exchange.paused:
+            self.resume()
+
+
+class BackupRoute:
+    """Serves `/v2/admin/backup`."""
+
+    __slots__ = ("_loop", "_running", "_service")
+
+    def __init__(self, service: Service, loop: AbstractEventLoop) -> None:
+        self._service = service
+        self._loop = loop
+        self._running = 0
+
+    def __call__(self, exchange: Exchange) -> None:
+        """Serve one request, whose method has been checked, once the member has caught up.
+
+        While auth is on, a copy of everything is for administrators.
+        """
+        require_root(exchange, lambda: self._serve(exchange))
+
+    def _serve(self, exchange: Exchange) -> None:
+        try:
+            params = get_params(exchange.query)
+        except BadParameters as bad:
+            exchange.refuse(bad.code, bad.cause, 0)
+            return
+
+        def fresh(outcome: Unavailable | None) -> None:
+            if outcome is not None:
+                self._refuse(exchange, outcome.cause)
+            else:  # the newest state is for those who may see it now
+                require_root(exchange, lambda: self._check_passwords(exchange))
+
+        if params.quorum:
+            self._service.read_barrier(fresh)
+        else:
+            self._check_passwords(exchange)
+
+    def _check_passwords(self, exchange: Exchange) -> None:
+        """Find out whether the hashes of passwords may be in it, if there are any."""
+        if any(name.startswith(USERS) for name in self._service.store.records()):
+            access = exchange.member.access
+            access.recognise_root(exchange, lambda is_root: self._begin(exchange, is_root))
+        else:
+            self._begin(exchange, True)
+
+    def _begin(self, exchange: Exchange, passwords: bool) -> None:
+        if self._running >= MAX_BACKUPS:
+            self._refuse(exchange, _BUSY)
+            return
+        try:
+            backup = self._service.begin_backup(passwords=passwords)
+        except MachineNotSaved as error:
+            self._refuse(exchange, str(error))
+            return
+        self._running += 1
+        headers = (
+            b'Content-Disposition: attachment; filename="%b"\r\n%b%bX-Etcd-Index: %d\r\n'
+            b"X-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
+        ) % (
+            backup.file_name.encode(),
+            _BINARY,
+            exchange.member.cluster_header,
+            backup.etcd_index,
+            backup.raft_index,
+            backup.raft_term,
+        )
+        if not passwords:
+            headers += _WITHOUT_PASSWORDS
+        exchange.streaming(headers, BackupResponse(exchange, backup, self._loop, self._end))
+
+    def _end(self) -> None:
+        self._running -= 1
+
+    def _refuse(self, exchange: Exchange, reason: str) -> None:
+        headers = b"Content-Type: application/json\r\nRetry-After: 5\r\n"
+        exchange.respond(503, headers + exchange.member.cluster_header, message(reason))
+
+
+def add_backup_route(router: Router, service: Service, loop: AbstractEventLoop) -> None:
+    router.add(PATH, (b"GET", b"HEAD"), BackupRoute(service, loop))

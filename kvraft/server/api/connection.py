@@ -1,0 +1,958 @@
+"""One client connection: bytes in, requests in order, answers through the exchange.
+
+The compiled parser does all of HTTP's grammar; this module decides what a complete request means
+for the connection: keep-alive, pipelining, limits, deadlines, refusals, the end. It is the hot path
+of the server: the attributes of the connection are the request, and a plain request on keys
+reaches its operation without an object of its own.
+
+Must not know what routes do. Invariants: requests are answered one at a time and in order, since
+each may depend on the one before; while one is being answered the next wait in `_waiting`,
+and beyond a bound nothing more is read; after `_refuse` nothing more is looked at.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from time import monotonic as now
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
+
+from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH
+from kvraft.core.store.path import looks_clean
+from kvraft.lib.http.guards import CHANGING, READS_ONLY
+from kvraft.server.api.access import NeededPermission
+from kvraft.server.api.exchange import Exchange, Stage
+from kvraft.server.api.keys import put_request
+from kvraft.server.api.keysroute import kind_of_get
+from kvraft.server.api.limits import (
+    INPUT_SLICE_BYTES,
+    LINGER_TIMEOUT_S,
+    MAX_BUFFERED_BODY_BYTES,
+    MAX_DISCARD_BYTES,
+    MAX_HEAD_BYTES,
+    MAX_HEADER_FIELDS,
+    MAX_PIPELINED,
+    MAX_PIPELINED_BYTES,
+    MAX_REFUSED_CONNECTIONS,
+    MAX_SILENT_FRAMING_BYTES,
+    MAX_UNSENT_BYTES,
+    PARSE_SLICE_BYTES,
+    REQUEST_COST_BYTES,
+    REQUEST_OVERHEAD_BYTES,
+    SMALL_INPUT_BYTES,
+)
+from kvraft.server.api.mediatype import FORM
+from kvraft.server.api.params import BadParameters, is_plain, known_get_params, parse_params
+from kvraft.server.api.percent import PERCENT
+from kvraft.server.api.requestmetrics import GET, OTHER, PUT
+from kvraft.server.api.response import (
+    BAD_REQUEST,
+    CONTINUE,
+    HEAD_TOO_LARGE,
+    HTTP_VERSION,
+    MALFORMED_HOST,
+    MISSING_HOST,
+    OVERLOADED,
+    PLAIN_ERROR,
+    TRANSFER_ENCODING,
+)
+from kvraft.server.api.target import decode_path, mend_request_line, mend_start, origin_form
+
+if TYPE_CHECKING:
+    from kvraft.core.store.request import Request
+    from kvraft.server.api.access import AccessControl
+    from kvraft.server.api.auth_store import AuthStore
+    from kvraft.server.api.keys import Keys
+    from kvraft.server.api.port import ClientPort, Port
+
+log = logging.getLogger("kvraft.etcdhttp")
+
+_USUAL_STARTS: Final = frozenset((b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"OPTI", b"PATC"))
+_HOST: Final = 0
+_UNUSUAL: Final = 1
+_TYPE: Final = 2
+_EXPECT: Final = 3
+_ENCODING: Final = 4
+_IGNORED: Final = 5
+_CREDENTIALS: Final = 6
+# What a header means to the connection (the kinds above), in the spellings that clients use.
+_KNOWN: Final = {
+    spelling: kind
+    for names, kind in (
+        ((b"host",), _HOST),
+        ((b"connection", b"origin", b"upgrade"), _UNUSUAL),
+        ((b"authorization",), _CREDENTIALS),
+        ((b"content-type",), _TYPE),
+        ((b"expect",), _EXPECT),
+        ((b"transfer-encoding",), _ENCODING),
+        ((b"user-agent", b"accept", b"accept-encoding", b"content-length"), _IGNORED),
+    )
+    for name in names
+    for spelling in (name, b"-".join(part.capitalize() for part in name.split(b"-")))
+}
+_FORWARDED: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the short way
+_NO_PARSER: Final = HttpRequestParser(object())  # of a connection that has ended
+_SLASH: Final = ord("/")
+_CARRIAGE_RETURN: Final = ord("\r")
+_READ: Final = b"GET "
+_WRITE: Final = b"PUT "
+_TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # what a target may consist of
+_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep and takes the long way
+
+
+class _Request(NamedTuple):
+    """A complete request that waits for those before it."""
+
+    method: bytes
+    target: bytes
+    content_type: bytes | None
+    fields: list[tuple[bytes, bytes]]
+    body: bytes
+    body_too_large: bool
+    host: bytes | None
+    keep_alive: bool
+    odd: bool
+    version: str
+
+
+def _size(request: _Request | bytes) -> int:
+    """The rough cost of a waiting request: a head of its own size is rare."""
+    if isinstance(request, bytes):
+        return 0
+    return len(request.body) + len(request.target) + REQUEST_OVERHEAD_BYTES
+
+
+class HttpConnection(Exchange, asyncio.Protocol):
+    """The protocol of one accepted connection."""
+
+    __slots__ = (
+        "_access",
+        "_active",
+        "_arriving",
+        "_auth",
+        "_body_bytes",
+        "_body_rest",
+        "_charged",
+        "_credentials",
+        "_cut_short",
+        "_expects",
+        "_fields",
+        "_forward",
+        "_framing_bytes",
+        "_head_done",
+        "_held",
+        "_host",
+        "_in_body",
+        "_in_type",
+        "_keep",
+        "_keys",
+        "_known_hosts",
+        "_last_s",
+        "_method_of",
+        "_odd",
+        "_open",
+        "_open_s",
+        "_owes_continue",
+        "_parse",
+        "_parsed_bytes",
+        "_parser",
+        "_pumping",
+        "_put_off",
+        "_reading_paused",
+        "_refusal",
+        "_target",
+        "_budget",
+        "_unparsed",
+        "_unsent",
+        "_usual_heads",
+        "_waiting",
+        "_waiting_bytes",
+    )
+
+    # Only set where a member answers.
+    _keys: Keys
+    _auth: AuthStore
+    _access: AccessControl
+
+    def __init__(self, port: Port, member: ClientPort | None = None) -> None:
+        """`member` is the port if a member answers there."""
+        super().__init__(port, member)
+        self._budget = port.budget
+        self._known_hosts = port.guards.known_hosts
+        self._forward = port.forward
+        self._usual_heads = port.usual_heads
+        if member is not None:
+            self._keys = member.keys
+            self._auth = member.auth
+            self._access = member.access
+        self._take_parser(HttpRequestParser(self))
+        # The request that arrives.
+        self._open = False  # a request has begun and is not complete
+        self._open_s = self._last_s = port.now_s
+        self._head_done = False
+        self._target = b""
+        self._fields: list[tuple[bytes, bytes]] = []
+        self._host: bytes | None = None
+        self._in_type: bytes | None = None
+        self._credentials: bytes | None = None
+        self._in_body = b""
+        self._body_rest: bytearray | None = None  # all of it, once it comes in pieces
+        self._body_bytes = 0
+        self._odd = False  # something in the head needs the long way
+        self._expects = False  # its client waits for `100 Continue`
+        self._owes_continue = False  # which comes after the answers before it
+        self._refusal: bytes | None = None  # the answer that its head deserves
+        self._framing_bytes = 0  # received since the last data of its body
+        self._charged = 0  # its part of `port.buffered_bytes`
+        self._arriving = 0  # received of it so far
+        self._held = b""  # the beginning of a head that `_mend_start` has to see as a whole
+        self._unparsed: list[bytes] = []  # what is parsed in slices
+        self._parsed_bytes = 0  # of the first of them
+        self._put_off = False  # it is parsed in a later turn of the loop
+        # The requests that are answered, or wait.
+        self._active = False  # one is being answered
+        self._waiting: deque[_Request | bytes] = deque()
+        self._waiting_bytes = 0  # of their bodies and heads, roughly
+        self._pumping = False  # `_pump` is at work
+        self._reading_paused = False
+        self._cut_short = False  # the client may still be sending
+        self._unsent = 0  # bytes of answers that the client does not take
+
+    def _take_parser(self, parser: HttpRequestParser) -> None:
+        self._parser = parser
+        self._parse = parser.feed_data
+        self._method_of = parser.get_method
+        self._keep = parser.should_keep_alive
+
+    # --- the transport -----------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start to serve, unless there are too many already."""
+        self.transport = cast(asyncio.Transport, transport)
+        port = self.port
+        self._last_s = port.now_s
+        port.connections.add(self)
+        excess = len(port.connections) - port.max_connections
+        if port.draining or (excess > 0 and not port.make_room()):
+            if excess > MAX_REFUSED_CONNECTIONS:
+                self.abort()
+            else:
+                self._refuse(OVERLOADED)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Let go of everything that belongs to this client."""
+        self._stage = Stage.GONE
+        # The parser refers to this connection: without this, only the garbage collector could
+        # free them, and the server's does not look at what has lived for long.
+        self._take_parser(_NO_PARSER)
+        self._forget_waiting()
+        self._release()
+        self._count_unsent(0)
+        self.port.gone(self)
+        stream = self._stream
+        if stream is not None:
+            self._stream = None
+            stream.abandon()
+
+    def eof_received(self) -> bool:
+        """The client sends nothing more: what it has asked is answered, but no watch is kept."""
+        self._outbox.flush()  # the caller may close the connection
+        watches = self._stream is not None and self._stream.is_watch
+        if watches or not (self._active or self._waiting):
+            return False  # also after the last answer: nothing waits then
+        self._stage = Stage.DRAINING
+        self._input_ended = True
+        return self.transport.can_write_eof()
+
+    def pause_writing(self) -> None:
+        """The client does not take its answers fast enough."""
+        self.paused = True
+        self._last_s = self.port.now_s
+        self._count_unsent(self.transport.get_write_buffer_size())
+        if self.port.unsent_bytes > MAX_UNSENT_BYTES:
+            self.abort()
+
+    def resume_writing(self) -> None:
+        self.paused = False
+        self._count_unsent(0)
+        if self._stream is not None:
+            self._stream.resume()
+        elif self._waiting and not self._active:
+            self._pump()
+
+    def _count_unsent(self, size: int) -> None:
+        self.port.unsent_bytes += size - self._unsent
+        self._unsent = size
+
+    def abort(self) -> None:
+        """Close at once; nothing is owed to this client any more."""
+        self._outbox.flush()
+        self._stage = self._stage or Stage.DRAINING
+        self.transport.abort()
+
+    @property
+    def reads(self) -> bool:
+        """Whether the connection reads from its client now."""
+        return not self._reading_paused
+
+    def is_dispensable(self) -> bool:
+        """Whether no request is being answered, so that a newcomer may have the place."""
+        return not (self._active or self._waiting or self.paused or self._stage)
+
+    def end_soon(self) -> None:
+        """The server stops soon: let the next answer say that it is the last one.
+
+        Only the long way does, which requests from unknown hosts take.
+        """
+        self._known_hosts = set()
+
+    def drain(self) -> None:
+        """The server stops: finish what has been asked, then close."""
+        if self._stream is not None:
+            self._close = True
+            self._stream.wind_up()
+        elif self._active or self._waiting:
+            self._close = True
+            self._stage = Stage.DRAINING
+            self._plain = False
+        elif self._stage < Stage.LINGERING:
+            self._outbox.flush()
+            self._stage = Stage.DRAINING
+            self.transport.close()
+
+    def check_deadline(self, now_s: float) -> None:
+        """Called about once a second."""
+        patience = self.port.patience
+        answered = self._stage >= Stage.LINGERING
+        if answered and not self.transport.get_write_buffer_size():
+            expired = now_s - self._last_s > LINGER_TIMEOUT_S
+        elif answered or self.paused:
+            expired = now_s - self._last_s > patience.stall_s
+            self._count_unsent(self.transport.get_write_buffer_size())
+        elif self._active or self._waiting:
+            return
+        elif self._open or self._held:
+            limit_s = patience.request_s if self._head_done and self._open else patience.head_s
+            expired = now_s - self._open_s > limit_s
+        else:
+            expired = now_s - self._last_s > patience.idle_s
+        if not expired:
+            if patience.gives_way and self.is_dispensable():
+                self.port.dispensable.append(self)
+        elif self._stage == Stage.LINGERING and not self.transport.can_write_eof():
+            # TLS has no half-open end: only now does the client learn that this was all.
+            self._stage = Stage.CLOSING
+            self._last_s = now_s
+            self.transport.close()
+        else:
+            self.abort()
+
+    # --- receiving ---------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        """Parse what has arrived, and serve what is complete."""
+        if self._stage or self._serve_repeated(data):
+            return
+        if self._unparsed:
+            self._unparsed.append(data)
+            self._feed_slices()
+            return
+        if not self._open and (
+            self._held
+            or data[:4] not in _USUAL_STARTS
+            or not data.isascii()
+            or data[data.find(b"\n") - 1] != _CARRIAGE_RETURN  # no complete line, or one by hand
+        ):
+            data = self._mend_start(data)
+            if not data:
+                return
+        if len(data) <= SMALL_INPUT_BYTES and not self._budget.full:
+            self._feed(data)
+        else:
+            self._unparsed.append(data)
+            self._feed_slices()
+
+    def _serve_repeated(self, data: bytes) -> bool:
+        """Serve a plain request with a head as an earlier one had, without the parser.
+
+        Only what it is about may differ: the target, and the value of a write.
+        """
+        method = data[:4]
+        if len(data) > SMALL_INPUT_BYTES:
+            return False
+        if method == _READ:
+            body_at = len(data)
+        elif method == _WRITE:
+            body_at = data.find(b"\r\n\r\n") + 4
+        else:
+            return False
+        target_end = data.find(b" ", 4)
+        size = self._usual_heads.get(data[target_end:body_at], -1)
+        if (
+            size != len(data) - body_at
+            or (not size and method == _WRITE)  # as a read had it
+            or self._open
+            or self._held
+            or self._unparsed
+            or self._active
+            or self._waiting
+            or self.paused
+            or self._budget.full
+        ):
+            return False
+        target = data[4:target_end]
+        self._in_type, self._in_body, self._body_bytes = FORM, data[body_at:], size
+        try:
+            return not target.translate(None, _TARGET_BYTES) and self._try_plain(method[:3], target)
+        except Exception:
+            log.exception("a request could not be served")
+            self.abort()
+            return True
+        finally:
+            self._in_type, self._in_body = None, b""
+
+    def _feed(self, data: bytes) -> None:
+        size = len(data)
+        while data:
+            try:
+                self._parse(data)
+                break
+            except HttpParserUpgrade as upgrade:
+                data = self._without_offer() + data[upgrade.args[0] :]
+            except HttpParserCallbackError as error:
+                log.error("a request could not be served", exc_info=error.__context__ or error)
+                self.abort()
+                return
+            except HttpParserError:
+                self._refuse(BAD_REQUEST if self._refusal is None else self._refusal)
+                return
+        if self._open:
+            self._incomplete(size)
+
+    def _feed_slices(self) -> None:
+        """Parse a large piece little by little, and only as far as answers keep up."""
+        budget = self._budget
+        while self._unparsed and not self._stage:
+            if not self._has_room():
+                self._pause_reading()
+                return
+            if budget.full:
+                self._pause_reading()
+                if not self._put_off:
+                    self._put_off = True
+                    budget.later(self._after_putting_off)
+                return
+            arrived = self._unparsed[0]
+            begin = self._parsed_bytes
+            data = arrived[begin : begin + INPUT_SLICE_BYTES]
+            self._parsed_bytes += len(data)
+            if self._parsed_bytes >= len(arrived):
+                self._unparsed.pop(0)
+                self._parsed_bytes = 0
+            if len(data) > SMALL_INPUT_BYTES:
+                budget.spend(len(data) + REQUEST_COST_BYTES * data.count(b" HTTP/1."))
+            self._feed(data)
+
+    def _has_room(self) -> bool:
+        """Whether further requests may be parsed while others wait."""
+        return len(self._waiting) < MAX_PIPELINED and self._waiting_bytes <= MAX_PIPELINED_BYTES
+
+    def _after_putting_off(self) -> None:
+        self._put_off = False
+        self._go_on_reading()
+
+    def _go_on_reading(self) -> None:
+        """Parse what was put aside, and listen to the client again once that is done."""
+        if self._stage >= Stage.LINGERING:
+            return
+        self._feed_slices()
+        if self._reading_paused and not self._unparsed and self._has_room():
+            self._reading_paused = False
+            self.transport.resume_reading()
+
+    def _mend_start(self, data: bytes) -> bytes:
+        """Wait for a complete request line, and rewrite what the parser is too strict about."""
+        if not self._held:
+            self._open_s = self.port.now_s
+        data = (self._held + data).lstrip(b"\r\n")
+        usual = mend_start(data, PARSE_SLICE_BYTES, mend_request_line)
+        self._held = data if usual is None else b""
+        return usual or b""
+
+    def _incomplete(self, received: int) -> None:
+        """The end of what has arrived lies within a request: check the bounds."""
+        port = self.port
+        if not self._arriving:
+            self._open_s = port.now_s
+        self._arriving += received
+        self._charged += received
+        port.buffered_bytes += received
+        if port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
+            self._refuse(OVERLOADED)
+            return
+        if not self._head_done:
+            if self._arriving > MAX_HEAD_BYTES or len(self._fields) > MAX_HEADER_FIELDS:
+                self._refuse(HEAD_TOO_LARGE)
+            return
+        if self._expects:
+            self._expects = False
+            if self._active or self._waiting:
+                self._owes_continue = True
+            else:
+                self._write(CONTINUE)
+        self._framing_bytes += received
+        if self._framing_bytes > MAX_SILENT_FRAMING_BYTES:
+            self._refuse(BAD_REQUEST)
+
+    def _release(self) -> None:
+        """The request that arrived is complete, or given up: count its bytes no longer."""
+        if self._charged:
+            self.port.buffered_bytes -= self._charged
+            self._charged = 0
+
+    def _count_waiting(self, change: int) -> None:
+        """Count more, or fewer, bytes of requests that wait for those before them."""
+        self._waiting_bytes += change
+        self.port.buffered_bytes += change
+
+    def _without_offer(self) -> bytes:
+        """The head of a request that offers another protocol, without the offer.
+
+        The parser takes what follows such a head for the other protocol. So it gets the
+        head once more like this, and then what follows.
+        """
+        method = self._method_of()
+        if method == b"CONNECT":
+            return b""  # it has been served as it is
+        head = [b"%b %b HTTP/1.1\r\n" % (method, self._target)]
+        for name, value in self._fields:
+            if name.lower() != b"upgrade":
+                head.append(b"%b: %b\r\n" % (name, value))
+        self._forget_received()
+        return b"".join(head) + b"\r\n"
+
+    # --- the parser's calls ------------------------------------------------------------
+
+    def on_message_begin(self) -> None:
+        self._open = True
+        self._head_done = self._odd = self._expects = False
+        self._body_bytes = 0
+        self._arriving = 0
+
+    def _forget_received(self) -> None:
+        """Begin with nothing again; a client at rest so keeps no memory for what it has sent."""
+        self._target = b""
+        self._fields = []
+        self._host = None
+        self._in_type = None
+        self._credentials = None
+        self._in_body = b""
+        self._body_rest = None
+
+    def on_url(self, part: bytes) -> None:
+        """A piece of the request target."""
+        self._target += part
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        kind = _KNOWN.get(name)
+        if kind is None:
+            kind = _KNOWN.get(name.lower(), _IGNORED)
+        if self._head_done:
+            return
+        self._fields.append((name, value))
+        if kind == _HOST:
+            if self._host is not None:
+                self._reject(BAD_REQUEST)
+            self._host = value
+        elif kind == _IGNORED:
+            return
+        elif kind == _TYPE:
+            if self._in_type is None:
+                self._in_type = value
+        elif kind == _CREDENTIALS:
+            # Proxies need all headers; so does a request with two Authorization headers.
+            self._odd |= self._credentials is not None or self._forward is not None
+            self._credentials = value.strip(b" \t")
+        elif kind == _UNUSUAL:
+            self._odd = True
+        else:
+            self._special_header(kind, value)
+
+    def _special_header(self, kind: int, value: bytes) -> None:
+        if kind == _EXPECT:
+            self._expects = True
+            if value.lower() != b"100-continue":
+                self._reject(
+                    b"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\n"
+                    b"%bContent-Length: 0\r\n\r\n" % self.port.date_line
+                )
+        elif value.lower() != b"chunked" or any(
+            name.lower() == b"transfer-encoding" for name, _ in self._fields[:-1]
+        ):
+            self._reject(TRANSFER_ENCODING)
+
+    def on_headers_complete(self) -> None:
+        self._head_done = True
+        self._framing_bytes = 0
+        if self._expects and self._parser.get_http_version() == "1.0":
+            self._expects = False  # such a client does not know the answer that it asks for
+        if self._refusal is not None:
+            self._refuse(self._refusal)
+        elif self._arriving > MAX_HEAD_BYTES - PARSE_SLICE_BYTES:
+            size = sum(len(name) + len(value) + 4 for name, value in self._fields)
+            if size + len(self._target) > MAX_HEAD_BYTES:
+                self._refuse(HEAD_TOO_LARGE)
+
+    def on_body(self, data: bytes) -> None:
+        self._framing_bytes = -len(data)
+        size = self._body_bytes + len(data)
+        self._body_bytes = size
+        if not self._in_body:
+            self._in_body = data
+        elif size <= self.port.max_body_bytes:
+            if self._body_rest is None:
+                self._body_rest = bytearray(self._in_body)
+            self._body_rest += data
+        else:
+            self._body_rest = None
+            if size > self.port.max_body_bytes + MAX_DISCARD_BYTES and not self._stage:
+                # No use in taking the rest: this is answered, and then the connection ends.
+                self._cut_short = True
+                self._complete(False)
+
+    def on_message_complete(self) -> None:
+        self._open = False
+        if self._stage:
+            return
+        if self._charged:
+            self._release()
+        if self._odd and self._parser.should_upgrade():
+            return
+        keep_alive = self._keep()
+        if (
+            self._active
+            or self._waiting
+            or self.paused
+            or self._odd
+            or not keep_alive
+            or self._host not in self._known_hosts
+        ):
+            self._complete(keep_alive)
+            return
+        method = self._method_of()
+        if self._try_plain(method, self._target):
+            if not self._credentials and bool(self._body_bytes) == (method == b"PUT"):
+                self.port.remember_head(self._fields, self._body_bytes)
+            self._forget_received()
+        else:
+            self._complete(True)
+
+    def _try_plain(self, method: bytes, target: bytes) -> bool:
+        """Start a request if it is a plain one on keys; False if it needs the long way."""
+        path, _, query = target.partition(b"?")
+        return not (
+            path[:9] != b"/v2/keys/"
+            or PERCENT in path
+            or not looks_clean(path)
+            or path[-1] == _SLASH
+            or len(path) > _PLAIN_PATH_BYTES
+        ) and self._start_plain(method, path, query)
+
+    def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
+        """Start the operation of a plain request; False if it needs the long way."""
+        if self._forward is not None and not (method == b"GET" and self.port.answers_reads):
+            return self._forward_plain(method, self._forward)
+        guarded = self._auth.guarded
+        if self._credentials:
+            self.fields = [(b"Authorization", self._credentials)]  # for a later judgement
+        if method == b"GET":
+            if not query:
+                if guarded and not self._passes(path[8:]):
+                    return False
+                self._active = self._plain = True
+                self.path = path
+                self._kind = GET
+                self._received[GET] += 1
+                self._began_s = now()
+                self._keys.get_plain(path[8:], self)
+                return True
+            params = known_get_params(query)
+            if params is None or params.stream:  # whose answer depends on the headers
+                return False
+            if params.quorum and self._forward is not None:
+                return False
+            if guarded and not self._passes(path[8:], recursive=params.recursive):
+                return False
+            self._active = self._plain = True
+            self.path = path
+            self._began_s = now()
+            self.counts_as(kind_of_get(params))
+            self._keys.get(path[8:], params, self)
+            return True
+        body = self._in_body
+        if method != b"PUT" or self._in_type != FORM or len(body) != self._body_bytes:
+            return False
+        self.judged_by = BY_GUEST if guarded else BY_SWITCH
+        if not query and body[:6] == b"value=" and is_plain(body):
+            if guarded and not self._passes(path[8:], write=True):
+                return False
+            self._active = self._plain = True
+            self.path = path
+            self._kind = PUT
+            self._received[PUT] += 1
+            self._began_s = now()
+            self._keys.set_plain(path[8:], body[6:], self)
+            return True
+        try:
+            params = parse_params(query, body, method)
+        except BadParameters:
+            return False
+        if guarded:
+            request = put_request(path[8:], params)
+            if not self._passes_change(request, params.recursive):
+                return False
+        self._active = self._plain = True
+        self.path = path
+        self._began_s = now()
+        self.counts_as(PUT)
+        self._keys.put(path[8:], params, self)
+        return True
+
+    def _passes(self, path: bytes, write: bool = False, recursive: bool = False) -> bool:
+        """Whether the client may do that, if it can be decided at once."""
+        if self._credentials:
+            return self._passes_as_user(NeededPermission(path, write, recursive))
+        return self._access.passes_guest(path, write)
+
+    def _passes_change(self, request: Request, recursive: bool) -> bool:
+        if self._credentials:
+            return self._passes_as_user(self._access.permission_for(request, recursive))
+        return self._access.passes_guest_change(request)
+
+    def _passes_as_user(self, needed: NeededPermission) -> bool:
+        self.judged_by = self._access.passes_user(self._credentials or b"", needed)
+        return self.judged_by != 0
+
+    def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
+        """Forward a request to a member; False if it needs the long way."""
+        if (
+            method not in _FORWARDED
+            or self._body_bytes > self.port.max_body_bytes
+            or not self._fields  # it was not parsed
+        ):
+            return False
+        rest = self._body_rest
+        self._active = self._plain = True
+        self.method = method
+        self.target = self._target
+        self.fields = self._fields
+        self.body = self._in_body if rest is None else bytes(rest)
+        self.body_too_large = False
+        forward(self)
+        return True
+
+    # --- requests in order -------------------------------------------------------------
+
+    def _complete(self, keep_alive: bool) -> None:
+        """Take the request that has been received, and serve it when its turn comes."""
+        self._release()
+        size = self._body_bytes
+        rest = self._body_rest
+        request = _Request(
+            self._method_of(),
+            self._target,
+            self._in_type,
+            self._fields,
+            self._in_body if rest is None else bytes(rest),
+            size > self.port.max_body_bytes,
+            self._host,
+            keep_alive,
+            self._odd,
+            "1.1" if keep_alive and not self._odd else self._parser.get_http_version(),
+        )
+        self._forget_received()
+        if not keep_alive:
+            self._stage = Stage.DRAINING
+        self._enqueue(request)
+
+    def _enqueue(self, request: _Request | bytes) -> None:
+        if self._active or self._waiting or self.paused:
+            self._waiting.append(request)
+            self._count_waiting(_size(request))
+            if not self._has_room():
+                self._pause_reading()
+        else:
+            self._serve(request)
+
+    def _finish(self) -> None:
+        self._active = False
+        self._last_s = self.port.now_s
+        if self.fields:
+            self._forget_request()
+        if not self._plain:
+            # The next request may be a plain one, which does not look at these before its answer.
+            self._head_only = self._http10 = False
+            self.cors = b""
+        if self._waiting or self._stage or self._close or self._owes_continue:
+            self._continue()
+
+    def _continue(self) -> None:
+        """Go on after an answer, if there is anything to do."""
+        if self._close or (self._stage and not self._waiting):
+            self._end()
+        elif self._waiting:
+            if not self._pumping:
+                self._pump()
+        elif self._owes_continue:
+            self._owes_continue = False
+            if self._open:
+                self._write(CONTINUE)
+
+    def _pump(self) -> None:
+        """Serve what waits, as far as it is answered at once and the client keeps up."""
+        self._pumping = True
+        waiting = self._waiting
+        try:
+            while waiting and not self._active and not self.paused:
+                request = waiting.popleft()
+                self._count_waiting(-_size(request))
+                self._serve(request)
+        except Exception:
+            # The next request of this client must not harm the caller, who has completed an answer.
+            log.exception("a request could not be served")
+            self.abort()
+            return
+        finally:
+            self._pumping = False
+        if self._reading_paused and self._has_room():
+            self._go_on_reading()
+
+    def _forget_waiting(self) -> None:
+        self._waiting.clear()
+        self._count_waiting(-self._waiting_bytes)
+
+    def _pause_reading(self) -> None:
+        if not self._reading_paused:
+            self._reading_paused = True
+            self.transport.pause_reading()
+
+    def _serve(self, request: _Request | bytes) -> None:
+        """Look at one request whose turn has come."""
+        if isinstance(request, bytes):
+            self._write(request)
+            self._end()
+            return
+        self._active = True
+        self._http10 = request.version == "1.0"
+        self._close = not request.keep_alive or self.port.draining
+        self._head_only = request.method == b"HEAD"
+        self.cors = b""
+        self._plain = not (self._close or self._http10 or self._head_only)
+        refusal = self._problem(request)
+        if refusal is not None:
+            self._write(refusal)
+            self._end()
+            return
+        target = origin_form(request.target) or b""
+        raw_path, _, query = target.partition(b"?")
+        path = decode_path(raw_path)
+        if path is None:
+            self._write(BAD_REQUEST)
+            self._end()
+            return
+        self.method = request.method
+        self.target = target
+        self.path = path
+        self.query = query
+        self.content_type = request.content_type
+        self.fields = request.fields
+        self.body = request.body
+        self.body_too_large = request.body_too_large
+        self._kind = OTHER
+        self._began_s = now()
+        if self._passes_guards(request):
+            self.port.serve(self)
+
+    def _problem(self, request: _Request) -> bytes | None:
+        """The reason why Go would not serve a request."""
+        if request.version[:2] != "1.":
+            # The parser takes a line without a version for HTTP/0.9.
+            return BAD_REQUEST if request.version == "0.9" else HTTP_VERSION
+        host = request.host
+        if host is None:
+            return MISSING_HOST if request.version != "1.0" else None
+        if not self.port.guards.is_well_formed(host):
+            return MALFORMED_HOST
+        if request.target == b"*" and request.method != b"OPTIONS":
+            return BAD_REQUEST
+        return None
+
+    def _passes_guards(self, request: _Request) -> bool:
+        """Check where a request comes from; False if it has been refused."""
+        guards = self.port.guards
+        host = request.host or b""
+        if refusal := guards.refuses_host(host, request.fields):
+            self.respond(403, PLAIN_ERROR, refusal)
+            return False
+        if not (request.odd or guards.needs_origin):
+            return True
+        origin = self.field(b"origin")
+        if guards.needs_origin:
+            self.cors = guards.cors_headers(origin)
+            self._plain = self._plain and not self.cors
+        if refusal := guards.refuses_origin(request.method, origin, host):
+            self.respond(403, PLAIN_ERROR, refusal)
+            return False
+        changes = origin is not None and request.method in CHANGING
+        if changes and not guards.accepts_page(self.field(b"referer")):
+            self.respond(403, PLAIN_ERROR, READS_ONLY)
+            return False
+        return True
+
+    # --- the end -----------------------------------------------------------------------
+
+    def _reject(self, answer: bytes) -> None:
+        """Refuse the request that is being received as soon as its head is complete."""
+        if self._refusal is None:
+            self._refusal = answer
+
+    def _refuse(self, answer: bytes) -> None:
+        """Answer a last time, and look at nothing that follows."""
+        if self._stage:
+            return
+        self._stage = Stage.DRAINING
+        self._cut_short = True
+        self._open = False
+        self._release()
+        self._forget_received()
+        self._enqueue(answer)
+
+    def break_off(self) -> None:
+        self._stream = None
+        self._end()
+
+    def _end(self) -> None:
+        """Close once everything has been sent.
+
+        A client that may still be sending gets time to read its answer first: closing with
+        unread bytes would make its system throw the answer away.
+        """
+        if self._stage >= Stage.LINGERING:
+            return
+        self._outbox.flush()
+        self._active = False
+        self._stage = Stage.LINGERING
+        self._forget_waiting()
+        self._last_s = self.port.now_s
+        if self._reading_paused:
+            self._reading_paused = False
+            self.transport.resume_reading()
+        if not self._cut_short:
+            self._stage = Stage.CLOSING
+            self.transport.close()
+        elif self.transport.can_write_eof():
+            self.transport.write_eof()

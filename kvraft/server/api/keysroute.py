@@ -1,0 +1,133 @@
+"""The keys over HTTP: from a request to a path, parameters, a permission and an operation.
+
+Knows HTTP methods and Content-Types; the operations themselves are in keys.py.
+(etcd-2.3.8.md, sections 1, 2 and 4.)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Final
+
+from kvraft.core.auth.authversion import BY_SWITCH
+from kvraft.core.store.path import clean
+from kvraft.server.api.access import AccessControl
+from kvraft.server.api.errors import INVALID_FORM
+from kvraft.server.api.exchange import Exchange
+from kvraft.server.api.keys import Keys, delete_request, post_request, put_request
+from kvraft.server.api.limits import LISTING_COST_BYTES, PARSE_SLICE_BYTES
+from kvraft.server.api.mediatype import read_content_type
+from kvraft.server.api.params import BadParameters, Params, get_params, parse_params, read_params
+from kvraft.server.api.requestmetrics import GET, KINDS, QGET, WATCH
+
+PREFIX: Final = b"/v2/keys"
+METHODS: Final = (b"HEAD", b"GET", b"PUT", b"POST", b"DELETE")
+_TOO_LARGE: Final = b"http: POST too large"
+
+
+class KeysRoute:
+    """Serves `/v2/keys` and everything below it."""
+
+    __slots__ = ("_access", "_auth", "_keys")
+
+    def __init__(self, keys: Keys, access: AccessControl) -> None:
+        self._keys = keys
+        self._access = access
+        self._auth = access.auth
+
+    def __call__(self, exchange: Exchange) -> None:
+        """Serve one request, whose method has been checked."""
+        path = clean(exchange.path[len(PREFIX) :])
+        method = exchange.method
+        keys = self._keys
+        change = None
+        try:
+            if method == b"GET":
+                params = get_params(exchange.query)
+                kind, operation = kind_of_get(params), keys.get
+            elif method in (b"PUT", b"POST"):
+                form = _form_params(exchange, self)
+                if form is None:
+                    return  # a long one: this is called again when it has been read
+                params = form
+                kind, operation = KINDS[method], keys.put if method == b"PUT" else keys.post
+                change = put_request if method == b"PUT" else post_request
+            else:
+                params = parse_params(exchange.query, b"", method)
+                kind, operation = KINDS[method], keys.delete if method == b"DELETE" else keys.head
+                change = delete_request if method == b"DELETE" else None
+        except BadParameters as bad:
+            exchange.refuse(bad.code, bad.cause, 0)
+            return
+
+        def run() -> None:
+            exchange.counts_as(kind)
+            operation(path, params, exchange)
+
+        if not self._auth.guarded:
+            exchange.judged_by = BY_SWITCH
+            run()
+        elif change is None:
+            self._access.admit_read(exchange, path, params, run)
+        else:
+            self._access.admit_change(exchange, change(path, params), params.recursive, run)
+
+
+def kind_of_get(params: Params) -> int:
+    if params.quorum:
+        return QGET
+    return WATCH if params.wait else GET
+
+
+def _form_params(exchange: Exchange, serve: Callable[[Exchange], None]) -> Params | None:
+    """The parameters of a request; None if reading them takes a while.
+
+    `serve` then gets the request once more, unless it is refused. Raises BadParameters.
+    """
+    if exchange.params is not None:
+        return exchange.params
+    content_type = exchange.content_type
+    form = b""
+    if content_type is not None:
+        has_form, problem = read_content_type(content_type)
+        if problem is None and has_form:
+            form = exchange.body
+            if exchange.body_too_large:
+                problem = _TOO_LARGE
+        if problem is not None:
+            raise BadParameters(INVALID_FORM, problem)
+    if len(form) <= PARSE_SLICE_BYTES:
+        return parse_params(exchange.query, form, exchange.method)
+    _LongForm(exchange, form, serve).read()
+    return None
+
+
+class _LongForm:
+    """Reads the parameters of a request with a long form, whose escapes take long to decode.
+
+    Each piece takes its turn among the expensive work of the event loop (`budget`).
+    """
+
+    __slots__ = ("_exchange", "_serve", "_steps")
+
+    def __init__(self, exchange: Exchange, form: bytes, serve: Callable[[Exchange], None]) -> None:
+        self._exchange = exchange
+        self._serve = serve
+        self._steps: Generator[None, None, Params] = read_params(
+            exchange.query, form, exchange.method
+        )
+
+    def read(self) -> None:
+        """Read the next piece; go on in a later turn if there is more."""
+        exchange = self._exchange
+        budget = exchange.port.budget
+        try:
+            next(self._steps)
+        except StopIteration as end:
+            exchange.params = end.value
+            self._serve(exchange)
+        except BadParameters as bad:
+            exchange.refuse(bad.code, bad.cause, 0)
+        else:
+            budget.spend(LISTING_COST_BYTES)  # it takes as long as a slice of a listing
+            budget.later(self.read)

@@ -1,0 +1,158 @@
+"""Answers of unknown length: watches, and listings that are too long for one turn of the loop.
+
+Each writes only while the client keeps up. What a watch has not written stays in the watcher's
+bounded queue; when that overflows, what it holds is still delivered and the answer is
+ended properly, so that the client knows. (etcd-2.3.8.md, sections 10 and 15.)
+"""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop
+from collections import deque
+from time import monotonic as now
+from typing import TYPE_CHECKING
+
+from kvraft.server.api.limits import (
+    LISTING_COST_BYTES,
+    SHARED_WRITE_BYTES,
+    VIEW_SLICE_NODES,
+    WAKE_COST_BYTES,
+)
+
+if TYPE_CHECKING:
+    from kvraft.core.store.event import Event
+    from kvraft.core.store.names import Names
+    from kvraft.core.store.view import View
+    from kvraft.core.store.watch import Watcher
+    from kvraft.server.api.exchange import Exchange
+    from kvraft.server.api.service import Service
+
+
+class WatchResponse:
+    """Delivers the events of one watcher to one client; the watcher's owner."""
+
+    __slots__ = ("_exchange", "_service", "_watcher")
+    is_watch = True
+
+    def __init__(self, exchange: Exchange, service: Service, watcher: Watcher) -> None:
+        self._exchange = exchange
+        self._service = service  # not its store: that may be replaced by a received snapshot
+        self._watcher = watcher
+
+    def watch_ready(self, watcher: Watcher) -> None:
+        """The watcher has got events, or has been dropped."""
+        budget = self._exchange.port.budget
+        if budget.full:
+            budget.later(self._wake)
+        else:
+            budget.spend(WAKE_COST_BYTES)
+            self._wake()
+
+    def _wake(self) -> None:
+        if self._watcher.owner is self and not self._exchange.paused:
+            self._write(SHARED_WRITE_BYTES)
+
+    def resume(self) -> None:
+        """Write the events that wait, one by one: the client has been slow."""
+        self._write(0)
+
+    def _write(self, together_bytes: int) -> None:
+        """Write the events that wait, as far as the client takes them."""
+        exchange = self._exchange
+        watcher = self._watcher
+        events = watcher.events
+        while events:
+            if not watcher.stream:
+                exchange.chunk(events.popleft().body())
+                self._complete()
+                return
+            exchange.chunks(_bodies_of_some(events, together_bytes))
+            if exchange.paused:
+                return
+        if watcher.overflowed:
+            if watcher.stream:
+                self._complete()
+            else:
+                self.wind_up()
+
+    def _complete(self) -> None:
+        """End the answer; later events are not for this client."""
+        self.abandon()
+        self._exchange.end_stream()
+
+    def wind_up(self) -> None:
+        """Break off, as etcd does: a complete answer without an event is no JSON document."""
+        self.abandon()
+        self._exchange.break_off()
+
+    def abandon(self) -> None:
+        """Take the watcher off the store's list."""
+        self._watcher.owner = None
+        self._service.store.unwatch(self._watcher)
+
+
+def _bodies_of_some(events: deque[Event], together_bytes: int) -> list[bytes]:
+    """Take what leaves in one write, which costs more than a small event."""
+    bodies = [events.popleft().body()]
+    size = len(bodies[0])
+    while events and size < together_bytes:
+        bodies.append(events.popleft().body())
+        size += len(bodies[-1])
+    return bodies
+
+
+class Listing:
+    """Writes a frozen view of the tree, one slice in each turn of the loop."""
+
+    __slots__ = ("_chunks", "_client_s", "_exchange", "_loop", "_scheduled", "_stopped_s", "_view")
+    is_watch = False
+
+    def __init__(self, exchange: Exchange, view: View | Names, loop: AbstractEventLoop) -> None:
+        self._exchange = exchange
+        self._view: View | Names | None = view
+        self._loop = loop
+        self._chunks = view.json_chunks(VIEW_SLICE_NODES)
+        self._scheduled = False
+        self._stopped_s = 0.0  # when the client stopped to read; 0: it reads
+        self._client_s = 0.0  # how long it has not read
+
+    def resume(self) -> None:
+        """Go on in the next turn of the loop."""
+        if self._stopped_s:
+            self._client_s += now() - self._stopped_s
+            self._stopped_s = 0.0
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._step)
+
+    def wind_up(self) -> None:
+        """A document without its end is of no use, so it is written to the end."""
+
+    def abandon(self) -> None:
+        """Let the store forget the view."""
+        view = self._view
+        if view is not None:
+            self._view = None
+            view.close()
+
+    def _step(self) -> None:
+        self._scheduled = False
+        if self._view is None:
+            return
+        budget = self._exchange.port.budget
+        if budget.full:
+            self._scheduled = True
+            budget.later(self._step)
+            return
+        budget.spend(LISTING_COST_BYTES)
+        data = next(self._chunks, None)
+        if data is None:
+            self.abandon()
+            self._exchange.end_stream(self._client_s)
+            return
+        if data:
+            self._exchange.chunk(data)
+        if self._exchange.paused:
+            self._stopped_s = now()
+        else:
+            self.resume()

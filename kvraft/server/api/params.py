@@ -1,0 +1,270 @@
+"""The parameters of a keys request: strict parsing and the fixed order of validation.
+
+Bytes in, bytes out: values may be any bytes. Everything is checked for every method, whether
+the method uses it or not, before the key is looked at; the first failure in the fixed order is
+the one reported. (etcd-2.3.8.md, sections 2 and 3.)
+
+Invariant: a Params is immutable, so that those of frequent queries can be shared.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator
+from typing import Final, NamedTuple
+
+from kvraft.lib.go.quoting import quote
+from kvraft.server.api.errors import (
+    INDEX_NOT_A_NUMBER,
+    INVALID_FIELD,
+    INVALID_FORM,
+    PREV_VALUE_REQUIRED,
+    REFRESH_TTL_REQUIRED,
+    REFRESH_VALUE,
+    TTL_NOT_A_NUMBER,
+    ErrorCode,
+)
+from kvraft.server.api.limits import (
+    MAX_PARAMETERS,
+    MAX_SHARED_QUERIES,
+    MAX_SHARED_QUERY_BYTES,
+    PARSE_SLICE_BYTES,
+)
+from kvraft.server.api.percent import PERCENT, decode, is_well_escaped
+
+_AMPERSAND: Final = ord("&")
+_PLUS: Final = ord("+")
+_SEMICOLON: Final = ord(";")
+_TRUE: Final = frozenset((b"1", b"t", b"T", b"TRUE", b"true", b"True"))
+_FALSE: Final = frozenset((b"0", b"f", b"F", b"FALSE", b"false", b"False"))
+_DIGITS = re.compile(rb"[0-9]{1,2000}").fullmatch
+_MAX_UINT64: Final = (1 << 64) - 1
+_BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL).search
+_HAS_SEMICOLON: Final = b"invalid semicolon separator in query"
+_TOO_MANY: Final = b"more than %d parameters" % MAX_PARAMETERS
+
+
+class BadParameters(Exception):
+    """The request is refused before the key is looked at."""
+
+    def __init__(self, code: ErrorCode, cause: bytes) -> None:
+        super().__init__(code, cause)
+        self.code = code
+        self.cause = cause
+
+
+_KNOWN: Final = frozenset(
+    (
+        b"value",
+        b"ttl",
+        b"dir",
+        b"prevExist",
+        b"prevValue",
+        b"prevIndex",
+        b"refresh",
+        b"recursive",
+        b"sorted",
+        b"quorum",
+        b"wait",
+        b"stream",
+        b"waitIndex",
+        b"noValueOnSuccess",
+    )
+)
+
+
+class Params(NamedTuple):
+    """The parameters of one request after validation; the defaults stand for "not given"."""
+
+    value: bytes = b""
+    ttl_seconds: int | None = None
+    directory: bool = False
+    prev_exist: bool | None = None
+    prev_value: bytes = b""
+    prev_index: int = 0
+    refresh: bool = False
+    recursive: bool = False
+    sorted: bool = False
+    quorum: bool = False
+    wait: bool = False
+    stream: bool = False
+    wait_index: int = 0
+    no_value: bool = False
+
+
+NO_PARAMS: Final = Params()
+_get_queries: dict[bytes, Params] = {}
+known_get_params: Final = _get_queries.get
+"""The parameters of a query that a GET has had lately; None if there was none."""
+
+
+def get_params(query: bytes) -> Params:
+    """Parse and validate the query of a GET; short ones that recur are parsed only once."""
+    if not query:
+        return NO_PARAMS
+    params = _get_queries.get(query)
+    if params is None:
+        params = parse_params(query, b"", b"GET")
+        if len(query) <= MAX_SHARED_QUERY_BYTES:
+            if len(_get_queries) >= MAX_SHARED_QUERIES:
+                _get_queries.clear()
+            _get_queries[query] = params
+    return params
+
+
+def parse_params(query: bytes, form: bytes, method: bytes) -> Params:
+    """Parse and validate the query and the form body of a request."""
+    if not query and form[:6] == b"value=" and is_plain(form):
+        return Params(form[6:])
+    steps = read_params(query, form, method)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            params: Params = end.value
+            return params
+
+
+def read_params(query: bytes, form: bytes, method: bytes) -> Generator[None, None, Params]:
+    """As `parse_params`, for a text of any length: pauses after about 1 ms of work."""
+    fields: dict[bytes, bytes] = {}
+    for text in (form, query):
+        if text:
+            yield from _collect(text, fields)
+    return validate(fields, method)
+
+
+def is_plain(form: bytes) -> bool:
+    """Whether a form of one pair needs no decoding."""
+    return not (_AMPERSAND in form or PERCENT in form or _PLUS in form or _SEMICOLON in form)
+
+
+def _collect(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, None, None]:
+    """Add what is known among the pairs of a form; the first value of a name counts."""
+    if _SEMICOLON in text:
+        raise BadParameters(INVALID_FORM, _HAS_SEMICOLON)
+    pairs = text.split(b"&", MAX_PARAMETERS)
+    if len(pairs) > MAX_PARAMETERS:
+        raise BadParameters(INVALID_FORM, _TOO_MANY)
+    escaped = PERCENT in text or _PLUS in text
+    decoded_bytes = 0  # since the last pause
+    for pair in pairs:
+        name, _, value = pair.partition(b"=")
+        if escaped:
+            decoded_bytes += len(pair)
+            if decoded_bytes > PARSE_SLICE_BYTES:
+                decoded_bytes = 0
+                name = yield from _decode_long(name)
+                value = yield from _decode_long(value)
+            else:
+                name, value = _decode(name), _decode(value)
+        if name in _KNOWN and name not in fields:
+            fields[name] = value
+
+
+def _decode(text: bytes) -> bytes:
+    """Decode a name or a value, or a part of one that ends between two escapes."""
+    escaped = PERCENT in text
+    if escaped and not is_well_escaped(text):
+        wrong = _BAD_ESCAPE(text)
+        assert wrong is not None
+        cause = f"invalid URL escape {quote(wrong[0].decode('utf-8', 'surrogateescape'))}"
+        raise BadParameters(INVALID_FORM, cause.encode())
+    if _PLUS in text:
+        text = text.replace(b"+", b" ")
+    return decode(text) if escaped else text
+
+
+def _decode_long(text: bytes) -> Generator[None, None, bytes]:
+    parts = []
+    begin = 0
+    while begin < len(text):
+        end = begin + PARSE_SLICE_BYTES
+        if end < len(text):
+            cut = text.rfind(b"%", end - 2, end)  # an escape that reaches into the next part
+            end = end if cut < 0 else cut
+        parts.append(_decode(text[begin:end]))
+        begin = end
+        yield
+    return b"".join(parts)
+
+
+def validate(fields: dict[bytes, bytes], method: bytes) -> Params:
+    """Check the fields in the fixed order; the first failure is raised."""
+    take = fields.get
+    prev_index = _index(take(b"prevIndex"), b"prevIndex")
+    wait_index = _index(take(b"waitIndex"), b"waitIndex")
+    recursive = _boolean(take(b"recursive"), b'"recursive"')
+    in_order = _boolean(take(b"sorted"), b'"sorted"')
+    wait = _boolean(take(b"wait"), b'"wait"')
+    directory = _boolean(take(b"dir"), b'"dir"')
+    quorum = _boolean(take(b"quorum"), b'"quorum"')
+    stream = _boolean(take(b"stream"), b'"stream"')
+    if wait and method != b"GET":
+        raise BadParameters(INVALID_FIELD, b'"wait" can only be used with GET requests')
+    prev_value = take(b"prevValue")
+    if prev_value == b"":
+        raise BadParameters(PREV_VALUE_REQUIRED, b'"prevValue" cannot be empty')
+    # Unknown to 2.3, so it must not disturb where it has no effect.
+    changes = method in (b"PUT", b"POST")
+    no_value = changes and _boolean(take(b"noValueOnSuccess"), b'"noValueOnSuccess"')
+    ttl_seconds = _ttl(take(b"ttl"))
+    exist = take(b"prevExist")
+    prev_exist = None if exist is None else _boolean(exist, b"prevExist")
+    refresh = _boolean(take(b"refresh"), b"refresh")
+    value = take(b"value", b"")
+    if refresh:
+        if value:
+            raise BadParameters(REFRESH_VALUE, b"A value was provided on a refresh")
+        if ttl_seconds is None:
+            raise BadParameters(REFRESH_TTL_REQUIRED, b"No TTL value set")
+    return Params(
+        value,
+        ttl_seconds,
+        directory,
+        prev_exist,
+        prev_value or b"",
+        prev_index,
+        refresh,
+        recursive,
+        in_order,
+        quorum,
+        wait,
+        stream,
+        wait_index,
+        no_value,
+    )
+
+
+def _boolean(text: bytes | None, name: bytes) -> bool:
+    if text is None or text in _FALSE:
+        return False
+    if text in _TRUE:
+        return True
+    raise BadParameters(INVALID_FIELD, b"invalid value for " + name)
+
+
+def _unsigned(text: bytes) -> int | None:
+    """A decimal number of 64 bits; None if it is none."""
+    if _DIGITS(text) is None:
+        return None
+    number = int(text)
+    return number if number <= _MAX_UINT64 else None
+
+
+def _index(text: bytes | None, name: bytes) -> int:
+    if text is None:
+        return 0
+    number = _unsigned(text)
+    if number is None:
+        raise BadParameters(INDEX_NOT_A_NUMBER, b'invalid value for "%b"' % name)
+    return number
+
+
+def _ttl(text: bytes | None) -> int | None:
+    if not text:
+        return None
+    number = _unsigned(text)
+    if number is None:
+        raise BadParameters(TTL_NOT_A_NUMBER, b'invalid value for "ttl"')
+    return number

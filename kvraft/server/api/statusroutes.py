@@ -1,0 +1,117 @@
+"""Version, health, statistics, variables and the log level. (etcd-2.3.8.md, 13, 17 and 20.)"""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from kvraft.lib.versions import SERVER_VERSION
+from kvraft.server.api.exchange import HEALTH, Exchange
+from kvraft.server.api.limits import MAX_CHANGE_BYTES
+from kvraft.server.api.response import JSON, PLAIN_ERROR, go_json
+from kvraft.server.api.routes import Router, plain_text
+from kvraft.server.api.service import Service
+
+_GET: Final = (b"GET",)
+_JSON_UTF8: Final = b"Content-Type: application/json; charset=utf-8\r\n"
+
+
+class _InvalidBody(Exception):
+    """The body is not what the route takes."""
+
+
+class StatusRoutes:
+    """Serves what says how a member is doing."""
+
+    __slots__ = ("_service",)
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+
+    def version(self, exchange: Exchange) -> None:
+        document = {
+            "etcdserver": SERVER_VERSION,
+            "etcdcluster": self._service.cluster_version or "not_decided",
+        }
+        exchange.respond(200, JSON, go_json(document))
+
+    def health(self, exchange: Exchange) -> None:
+
+        def known(healthy: bool) -> None:
+            if healthy:
+                plain_text(exchange, b'{"health": "true"}')
+                return
+            refusal = self._service.write_refusal
+            reason = b', "reason": %b' % go_json(refusal) if refusal else b""
+            exchange.respond(503, PLAIN_ERROR, b'{"health": "false"%b}\n' % reason)
+
+        self._service.health(known)
+
+    def self_stats(self, exchange: Exchange) -> None:
+        """Serve `/v2/stats/self`."""
+        exchange.respond(200, JSON, go_json(self._service.self_stats()))
+
+    def leader(self, exchange: Exchange) -> None:
+        stats = self._service.leader_stats()
+        if stats is None:
+            exchange.respond_message(403, "not current leader")
+        else:
+            exchange.respond(200, JSON, go_json(stats))
+
+    def observers(self, exchange: Exchange) -> None:
+        exchange.respond(200, JSON, go_json(self._service.observer_stats()))
+
+    def store(self, exchange: Exchange) -> None:
+        exchange.respond(200, JSON, self._service.store.stats_body())
+
+    def variables(self, exchange: Exchange) -> None:
+        """Serve `/debug/vars`: one variable per line, in order."""
+        values = self._service.diagnostics.variables()
+        lines = [b'"%b": %b' % (name.encode(), go_json(values[name])) for name in sorted(values)]
+        exchange.respond(200, _JSON_UTF8, b"{\n%b\n}\n" % b",\n".join(lines))
+
+    def log_level(self, exchange: Exchange) -> None:
+        """Serve `/config/local/log`."""
+        try:
+            if exchange.body_too_large or len(exchange.body) > MAX_CHANGE_BYTES:
+                raise _InvalidBody
+            level = _level_in(exchange.body)
+        except _InvalidBody:
+            exchange.respond_message(400, "Invalid json body")
+            return
+        if self._service.diagnostics.set_log_level(level):
+            exchange.respond(204, b"", b"")
+        else:
+            exchange.respond_message(400, f"Invalid log level {level}")
+
+
+def _level_in(body: bytes) -> str:
+    """The member "Level" of the first JSON value, read as Go does: in any case, the last counts."""
+    try:
+        text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
+        document, _ = json.JSONDecoder(object_pairs_hook=list).raw_decode(text)
+    except (ValueError, RecursionError) as error:
+        raise _InvalidBody from error
+    if document is None:
+        return ""
+    if not isinstance(document, list) or not text.startswith("{"):
+        raise _InvalidBody
+    level = ""
+    for name, value in document:
+        if name.lower() == "level" and value is not None:
+            if not isinstance(value, str):
+                raise _InvalidBody
+            level = value
+    return level
+
+
+def add_status_routes(router: Router, service: Service) -> None:
+    routes = StatusRoutes(service)
+    router.add(b"/version", _GET, routes.version)
+    router.add(HEALTH, _GET, routes.health)
+    router.add(b"/v2/stats/self", _GET, routes.self_stats)
+    router.add(b"/v2/stats/leader", _GET, routes.leader)
+    router.add(b"/v2/stats/observers", _GET, routes.observers)
+    router.add(b"/v2/stats/store", _GET, routes.store)
+    router.add(b"/debug/vars", _GET, routes.variables)
+    router.add(b"/config/local/log", (b"PUT",), routes.log_level)

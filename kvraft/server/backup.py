@@ -1,0 +1,190 @@
+"""Making backups: of a running member from within, of a data directory from outside.
+
+A backup file holds one applied state (see `storage/backups.py`). A backup directory is a whole
+data directory under other ids, as `etcdctl backup` makes them: it can start only with
+--force-new-cluster, and can never be taken for the member it was copied from.
+
+Nothing here takes a lock or changes what it reads.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from kvraft.core.auth.model import without_passwords
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.storage import Files, Identity, Storage, datadirstatus
+from kvraft.core.storage.backups import SUFFIX, BackupEncoder, BackupInfo
+from kvraft.core.storage.datadir import Paths
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.core.store.store import Store
+from kvraft.errors import Corrupt, ForeignData
+from kvraft.lib.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
+from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap.replay import committed_index, last_index, replay
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.storage import Recovered
+    from kvraft.lib.outputfile import OutputFile
+
+PROGRAM: Final = "kvraft"
+_ATTEMPTS: Final = 4
+_PAUSE_S: Final = 0.1
+
+T = TypeVar("T")
+
+
+class OnlineBackup:
+    """A frozen copy of a running member's store; implements `api.service.Backup`."""
+
+    def __init__(
+        self, identity: Identity, replica: Replica, unix_s: int, *, passwords: bool = True
+    ) -> None:
+        meta = SnapshotMeta(replica.applied_index, replica.applied_term, replica.core.membership)
+        self.etcd_index = replica.store.index
+        self.raft_index = meta.index
+        self.raft_term = meta.term
+        self.file_name = f"{identity.cluster_id:x}-{meta.index}{SUFFIX}"
+        self._info = BackupInfo(*identity[::-1], meta, self.etcd_index, unix_s, PROGRAM)
+        self._view = replica.store.snapshot()
+        if not passwords:
+            self._view.edit_records(without_passwords)
+
+    def parts(self) -> Iterator[Callable[[], bytes]]:
+        encoder = BackupEncoder(self._info)
+        yield encoder.head
+        for chunk in self._view.chunks(SNAPSHOT_CHUNK_NODES):
+            yield partial(encoder.chunk, chunk)
+        yield encoder.end
+
+    def close(self) -> None:
+        self._view.close()
+
+
+class Directory(NamedTuple):
+    """The state that a data directory holds."""
+
+    recovered: Recovered
+    replica: Replica  # everything that is certainly committed is applied
+    left_out: int  # entries after these, which may be committed or not
+
+
+def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> Directory:
+    """Read a data directory, whose member may be running, and apply its log.
+
+    Raises Corrupt, ForeignData or DiskFailed.
+    """
+    return reread_if_damaged(partial(_open_directory, files, data_dir, wal_dir))
+
+
+def backup_file(files: Files, data_dir: str, wal_dir: str | None, output: OutputFile) -> Directory:
+    """Make a backup out of a data directory. Raises as `open_directory`, and OutputError."""
+    found = open_directory(files, data_dir, wal_dir)
+    copy = OnlineBackup(found.recovered.identity, found.replica, int(time.time()))
+    with output.open() as write:
+        for part in copy.parts():
+            write(part())
+    return found
+
+
+@contextmanager
+def building(files: PosixFiles, data_dir: str) -> Iterator[None]:
+    """Mark a data directory as incomplete until the block has created its member.
+
+    However the command ends, no member bootstraps an empty cluster there. Only if the source is
+    rejected before anything was written is the directory left as it was found.
+    """
+    paths = Paths.of(data_dir, None)
+    with disk_errors(paths.data):
+        created, was_marked = missing_dirs(files, paths.data), files.exists(paths.marker)
+        if created:
+            make_dirs(files, parent(paths.data))
+            files.make_dir(paths.data)  # synced below: a kill during a sync would find no marker
+        files.close(files.create(paths.marker))
+        files.sync_dir(paths.data)
+        make_dirs(files, paths.data)
+    try:
+        yield
+    except (Corrupt, ForeignData):
+        with suppress(OSError):
+            if not was_marked and not files.exists(paths.lock):
+                files.remove(paths.marker)
+                for directory in created:
+                    files.remove_dir(directory)
+        raise
+    with disk_errors(paths.marker):
+        files.remove(paths.marker)
+
+
+def backup_directory(
+    files: PosixFiles,
+    data_dir: str,
+    wal_dir: str | None,
+    backup_dir: str,
+    backup_wal_dir: str | None,
+    rng: random.Random | None = None,
+) -> Identity:
+    """Copy a data directory, whose member may be running, under new random ids.
+
+    The copy starts only with --force-new-cluster. Returns its ids. Raises as `open_directory`, and
+    Corrupt if there is a member at the target already.
+    """
+    rng = rng or random.SystemRandom()
+    identity = Identity(rng.getrandbits(64) | 1, rng.getrandbits(64) | 1)
+    if Storage.exists(files, backup_dir, backup_wal_dir, restoring=True):
+        raise Corrupt(backup_dir, 0, "file already exists", "give another --backup-dir")
+
+    def copy() -> None:
+        found = datadirstatus.read(files, data_dir, wal_dir)
+        chunks: Iterable[bytes] = ()
+        if found.snapshot is not None:
+            chunks = datadirstatus.read_snapshot(files, data_dir, found.identity, found.snapshot)
+        Storage.create(
+            files,
+            backup_dir,
+            identity,
+            found.entries,
+            found.hard_state,
+            backup_wal_dir,
+            snapshot=found.snapshot,
+            chunks=chunks,
+            restoring=True,
+        ).close()
+
+    with building(files, backup_dir):
+        reread_if_damaged(copy)
+    return identity
+
+
+def reread_if_damaged(attempt: Callable[[], T]) -> T:
+    """Read what a running member may be replacing: damage counts only if it is found twice."""
+    last = ""
+    for number in range(_ATTEMPTS):
+        try:
+            return attempt()
+        except (Corrupt, ForeignData, CorruptSnapshot) as error:
+            if str(error) == last or number == _ATTEMPTS - 1:
+                raise
+            last = str(error)
+        time.sleep(_PAUSE_S)
+    raise AssertionError("unreachable")
+
+
+def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> Directory:
+    recovered = datadirstatus.read(files, data_dir, wal_dir)
+    store = Store()
+    if recovered.snapshot is not None:
+        chunks = datadirstatus.read_snapshot(
+            files, data_dir, recovered.identity, recovered.snapshot
+        )
+        store = bootstrap.restore_store(chunks)
+    commit = committed_index(recovered, store)
+    replica = replay(recovered, store, commit)
+    return Directory(recovered, replica, last_index(recovered) - commit)

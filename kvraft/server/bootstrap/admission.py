@@ -1,0 +1,247 @@
+"""`--join`: a process without data has a running cluster add it, in place of its former member.
+
+A process uses only an id that the cluster returned for its own request. It removes what an earlier
+attempt has left among the members, so a crash or a lost response costs one more round. The leader
+rejects a peer URL that is in use, so one process never has two entries.
+
+The cluster learns a member's name only after the member has started. Until then a hidden key
+reserves the name, so that only one of two processes with the same name joins.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from kvraft.client.errors import (
+    CompareFailed,
+    DidNotHappen,
+    KeyExists,
+    KeyNotFound,
+    MembershipError,
+    OutcomeUnknown,
+    ReadFailed,
+    Unauthorized,
+)
+from kvraft.client.from_settings import StoreAccess
+from kvraft.core.ids import IdError, format_id, parse_id
+from kvraft.core.storage import Identity
+from kvraft.core.store.request import Op, Request
+from kvraft.errors import KvraftError
+from kvraft.lib.files import PosixFiles, disk_errors
+from kvraft.lib.go.urls import address
+from kvraft.lib.net import tls
+from kvraft.lib.program.logs import logger
+from kvraft.server.bootstrap import limits, runningcluster
+from kvraft.server.bootstrap.runningcluster import JoinedCluster, JoinError, RemoteCluster
+
+if TYPE_CHECKING:
+    from kvraft.client.client import Client
+    from kvraft.core.replica.outcomes import MemberInfo
+    from kvraft.server.api.service import Service
+    from kvraft.server.bootstrap.settings import ServerSettings
+    from kvraft.server.transport.tls import ContextSource, TlsFiles
+
+_TRANSIENT = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
+_log = logger("etcdserver")
+
+T = TypeVar("T")
+
+
+async def admit(settings: ServerSettings, context: ContextSource) -> JoinedCluster:
+    """Have the cluster at `settings.join` add this member. Raises JoinError.
+
+    Retries while the cluster is unreachable, has no leader, or is adding other members.
+    """
+    why = "no response"
+    try:
+        async with asyncio.timeout(limits.ADMISSION_S):
+            while True:
+                try:
+                    async with _connected(settings, context) as client:
+                        return await _add(client, settings, context)
+                except _TRANSIENT as error:
+                    if str(error) != why:
+                        why = str(error)
+                        _log.info("waiting to be added to the cluster: %s", why)
+                await asyncio.sleep(limits.ADMISSION_PAUSE_S)
+    except TimeoutError:
+        raise _failed(settings, f"not added within {limits.ADMISSION_S} s: {why}") from None
+    except KvraftError as error:
+        raise _failed(settings, error) from error
+
+
+async def obstacle(settings: ServerSettings, context: ContextSource) -> str:
+    """What `admit` would wait for, if anything; changes nothing. Raises JoinError as it does."""
+    try:
+        async with _connected(settings, context) as client:
+            await _examine(client, settings, context)
+            await client.auth.users()  # requires the same role as a change of the members
+    except _TRANSIENT as error:
+        return str(error)
+    except KvraftError as error:
+        raise _failed(settings, error) from error
+    return ""
+
+
+async def peer_urls(settings: ServerSettings, context: ContextSource) -> dict[str, tuple[str, ...]]:
+    """The peer URLs of each member by its id; empty if no member responds."""
+    try:
+        async with _connected(settings, context) as client:
+            return {member.id: member.peer_urls for member in await client.members()}
+    except KvraftError:
+        return {}
+
+
+async def release_name(settings: ServerSettings, own_id: int, member: Service) -> None:
+    """Delete the reservation once the cluster knows the running member's name."""
+    published = False
+    while not published:
+        await asyncio.sleep(settings.heartbeat_ms / 1000)
+        published = any(one.id == own_id and one.client_urls for one in member.members())
+    key, holder = _reservation(settings)
+    request = Request(Op.COMPARE_AND_DELETE, key.encode(), prev_value=holder.encode())
+    member.propose(request, lambda _: None)  # if this fails, the key expires
+
+
+def _failed(settings: ServerSettings, cause: object) -> JoinError:
+    if isinstance(cause, Unauthorized) and settings.join_password_file:
+        cause = f"{cause}: the password is wrong, or the user lacks the role root"
+    elif isinstance(cause, Unauthorized):
+        cause = f"{cause}: give the password of the user root with --join-password-file FILE"
+    return JoinError(f"--join {','.join(settings.join)}: {cause}")
+
+
+# --- connecting -----------------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def _connected(settings: ServerSettings, context: ContextSource) -> AsyncIterator[Client]:
+    """A client that has reached a member. Raises JoinError where waiting would not help."""
+    own = {
+        address(url)[1:] for url in (*settings.advertise_client_urls, *settings.listen_client_urls)
+    }
+    urls = [url for url in settings.join if address(url)[1:] not in own]
+    if not urls:
+        raise JoinError("these are this member's own client URLs: give those of others")
+    # The members may accept either of this member's certificates from a client.
+    identities = [files for files in (settings.peer_tls, settings.client_tls) if files.cert_file]
+    for identity in identities or [settings.peer_tls]:
+        async with _client(settings, urls, identity) as client:
+            try:
+                await client.members()
+            except (ReadFailed, MembershipError) as error:
+                failure = error
+                continue
+            yield client
+            return
+    await _reject_peer_urls(urls, context)
+    if sum("certificate" in part for part in str(failure).split("; ")) >= len(urls):
+        raise JoinError(
+            f"{failure}; add the CA of this member's --peer-cert-file to --trusted-ca-file of the"
+            " running members, and the CA of their --cert-file to --trusted-ca-file here. Their"
+            " certificates must be valid for these URLs"
+        )
+    raise failure
+
+
+def _client(settings: ServerSettings, urls: list[str], identity: TlsFiles) -> Client:
+    context = None
+    if any(url.startswith("https:") for url in urls):
+        authorities = [side.trusted_ca_file for side in (settings.peer_tls, settings.client_tls)]
+        context = tls.client_context(authorities[0], identity.cert_file, identity.key_file)
+        if authorities[1]:
+            tls.trust(context, authorities[1])
+    username = password = ""
+    if path := settings.join_password_file:
+        with disk_errors(path):
+            password = PosixFiles().read(path).decode(errors="replace").rstrip("\r\n")
+        username = "" if any("@" in url for url in urls) else "root"
+    return StoreAccess(urls, username=username, password=password, tls=context).client()
+
+
+async def _reject_peer_urls(urls: list[str], context: ContextSource) -> None:
+    for url in urls:
+        if remote := await runningcluster.describe(url, limits.BOOTSTRAP_PROBE_S, context):
+            if url not in (client_urls := remote.client_urls()) and client_urls:
+                raise JoinError(
+                    f"{url} is a peer URL; give client URLs: --join {','.join(client_urls)}"
+                )
+
+
+# --- changing the members -------------------------------------------------------------------
+
+
+async def _examine(
+    client: Client, settings: ServerSettings, context: ContextSource
+) -> tuple[RemoteCluster, list[MemberInfo]]:
+    """The cluster, and the stopped members that this one replaces. Raises KvraftError."""
+    urls, probe_s = settings.initial_advertise_peer_urls, limits.BOOTSTRAP_PROBE_S
+    leader = await client.leader()
+    if leader is None:
+        raise DidNotHappen("it has no leader")
+    try:  # a member that has just started may know only some of the others; the leader knows all
+        remote = await runningcluster.fetch_members(leader.peer_urls, probe_s, context)
+    except JoinError:
+        raise DidNotHappen(
+            f"cannot reach its leader at {','.join(leader.peer_urls)}; check the network and,"
+            " with https, --peer-cert-file and --peer-trusted-ca-file"
+        ) from None
+    if remote.version is None:
+        raise DidNotHappen("it has just been bootstrapped")
+    runningcluster.require_compatible(remote)
+    same = [m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}]
+    for old in same:
+        if await runningcluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
+            raise JoinError(f"{_described(old)} runs: stop it, or give this one another --name")
+    return remote, same
+
+
+async def _add(client: Client, settings: ServerSettings, context: ContextSource) -> JoinedCluster:
+    """Try once to remove the member that this one replaces, and to add it. Raises KvraftError."""
+    await _examine(client, settings, context)  # a rejected process must change nothing
+    await _reserve_name(client, settings)
+    remote, same = await _examine(client, settings, context)  # the last holder may have joined
+    for old in same:
+        await _repeated(partial(client.remove_member, format_id(old.id)))
+        _log.info("removed %s, which this member replaces", _described(old))
+    added = await _repeated(partial(client.add_member, settings.initial_advertise_peer_urls))
+    others = tuple({*remote.members} - {*same})
+    return JoinedCluster(Identity(parse_id(added.id), remote.cluster_id), others)
+
+
+def _described(member: MemberInfo) -> str:
+    urls = ",".join(member.peer_urls)
+    return f"member {format_id(member.id)} (name {member.name}, peer URLs {urls})"
+
+
+def _reservation(settings: ServerSettings) -> tuple[str, str]:
+    """The key that reserves this member's name, and its value."""
+    name = settings.name.encode(errors="replace").hex()
+    return f"/_kvraft-joining-{name}", ",".join(settings.initial_advertise_peer_urls)
+
+
+async def _reserve_name(client: Client, settings: ServerSettings) -> None:
+    key, holder = _reservation(settings)
+    ttl_s = limits.NAME_RESERVATION_S
+    with suppress(KeyExists):
+        await _repeated(partial(client.create, key, holder, ttl=ttl_s))
+        return
+    try:
+        await _repeated(partial(client.compare_and_swap, key, holder, prev_value=holder, ttl=ttl_s))
+    except (CompareFailed, KeyNotFound):
+        raise DidNotHappen(f"another process is joining with the name {settings.name}") from None
+
+
+async def _repeated(change: Callable[[], Awaitable[T]]) -> T:
+    """Make a change that is safe to repeat.
+
+    A round-robin load balancer could otherwise send it to the same dead backend in every round.
+    """
+    for _ in range(limits.ADMISSION_ATTEMPTS - 1):
+        with suppress(OutcomeUnknown):
+            return await change()
+    return await change()

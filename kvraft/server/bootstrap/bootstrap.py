@@ -1,0 +1,158 @@
+"""Makes the state of a member that creates a cluster, or restarts from its data directory.
+
+A new cluster's log begins with one entry per initial member, already committed, in the order of
+their ids, so that all founders start from the same log without talking to each other.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvraft.core import ids
+from kvraft.core.raft import limits
+from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.entry import (
+    ConfChange,
+    ConfChangeKind,
+    Entry,
+    EntryKind,
+    HardState,
+    decode_conf_change,
+    encode_conf_change,
+)
+from kvraft.core.raft.settings import RaftSettings
+from kvraft.core.replica import membership
+from kvraft.core.replica.membership import ChangeContext
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.core.replica.replica import Replica, ReplicaSettings
+from kvraft.core.storage import Identity
+from kvraft.core.store.codec import Restorer
+from kvraft.core.store.store import Store
+from kvraft.lib.versions import CLUSTER_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from kvraft.core.storage import Recovered
+    from kvraft.core.store.machine import Machine
+    from kvraft.lib.clock import Clock
+    from kvraft.server.bootstrap.settings import ServerSettings
+
+FIRST_TERM = 1
+SNAPSHOT_KEEP_ENTRIES = 5000
+"""Entries of a snapshot that stay in memory, for followers that lag a little; as etcd 2.3."""
+
+
+class NewCluster(NamedTuple):
+    """The members of a new cluster, according to its flags."""
+
+    identity: Identity
+    members: tuple[MemberInfo, ...]
+
+
+def new_cluster(
+    initial_cluster: Mapping[str, Sequence[str]], token: str, own_name: str
+) -> NewCluster:
+    """Compute the ids of a new cluster from its flags."""
+    members = sorted(
+        MemberInfo(ids.member_id(urls, token), name, tuple(urls), ())
+        for name, urls in initial_cluster.items()
+    )
+    own_id = next(member.id for member in members if member.name == own_name)
+    cluster_id = ids.cluster_id(member.id for member in members)
+    return NewCluster(Identity(own_id, cluster_id), tuple(members))
+
+
+def initial_entries(members: Iterable[MemberInfo]) -> tuple[list[Entry], HardState]:
+    """The log that every founder starts with."""
+    entries = []
+    for index, member in enumerate(sorted(members), 1):
+        context = membership.encode_context(ChangeContext(member.peer_urls, member.name))
+        change = ConfChange(ConfChangeKind.ADD_VOTER, member.id, context)
+        data = encode_conf_change(change)
+        entries.append(Entry(FIRST_TERM, index, EntryKind.CONFIG, data))
+    return entries, HardState(term=FIRST_TERM, vote=0, commit=len(entries))
+
+
+def raft_settings(member_id: int, election_ticks: int) -> RaftSettings:
+    """The core's settings; a tick is one heartbeat."""
+    return RaftSettings(
+        member_id=member_id,
+        election_ticks=election_ticks,
+        heartbeat_ticks=1,
+        max_append_bytes=limits.MAX_APPEND_BYTES,
+        max_inflight_appends=limits.MAX_INFLIGHT_APPENDS,
+        max_inflight_bytes=limits.MAX_INFLIGHT_BYTES,
+        max_uncommitted_bytes=limits.MAX_UNCOMMITTED_BYTES,
+    )
+
+
+def replica_settings(settings: ServerSettings) -> ReplicaSettings:
+    return ReplicaSettings(
+        name=settings.name,
+        client_urls=settings.advertise_client_urls,
+        tick_ms=settings.heartbeat_ms,
+        election_ticks=settings.election_ticks,
+        request_timeout_ms=settings.request_timeout_ms,
+        snapshot_count=settings.snapshot_count,
+        snapshot_keep_entries=SNAPSHOT_KEEP_ENTRIES,
+        cluster_version=CLUSTER_VERSION,
+        strict_reconfig=settings.strict_reconfig_check,
+    )
+
+
+def restore_store(chunks: Iterable[bytes]) -> Store:
+    """The store out of a snapshot's content. Raises CorruptSnapshot."""
+    restorer = Restorer()
+    for chunk in chunks:
+        restorer.feed(chunk)
+    return restorer.finish()
+
+
+def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
+    """The records that the data directory has of this member, whether committed or not."""
+    own_id = recovered.identity.member_id
+    records = dict(store.records())
+    for entry in recovered.entries:
+        if entry.kind == EntryKind.CONFIG:
+            change = decode_conf_change(entry.data)
+            context = membership.decode_context(change.context)
+            if change.member == own_id and context is not None and context.peer_urls:
+                for write in membership.writes_of(change, context, records.get):
+                    records[write.path] = write.value
+    return records
+
+
+def stored_peer_urls(recovered: Recovered, store: Store) -> tuple[str, ...]:
+    """The peer URLs of this member in its data directory."""
+    members = membership.members_from_records(stored_records(recovered, store))
+    own = members.get(recovered.identity.member_id)
+    return own.peer_urls if own is not None else ()
+
+
+def build_replica(
+    settings: ReplicaSettings,
+    core_config: RaftSettings,
+    rng: random.Random,
+    clock: Clock,
+    incarnation: int,
+    recovered: Recovered,
+    store: Store,
+    machine: Machine | None = None,
+    log_clock: Clock | None = None,
+) -> Replica:
+    """A replica that goes on where the data directory ends; `store` is its snapshot's content.
+
+    `log_clock`: see `Replica`. Raises as `Replica`.
+    """
+    snapshot = recovered.snapshot
+    core = RaftCore(
+        core_config,
+        rng,
+        hard_state=recovered.hard_state,
+        snapshot=snapshot,
+        entries=recovered.entries,
+        applied=snapshot.index if snapshot is not None else 0,
+    )
+    return Replica(settings, core, store, clock, incarnation, machine, log_clock)

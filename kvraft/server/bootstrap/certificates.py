@@ -1,0 +1,139 @@
+"""The TLS of both sides of one process: read at the start, looked after while it runs.
+
+Files are looked at once a minute and on SIGHUP, in a thread. A certificate that others refuse, or
+soon will, is logged once. Used by members and proxies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.server.bootstrap import limits
+from kvraft.server.transport.tls import Tls, TlsFiles, prepare
+
+if TYPE_CHECKING:
+    from kvraft.server.bootstrap.settings import ServerSettings
+
+_log = logger("etcdmain")
+
+
+class Certificates:
+    """Reads the files of both sides. Raises TlsError."""
+
+    def __init__(self, settings: ServerSettings) -> None:
+        sides = (
+            ("peerTLS", settings.peer_tls, settings.listen_peer_urls, True),
+            ("clientTLS", settings.client_tls, settings.listen_client_urls, False),
+        )
+        loaded = []
+        for title, files, urls, peer in sides:
+            if files.cert_file or files.key_file:
+                _log.info("%s: %s", title, _describe(files))
+            tls, warnings = prepare(files, urls, peer=peer)
+            loaded.append(tls)
+            for warning in warnings:
+                _log.warning("%s", warning)
+        self.peer, self.client = loaded
+        for warning in peer_port_warnings(settings, self.client, self.peer):
+            _log.warning("%s", warning)
+        self._trouble_log = TroubleLog(_log)
+        self._task: asyncio.Task[None] | None = None
+        self._look_now = asyncio.Event()
+
+    def problems(self) -> list[str]:
+        """Reasons why others refuse these certificates, or soon will."""
+        now_s = time.time()
+        return [*self.peer.problems(now_s), *self.client.problems(now_s)]
+
+    def start(self) -> None:
+        """Log what is wrong, and look after the files from now on."""
+        self._trouble_log.update(*self.problems())
+        if self._watched():
+            self._task = asyncio.create_task(self._watch(), name="certificates")
+
+    def look(self) -> None:
+        """Look at the files soon: what SIGHUP asks for."""
+        if self._watched():
+            _log.info("looking for changed TLS files")
+        self._look_now.set()
+
+    async def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def _watched(self) -> list[Tls]:
+        return [tls for tls in (self.peer, self.client) if tls.files.paths]
+
+    async def _watch(self) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(limits.CERTIFICATE_CHECK_S):
+                    await self._look_now.wait()
+            except TimeoutError:
+                pass
+            self._look_now.clear()
+            for tls in self._watched():
+                await asyncio.to_thread(tls.reload_if_changed)
+            self._trouble_log.update(*self.problems())
+
+
+def proxy_peer_port(settings: ServerSettings) -> tuple[str, ...]:
+    """The peer URLs at which a proxy listens: only an observer does, and only on request."""
+    listens = settings.proxy == "observe" and "listen-peer-urls" in settings.given
+    return settings.listen_peer_urls if listens else ()
+
+
+def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iterator[str]:
+    """Who else a peer port with TLS files accepts: it identifies peers only by their CA."""
+    plain = [url for url in settings.listen_peer_urls if url.startswith("http:")]
+    if plain and settings.proxy == "observe" and settings.peer_tls.cert_file:
+        yield f"Anyone who reaches {plain[0]} can copy all keys: use https in --listen-peer-urls."
+    secure = [url for url in settings.listen_peer_urls if url.startswith("https:")]
+    if not secure:
+        return
+    risk = "can speak as a member and copy all keys"
+    if not settings.peer_tls.client_cert_auth:
+        yield (
+            f"{secure[0]} asks nobody for a certificate, so anyone who reaches it {risk}: "
+            "set --peer-client-cert-auth and --peer-trusted-ca-file."
+        )
+    elif not settings.peer_tls.trusted_ca_file:
+        yield (
+            f"Anyone with a certificate of any authority that this system trusts {risk}: "
+            "name the members' CA with --peer-trusted-ca-file."
+        )
+    if client.authorities & peer.authorities:
+        yield (
+            f"{settings.client_tls.trusted_ca_file} and {settings.peer_tls.trusted_ca_file} hold "
+            f"the same authority, so every client with a certificate of it {risk}: "
+            "sign the members' certificates with a CA that signs no client certificates."
+        )
+
+
+def lent_certificate(settings: ServerSettings) -> str:
+    """A warning if a proxy lends its certificate to strangers, or an empty text."""
+    certificate = settings.peer_tls.cert_file
+    asks = settings.client_tls.client_cert_auth
+    open_to_all = [
+        url for url in settings.listen_client_urls if not (asks and url.startswith("https:"))
+    ]
+    if not certificate or not open_to_all:
+        return ""
+    return (
+        f"whoever reaches {' or '.join(open_to_all)} needs no certificate, but members are asked "
+        f"with the one in {certificate}, and so take everybody for its owner: listen on https with "
+        "--client-cert-auth, or where only programs that may do the same can connect"
+    )
+
+
+def _describe(files: TlsFiles) -> str:
+    return (
+        f"cert = {files.cert_file}, key = {files.key_file}, trusted-ca = {files.trusted_ca_file}, "
+        f"client-cert-auth = {str(files.client_cert_auth).lower()}"
+    )

@@ -1,0 +1,143 @@
+"""Finds out from its data directory whether a process is a member or a proxy.
+
+`member/` in it means a member, `proxy/` a proxy: a machine that was restarted with other flags must
+not become something else and leave its data behind. The texts are etcd 2.3's, with Go's words for
+errors of the system. The rules for users stand in docs/server.md, "The data directory".
+"""
+
+from __future__ import annotations
+
+import logging
+import posixpath
+from enum import Enum
+from typing import TYPE_CHECKING, Final
+
+from kvraft.core.storage.datadir import INCOMPLETE, Paths
+from kvraft.errors import DiskFull
+from kvraft.lib.files import disk_error, make_dirs
+from kvraft.lib.program.logs import NOTICE, LogLine
+from kvraft.lib.program.refusal import StartRefused, refused
+
+if TYPE_CHECKING:
+    from kvraft.core.storage import Files
+
+_PROBE: Final = ".touch"
+# Other names that may stand in a data directory: made with every file system, and by us.
+_HARMLESS: Final = frozenset(("lost+found", _PROBE, INCOMPLETE))
+
+
+class ProcessKind(Enum):
+    """The kinds of process."""
+
+    EMPTY = ""  # nothing yet: the flags decide
+    MEMBER = "member"
+    PROXY = "proxy"
+
+
+def decide(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]]:
+    """The kind of process, and what there is to log about it. Raises StartRefused."""
+    try:
+        names = sorted(files.list_dir(data_dir)) if files.exists(data_dir) else []
+    except OSError:
+        raise refused(f"error listing data dir: {data_dir}") from None
+    found = [kind for kind in (ProcessKind.MEMBER, ProcessKind.PROXY) if kind.value in names]
+    lines = [
+        LogLine(
+            logging.WARNING,
+            "etcdmain",
+            f"found invalid file/dir {name} under data dir {data_dir} "
+            "(Ignore this if you are upgrading etcd)",
+        )
+        for name in names
+        if name not in (ProcessKind.MEMBER.value, ProcessKind.PROXY.value) and name not in _HARMLESS
+    ]
+    if len(found) > 1:
+        both = refused("invalid datadir. Both member and proxy directories exist.")
+        raise StartRefused(*lines, *both.lines)
+    if not found:
+        return ProcessKind.EMPTY, lines
+    word = found[0].value
+    text = f"the server is already initialized as {word} before, starting as etcd {word}..."
+    lines.append(LogLine(NOTICE, "etcdmain", text))
+    return found[0], lines
+
+
+def odd_name(directory: str) -> str:
+    """A warning about the name of a directory, which is then taken as it stands.
+
+    A shell would have removed quotes and replaced `~`; files with settings for containers and
+    services are read without one, and may have been saved with the line ends of Windows.
+    """
+    quoted = len(directory) > 1 and directory[0] == directory[-1] and directory[0] in "'\""
+    if quoted:
+        oddity = "has quotes around it, which are taken for a part of the name"
+    elif directory.startswith("~"):
+        oddity = "begins with ~, which only a shell replaces by a home directory"
+    elif directory != directory.strip() or not directory.isprintable():
+        oddity = "has blanks or control characters in it, such as the line ends of Windows"
+    else:
+        return ""
+    return f"the name of the directory {directory!r} {oddity}: correct it where it is set"
+
+
+def make_data_dir(files: Files, data_dir: str) -> None:
+    """Create the directory if it is missing, and try to write there. Raises StartRefused."""
+    _make(files, data_dir, "cannot access data directory")
+
+
+def make_wal_dir(files: Files, wal_dir: str) -> None:
+    """As `make_data_dir`, for a log with a directory of its own. Raises StartRefused."""
+    _make(files, wal_dir, "cannot write to WAL directory")
+
+
+def _make(files: Files, directory: str, complaint: str) -> None:
+    try:
+        make_dirs(files, posixpath.normpath(directory))
+    except OSError as error:
+        path = error.filename or directory
+        raise refused(f"{complaint}: mkdir {path}: {_words(error)}") from None
+    _probe(files, directory, complaint)
+
+
+def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
+    """Whether the directories of an existing member can be written. Raises StartRefused."""
+    member = posixpath.join(data_dir, ProcessKind.MEMBER.value)
+    _probe(files, member, "cannot write to member directory")
+    _probe(files, wal_dir or posixpath.join(member, "wal"), "cannot write to WAL directory")
+
+
+def lock_held(files: Files, data_dir: str, wal_dir: str | None) -> str:
+    """The lock by which another process holds these directories; empty if none does."""
+    paths = Paths.of(data_dir, wal_dir)
+    for path in (paths.lock, f"{paths.wal}/lock"):
+        try:
+            if files.exists(path):
+                files.close(files.lock(path))
+        except BlockingIOError:
+            return path
+        except OSError:
+            continue  # opening the directory will say what is wrong with it
+    return ""
+
+
+def in_use(detail: str) -> StartRefused:
+    """The refusal of directories that another process holds."""
+    return StartRefused(
+        # The first line is etcd's; the second says where.
+        LogLine(logging.CRITICAL, "etcdserver", "open wal error: file already locked"),
+        LogLine(logging.CRITICAL, "etcdserver", detail),
+    )
+
+
+def _probe(files: Files, directory: str, complaint: str) -> None:
+    path = posixpath.join(directory, _PROBE)
+    try:
+        files.close(files.create(path))
+        files.remove(path)
+    except OSError as error:
+        if not isinstance(disk_error(path, error), DiskFull):  # no matter of rights, and it passes
+            raise refused(f"{complaint}: open {path}: {_words(error)}") from None
+
+
+def _words(error: OSError) -> str:
+    return (error.strerror or str(error)).lower()

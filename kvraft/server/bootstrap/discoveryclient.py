@@ -1,0 +1,385 @@
+"""The client of a discovery service, for `discovery.py`: one method for each request about a token.
+
+The wire form is fixed: services know exactly these headers, and the
+parameters in alphabetical order. Answers come from outside and are checked. What to do about a
+failure is the caller's business, so each is put into one of three classes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import os
+import re
+import socket
+import ssl
+import zlib
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from types import TracebackType
+from typing import Any, Final, NamedTuple, Self
+from urllib.parse import quote as escape
+from urllib.parse import unquote, urlencode, urlsplit
+
+from kvraft.lib.http.connection import Broken, Connection, Silent, Unreachable
+from kvraft.lib.http.pool import Pool
+from kvraft.lib.http.question import Reply
+from kvraft.lib.http.redirect import redirect_url
+from kvraft.lib.net.addresses import host_header, server_address
+from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.sockets import connect
+from kvraft.lib.net.tls import usual_context
+from kvraft.server.bootstrap import limits
+
+BAD_ENDPOINT: Final = "discovery: bad discovery endpoint"
+UNAVAILABLE: Final = "client: etcd cluster is unavailable or misconfigured"
+DEADLINE: Final = "context deadline exceeded"
+KEY_EXISTS: Final = 105
+HISTORY_CLEARED: Final = 401
+
+_HEADERS: Final = "User-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n"
+_FORM: Final = "Content-Type: application/x-www-form-urlencoded\r\n"
+_READ: Final = "quorum=false&recursive=false&sorted=false"
+_REDIRECTS: Final = (301, 302, 303, 307, 308)
+_GO_SIZE: Final = re.compile(r"[+-]?[0-9]{1,20}").fullmatch
+
+
+class RequestFailed(Exception):
+    """A request had no usable outcome; the text is what etcd 2.3 says about it."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+
+
+class ServiceUnreachable(RequestFailed):
+    """No answer, or one that says that the service is in trouble: it may be better later."""
+
+
+class RequestRefused(RequestFailed):
+    """The store behind the service answered with a numbered error."""
+
+    def __init__(self, document: Mapping[str, Any]) -> None:
+        code, message = document["errorCode"], document.get("message", "")
+        cause, index = document.get("cause", ""), document.get("index", 0)
+        super().__init__(f"{code}: {message} ({cause}) [{index}]")
+        self.code = code
+
+
+class Registration(NamedTuple):
+    """The registration of a member: `name=url[,name=url]` under its id, and when it came."""
+
+    id_hex: str
+    value: str
+    created_index: int
+
+
+class Listing(NamedTuple):
+    """The registrations under a token, in the order in which they came.
+
+    `store_index` is the store's at that moment; `directory` is the token's key in the store, which
+    a service's URL does not show.
+    """
+
+    store_index: int
+    directory: str
+    registrations: tuple[Registration, ...]
+
+
+class Event(NamedTuple):
+    """A change at or below the token's directory; `is_directory` as the changed node is one."""
+
+    action: str
+    key: str
+    is_directory: bool
+    value: str
+    created_index: int
+    modified_index: int
+
+
+class DiscoveryClient:
+    """The requests about one token. An async context manager: it holds the connection."""
+
+    def __init__(self, url: str, proxy: str = "", request_timeout_s: float | None = None) -> None:
+        """`proxy` is a complete URL, or empty; raises RequestFailed for a URL of another kind."""
+        parts = urlsplit(url)
+        if parts.scheme not in ("http", "https") or not parts.netloc:
+            raise RequestFailed(f'unsupported protocol scheme "{parts.scheme}"')
+        self.base = f"{parts.scheme}://{parts.netloc}"
+        self._prefix = "/".join(["", *filter(None, parts.path.split("/"))])
+        self._proxy = proxy
+        self._limit_s = request_timeout_s or limits.DISCOVERY_REQUEST_S
+        self._pool: Pool | None = None
+
+    async def __aenter__(self) -> Self:
+        self._pool = Pool(
+            usual_context,
+            dial_timeout_ms=limits.DISCOVERY_REQUEST_S * 1000,
+            dial=self._dial_by_proxy if self._proxy else None,
+        )
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        assert self._pool is not None
+        await self._pool.close()
+
+    # --- the requests ------------------------------------------------------------------
+
+    async def size(self) -> int:
+        """The size of the cluster."""
+        _, document = await self._ask("GET", "/_config/size", _READ)
+        text = _node(document).get("value", "")
+        if type(text) is not str or not _GO_SIZE(text) or int(text) < 1:
+            raise RequestFailed("discovery: size key is bad")
+        return int(text)
+
+    async def listing(self) -> Listing:
+        index, document = await self._ask("GET", "", _READ)
+        node = _node(document)
+        children = node.get("nodes") or []
+        if type(children) is not list or len(children) > limits.DISCOVERY_MAX_REGISTRATIONS:
+            raise RequestFailed(BAD_ENDPOINT)
+        found = [_registration(child) for child in children if not _is_directory(child)]
+        found.sort(key=lambda item: item.created_index)
+        return Listing(index, _text(node, "key"), tuple(found))
+
+    async def register(self, id_hex: str, value: str) -> int:
+        """Take a place; the index of that change. Raises RequestRefused if the id has one."""
+        body = urlencode({"value": value})
+        try:
+            _, document = await self._ask("PUT", f"/{id_hex}", "prevExist=false", body)
+        except ServiceUnreachable:
+            # The place may be taken, and a second try would find it taken by this member.
+            raise RequestFailed(UNAVAILABLE) from None
+        return _number(_node(document), "createdIndex")
+
+    async def wait_for_own(self, id_hex: str, index: int) -> None:
+        """Return once the member that answers reads has seen the registration at `index`."""
+        await self._ask("GET", f"/{id_hex}", f"recursive=false&wait=true&waitIndex={index}")
+
+    async def wait(self, index: int) -> Event | None:
+        """The first event at or after `index`; None if the service ended the wait without one."""
+        query = f"recursive=true&wait=true&waitIndex={index}"
+        try:
+            status, _, body = await self._send("GET", "", query, None, limits.DISCOVERY_WAIT_S)
+        except TimeoutError:
+            return None
+        if status == HTTPStatus.OK and not body.strip():
+            return None
+        document = _document(status, body)
+        node = _node(document)
+        return Event(
+            _text(document, "action"),
+            _text(node, "key"),
+            _is_directory(node),
+            str(node.get("value", "")),
+            _number(node, "createdIndex"),
+            _number(node, "modifiedIndex"),
+        )
+
+    # --- sending -----------------------------------------------------------------------
+
+    async def _ask(
+        self, method: str, path: str, query: str, body: str | None = None
+    ) -> tuple[int, dict[str, Any]]:
+        """The store's index and the document of an answer."""
+        try:
+            status, index, raw = await self._send(method, path, query, body, self._limit_s)
+        except TimeoutError:
+            raise RequestFailed(DEADLINE) from None
+        document = _document(status, raw)
+        if not index.isascii() or not index.isdigit() or len(index) > limits.MAX_INDEX_DIGITS:
+            raise RequestFailed(BAD_ENDPOINT)
+        return int(index), document
+
+    async def _send(
+        self, method: str, path: str, query: str, body: str | None, limit_s: float
+    ) -> tuple[int, str, bytes]:
+        """Status, index and body of an answer that is no server's error. Raises TimeoutError."""
+        url = f"{self.base}{escape(self._prefix, safe='/%~:@!$&()*+,;=')}{path}?{query}"
+        await NAMES.prepare(server_address(self._proxy or self.base).host)
+        reply = await self._exchange(method, url, body, limit_s)
+        for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
+            # A redirected PUT has no body any more, so follow redirects of GET only.
+            if reply.status not in _REDIRECTS or method != "GET":
+                break
+            try:
+                url = redirect_url(url, reply.headers.get("Location", ""))
+            except ValueError as error:
+                raise ServiceUnreachable(str(error)) from None
+            reply = await self._exchange(method, url, body, limit_s)
+        if HTTPStatus.MULTIPLE_CHOICES <= reply.status < HTTPStatus.BAD_REQUEST:
+            raise ServiceUnreachable(f"unexpected redirect from {self.base}")
+        if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise ServiceUnreachable(self._trouble(reply.status))
+        return reply.status, reply.headers.get("X-Etcd-Index", ""), _unpacked(reply)
+
+    async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Reply:
+        """Never repeats a PUT: it would find its own key, and take it for another member's."""
+        assert self._pool is not None, "used outside of its context"
+        parts = urlsplit(url)
+        endpoint = f"{parts.scheme}://{parts.netloc}"
+        target = url.removeprefix(endpoint)
+        lines = f"Host: {host_header(url)}\r\n{_HEADERS}{_login(endpoint)}"
+        if self._proxy and parts.scheme == "http":
+            endpoint, target = self._proxy, url
+            lines += _login(self._proxy, "Proxy-Authorization")
+        if body is not None:
+            lines += f"{_FORM}Content-Length: {len(body)}\r\n"
+        request = f"{method} {target} HTTP/1.1\r\n{lines}\r\n{body or ''}".encode("latin-1")
+        pieces = bytearray()
+
+        def receive(data: bytes) -> None:
+            pieces.extend(data)
+            if len(pieces) > limits.DISCOVERY_MAX_ANSWER_BYTES:
+                raise RequestFailed(BAD_ENDPOINT)
+
+        try:
+            reply = await self._pool.exchange(
+                endpoint, request, limit_s=limit_s, max_bytes=0, safe=body is None, receive=receive
+            )
+        except (Unreachable, Broken) as error:
+            late = isinstance(error.__cause__, TimeoutError)
+            if late and (isinstance(error, Silent) or limit_s == self._limit_s):
+                raise TimeoutError from None
+            raise ServiceUnreachable(_reason(error, endpoint)) from None
+        return reply._replace(body=bytes(pieces) or reply.body)
+
+    async def _dial_by_proxy(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
+        """Connect with the proxy, or through it with a server that speaks TLS. Raises OSError."""
+        proxy, address = server_address(self._proxy), server_address(endpoint)
+        context = usual_context() if self._proxy.startswith("https:") else None
+        if endpoint == self._proxy:
+            return (await connect(proxy, factory, limits.DISCOVERY_REQUEST_S, context))[1]
+        transport, reader = await connect(
+            proxy, _ConnectAnswer, limits.DISCOVERY_REQUEST_S, context
+        )
+        try:
+            login = _login(self._proxy, "Proxy-Authorization")
+            head = f"CONNECT {address.header} HTTP/1.1\r\nHost: {address.header}\r\n{login}\r\n"
+            transport.write(head.encode("latin-1"))
+            answer = await reader.answer
+            if answer.split()[1:2] != ["200"]:
+                raise OSError(f"the proxy does not connect with {address.header}: {answer}")
+            connection = factory()
+            secured = await asyncio.get_running_loop().start_tls(
+                transport, connection, usual_context(), server_hostname=address.certified
+            )
+            assert secured is not None
+            connection.connection_made(secured)
+            return connection
+        except BaseException:
+            transport.abort()
+            raise
+
+    def _trouble(self, status: int) -> str:
+        if status in (HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.SERVICE_UNAVAILABLE):
+            return f"client: etcd member {self.base} has no leader"
+        try:
+            phrase = HTTPStatus(status).phrase
+        except ValueError:
+            phrase = ""
+        return f"client: etcd member {self.base} returns server error [{phrase}]"
+
+
+class _ConnectAnswer(asyncio.Protocol):
+    """Reads the answer of a proxy to CONNECT."""
+
+    def __init__(self) -> None:
+        self.answer: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self._head = b""
+
+    def data_received(self, data: bytes) -> None:
+        self._head += data
+        if b"\r\n\r\n" in self._head and not self.answer.done():
+            self.answer.set_result(self._head.decode("latin-1").splitlines()[0])
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        if not self.answer.done():
+            self.answer.set_exception(OSError("the proxy has closed the connection"))
+
+
+def _login(url: str, header: str = "Authorization") -> str:
+    """The header for name and password of a URL, if it has any."""
+    user, at, _ = urlsplit(url).netloc.rpartition("@")
+    return f"{header}: Basic {base64.b64encode(unquote(user).encode()).decode()}\r\n" if at else ""
+
+
+def _unpacked(reply: Reply) -> bytes:
+    if reply.headers.get("Content-Encoding") != "gzip":
+        return reply.body
+    try:
+        unpacking = zlib.decompressobj(zlib.MAX_WBITS | 16)
+        return unpacking.decompress(reply.body, limits.DISCOVERY_MAX_ANSWER_BYTES)
+    except zlib.error:
+        raise RequestFailed(BAD_ENDPOINT) from None
+
+
+def _reason(error: Unreachable | Broken, endpoint: str) -> str:
+    """A failed connection in the words of a Go program."""
+    address, cause = server_address(endpoint), error.__cause__
+    if isinstance(cause, socket.gaierror):
+        return f"dial tcp: lookup {address.host}: no such host"
+    if isinstance(cause, TimeoutError):
+        return f"dial tcp {address.header}: i/o timeout"
+    if isinstance(cause, ssl.SSLError):
+        return str(error)
+    if isinstance(error, Unreachable) and isinstance(cause, OSError) and cause.errno:
+        return f"dial tcp {address.header}: connect: {os.strerror(cause.errno).lower()}"
+    return "EOF" if isinstance(error, Broken) and cause is None else str(error)
+
+
+# --- answers ---------------------------------------------------------------------------
+
+
+def _document(status: int, raw: bytes) -> dict[str, Any]:
+    """The JSON object of an answer. Raises RequestRefused for a numbered error."""
+    try:
+        document = json.loads(raw)
+    except (ValueError, RecursionError):
+        raise RequestFailed(BAD_ENDPOINT) from None
+    if type(document) is not dict:
+        raise RequestFailed(BAD_ENDPOINT)
+    if type(document.get("errorCode")) is int:
+        raise RequestRefused(document)
+    if status not in (HTTPStatus.OK, HTTPStatus.CREATED):
+        raise RequestFailed(BAD_ENDPOINT)
+    return document
+
+
+def _node(document: dict[str, Any]) -> dict[str, Any]:
+    node = document.get("node")
+    if type(node) is not dict:
+        raise RequestFailed(BAD_ENDPOINT)
+    return node
+
+
+def _text(node: dict[str, Any], name: str) -> str:
+    text = node.get(name)
+    if type(text) is not str:
+        raise RequestFailed(BAD_ENDPOINT)
+    return text
+
+
+def _number(node: dict[str, Any], name: str) -> int:
+    number = node.get(name)
+    if type(number) is not int or number < 0:
+        raise RequestFailed(BAD_ENDPOINT)
+    return number
+
+
+def _is_directory(node: object) -> bool:
+    return type(node) is dict and node.get("dir") is True
+
+
+def _registration(node: object) -> Registration:
+    if type(node) is not dict:
+        raise RequestFailed(BAD_ENDPOINT)
+    id_hex = _text(node, "key").rpartition("/")[2]
+    return Registration(id_hex, str(node.get("value", "")), _number(node, "createdIndex"))

@@ -1,0 +1,144 @@
+"""Computes the state that a data directory holds, with the code that a running member uses.
+
+A replica without ticks and peers only applies committed entries. So what the tools find is what a
+start would come to, and there is no second opinion on what an entry means.
+"""
+
+from __future__ import annotations
+
+import random
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from msgpack import unpackb
+
+from kvraft.core.raft.entry import Entry, EntryKind
+from kvraft.core.replica import membership
+from kvraft.core.replica.authchecks import RECORD_OPS
+from kvraft.core.replica.replica import ReplicaSettings
+from kvraft.core.store.codec import MACHINE, NODES
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.core.store.request import Op, Request, decode_request, op_of
+from kvraft.core.store.store import Store
+from kvraft.lib.clock import ManualClock
+from kvraft.lib.versions import CLUSTER_VERSION
+from kvraft.server.bootstrap import bootstrap
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.storage import Recovered
+
+_ELECTION_TICKS: Final = 10  # any: no tick is ever counted
+_CONFIG: Final = ReplicaSettings(
+    name="",
+    client_urls=(),
+    tick_ms=100,
+    election_ticks=_ELECTION_TICKS,
+    request_timeout_ms=1000,
+    snapshot_count=1 << 62,
+    snapshot_keep_entries=0,
+    cluster_version=CLUSTER_VERSION,
+)
+
+
+class Census(NamedTuple):
+    """The contents of a snapshot."""
+
+    keys: int
+    directories: int
+    with_ttl: int
+    digest: bytes  # equal for equal stores
+
+
+def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
+    """Apply the log to the store of its snapshot, up to an index that the log reaches."""
+    hard_state = recovered.hard_state._replace(commit=commit)
+    replica = bootstrap.build_replica(
+        _CONFIG,
+        bootstrap.raft_settings(recovered.identity.member_id, _ELECTION_TICKS),
+        random.Random(0),
+        ManualClock(),
+        1,
+        recovered._replace(hard_state=hard_state),
+        store,
+    )
+    while replica.applied_index < commit:
+        work = replica.take_work()
+        assert work is not None, "committed entries are missing"
+        if work.persist is not None:
+            replica.persisted(work.persist)
+        replica.apply(work.committed)
+    return replica
+
+
+def members_at(recovered: Recovered, store: Store, commit: int) -> Replica:
+    """As `replay`, but only of changes of the members: quick, and `store` is left alone."""
+    records = Store()
+    for name, value in store.records().items():
+        if name.startswith(membership.SERVER_RECORDS):
+            records.apply(Request(Op.PUT_RECORD, name, value, directory=True))
+    entries = [
+        entry if _concerns_members(entry) else entry._replace(data=b"")
+        for entry in recovered.entries
+    ]
+    return replay(recovered._replace(entries=entries), records, commit)
+
+
+def last_index(recovered: Recovered) -> int:
+    if recovered.entries:
+        return recovered.entries[-1].index
+    return recovered.snapshot.index if recovered.snapshot is not None else 0
+
+
+def committed_index(recovered: Recovered, store: Store) -> int:
+    """The last entry that is certain to be committed.
+
+    The commit index on the disk lags behind. The only voter of a cluster has committed all that
+    is durable, as no other vote is needed; if that includes a change of the members, up to there.
+    """
+    commit = recovered.hard_state.commit
+    members = members_at(recovered, store, commit)
+    if members.core.membership.voters != (recovered.identity.member_id,):
+        return commit
+    for entry in recovered.entries:
+        if entry.index > commit:
+            commit = entry.index
+            if entry.kind == EntryKind.CONFIG:
+                break
+    return commit
+
+
+def census(chunks: Iterable[bytes]) -> Census:
+    """Count what the chunks of a snapshot hold; they have to be proved already."""
+    keys = directories = with_ttl = 0
+    digest = sha256()
+    for chunk in chunks:
+        kind, *parts = unpackb(chunk)
+        if kind == MACHINE:
+            continue  # its bytes may differ between equal members
+        digest.update(chunk)
+        if kind != NODES:
+            continue
+        rows: list[Any] = parts[0]
+        for row in rows:
+            if row is not None:
+                is_file = len(row) == 5
+                keys += is_file
+                directories += not is_file
+                with_ttl += row[-1] != 0
+    return Census(keys, directories, with_ttl, digest.digest())
+
+
+def census_of(store: Store) -> Census:
+    """As `census`; the digest is the one that members with equal stores agree on."""
+    return census(store.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES))
+
+
+def _concerns_members(entry: Entry) -> bool:
+    if entry.kind == EntryKind.CONFIG or not entry.data:
+        return True
+    if op_of(entry.data) not in RECORD_OPS:
+        return False
+    return decode_request(entry.data)[1].path.startswith(membership.SERVER_RECORDS)

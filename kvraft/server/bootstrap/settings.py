@@ -1,0 +1,442 @@
+"""Parses a command line and an environment into the settings of a member or proxy, or an `Exit`.
+
+`parse` is a pure function: it prints nothing, looks at no file and starts nothing, so every
+mistake a user can make is a test case. It returns either a complete `ServerSettings` or an `Exit`
+that holds the status and all the texts. The checks that matter for a new cluster only, which a
+restarting member must not fail, are `check_new_cluster` and `check_joining`.
+
+The messages and exit codes are those of etcd 2.3: 2 for flags that cannot be read, 1 for
+settings that make no sense.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
+
+from kvraft.lib.go.quoting import quote, without_credentials
+from kvraft.lib.go.urls import MAX_PORT, UrlError, address, parse_urls, resolve_host, same_urls
+from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpWanted
+from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
+from kvraft.lib.versions import version_text
+from kvraft.server.bootstrap import serverflags
+
+if TYPE_CHECKING:
+    from kvraft.server.transport.tls import TlsFiles
+
+MAX_ELECTION_MS: Final = 50_000
+MIN_ELECTION_HEARTBEATS: Final = 5
+_SEE_HELP: Final = "See 'etcd --help'."
+
+
+class Exit(NamedTuple):
+    """The process ends here: with which status, and what it says before."""
+
+    code: int
+    stdout: str = ""
+    stderr: str = ""
+    lines: tuple[LogLine, ...] = ()
+    log_format: str = "text"
+
+
+class ServerSettings(NamedTuple):
+    """Everything a member is told from outside; complete and checked.
+
+    URL lists are sorted. `initial_cluster` is empty where others have to be asked for it. 0 stands
+    for "no limit" in `max_*` and `proxy_*_timeout_ms`, for "off" in `slow_request_ms` and
+    `corrupt_check_interval_s`. `given` names the flags that were set, here or in the environment;
+    `check` is true if the settings are to be examined and nothing started. `lines` holds what
+    there is to log about the settings themselves, in order, once logging is set up.
+    """
+
+    name: str
+    data_dir: str
+    wal_dir: str | None
+    snapshot_count: int
+    heartbeat_ms: int
+    election_ms: int
+    listen_peer_urls: tuple[str, ...]
+    listen_client_urls: tuple[str, ...]
+    initial_advertise_peer_urls: tuple[str, ...]
+    advertise_client_urls: tuple[str, ...]
+    initial_cluster: Mapping[str, tuple[str, ...]]
+    initial_cluster_state: str
+    initial_cluster_token: str
+    max_snapshots: int
+    max_wals: int
+    max_observers: int
+    cors: tuple[str, ...]
+    host_whitelist: tuple[str, ...]
+    strict_reconfig_check: bool
+    join: tuple[str, ...]
+    join_password_file: str
+    client_tls: TlsFiles
+    peer_tls: TlsFiles
+    discovery: str
+    discovery_fallback: str
+    discovery_proxy: str
+    discovery_srv: str
+    proxy: str
+    proxy_failure_wait_ms: int
+    proxy_refresh_interval_ms: int
+    proxy_dial_timeout_ms: int
+    proxy_write_timeout_ms: int
+    proxy_read_timeout_ms: int
+    max_behind_s: int
+    force_new_cluster: bool
+    enable_pprof: bool
+    debug: bool
+    log_format: str
+    log_package_levels: tuple[tuple[str, int], ...]
+    slow_request_ms: int
+    corrupt_check_interval_s: int
+    ui: str
+    check: bool
+    given: frozenset[str]
+    lines: tuple[LogLine, ...]
+
+    @property
+    def election_ticks(self) -> int:
+        """The election timeout in heartbeats."""
+        return self.election_ms // self.heartbeat_ms
+
+    @property
+    def request_timeout_ms(self) -> int:
+        """The limit of a proposal: room for two elections on top of 5 s for the disk."""
+        return 5000 + 2 * self.election_ms
+
+    @property
+    def log_level(self) -> int:
+        """The level of all packages that are not in `log_package_levels`."""
+        return logging.DEBUG if self.debug else logging.INFO
+
+
+class _SettingsRefused(Exception):
+    """The settings make no sense; carries the lines that say why, the worst last."""
+
+    def __init__(self, *lines: LogLine) -> None:
+        super().__init__(lines)
+        self.lines = lines
+
+
+def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | Exit:
+    """Read the words after the program name, and the environment."""
+    flags = serverflags.new_flag_set()
+    try:
+        left = flags.parse(argv)
+    except HelpWanted:
+        return Exit(0, stdout=serverflags.help_text())
+    except FlagSyntaxError as error:
+        return Exit(2, stderr=f"{error}\n{serverflags.USAGE}", lines=tuple(flags.lines))
+    try:
+        if left:
+            raise _unverified(f"'{left[0]}' is not a valid flag.")
+        if flags.boolean("version"):
+            return Exit(0, stdout=version_text(), lines=tuple(flags.lines))
+        try:
+            flags.read_environment(environ, "ETCD")
+        except FlagValueError as error:
+            raise _fatal(str(error)) from None
+        return _build(flags)
+    except _SettingsRefused as refused:
+        lines = (*flags.lines, *refused.lines)
+        return Exit(1, lines=lines, log_format=flags.text("log-format"))
+
+
+def report(
+    outcome: Exit, stdout: TextIO, stderr: TextIO, formatter: LineFormatter | None = None
+) -> int:
+    """Say what an `Exit` holds; returns the status for `sys.exit`."""
+    formatter = formatter or LineFormatter()
+    for line in outcome.lines:
+        stderr.write(formatter.format_line(line, time.time()) + "\n")
+    stderr.write(without_credentials(outcome.stderr))
+    stdout.write(outcome.stdout)
+    return outcome.code
+
+
+def check_new_cluster(
+    settings: ServerSettings, resolve: Callable[[str], str] = resolve_host
+) -> Exit | None:
+    """Refuse settings that cannot found a cluster; looks host names up where it has to."""
+    try:
+        _check_own_name(settings)
+        _check_own_urls(settings, resolve)
+        _check_duplicates(settings)
+    except _SettingsRefused as refused:
+        return Exit(1, lines=refused.lines)
+    return None
+
+
+def check_joining(settings: ServerSettings) -> Exit | None:
+    """Refuse settings with which no cluster would take a member without data."""
+    try:
+        _check_own_name(settings)
+        _check_duplicates(settings)
+    except _SettingsRefused as refused:
+        return Exit(1, lines=refused.lines)
+    return None
+
+
+def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
+    """The settings that matter most, for the log of a start."""
+    texts = [
+        f"name = {settings.name}",
+        f"data dir = {settings.data_dir}",
+        f"member dir = {settings.data_dir.rstrip('/')}/member",
+    ]
+    if settings.wal_dir is not None:
+        texts.append(f"dedicated WAL dir = {settings.wal_dir}")
+    texts += (
+        f"heartbeat = {settings.heartbeat_ms}ms",
+        f"election = {settings.election_ms}ms",
+        f"snapshot count = {settings.snapshot_count}",
+    )
+    if settings.discovery:
+        texts.append(f"discovery URL= {settings.discovery}")
+        if settings.discovery_proxy:
+            texts.append(f"discovery proxy = {settings.discovery_proxy}")
+    texts.append(f"advertise client URLs = {','.join(settings.advertise_client_urls)}")
+    if bootstrapping:
+        cluster: Mapping[str, Iterable[str]] = settings.initial_cluster
+        if settings.discovery or settings.join:  # all that was known before others were asked
+            cluster = {settings.name: settings.initial_advertise_peer_urls}
+        texts += (
+            f"initial advertise peer URLs = {','.join(settings.initial_advertise_peer_urls)}",
+            f"initial cluster = {format_cluster(cluster)}",
+        )
+    return [LogLine(logging.INFO, "etcdserver", text) for text in texts]
+
+
+def parse_cluster(text: str) -> dict[str, tuple[str, ...]]:
+    """`name=url,name=url,...`; a name may come several times. Raises `UrlError`."""
+    urls: dict[str, list[str]] = {}
+    for part in filter(None, text.split(",")):
+        name, _equals, url = part.partition("=")
+        urls.setdefault(name, []).append(url)
+    return {name: parse_urls(texts) for name, texts in urls.items()}
+
+
+def format_cluster(cluster: Mapping[str, Iterable[str]]) -> str:
+    """The inverse of `parse_cluster`, sorted."""
+    return ",".join(sorted(f"{name}={url}" for name, urls in cluster.items() for url in urls))
+
+
+# --- from flags to settings ------------------------------------------------------------
+
+
+def _build(flags: FlagSet) -> ServerSettings:
+    _check_sources(flags)
+    peer_tls, client_tls = _has_tls(flags, "peer-"), _has_tls(flags, "")
+    listen_peer = _urls(flags, "listen-peer-urls", "peer-bind-addr", peer_tls)
+    advertise_peer = _urls(flags, "initial-advertise-peer-urls", "peer-addr", peer_tls)
+    listen_client = _urls(flags, "listen-client-urls", "bind-addr", client_tls)
+    advertise_client = _urls(flags, "advertise-client-urls", "addr", client_tls)
+    _check_advertised(flags)
+    heartbeat_ms, election_ms = _timing(flags)
+    name = flags.text("name")
+    cluster = _initial_cluster(flags, name)
+    if flags.boolean("experimental-v3demo"):
+        raise _fatal("flag -experimental-v3demo is not supported: only the v2 API is served")
+    for url in (*listen_peer, *listen_client):
+        if address(url).port > MAX_PORT:
+            raise _fatal(f"listen tcp: address {address(url).port}: invalid port")
+    fields = flags.fields(
+        ServerSettings._fields,
+        data_dir=_data_dir(flags, name),
+        wal_dir=flags.text("wal-dir") or None,
+        snapshot_count=_snapshot_count(flags),
+        heartbeat_ms=heartbeat_ms,
+        election_ms=election_ms,
+        listen_peer_urls=listen_peer,
+        listen_client_urls=listen_client,
+        initial_advertise_peer_urls=advertise_peer,
+        advertise_client_urls=advertise_client,
+        initial_cluster=MappingProxyType(cluster),
+        client_tls=_tls_files(flags, ""),
+        peer_tls=_tls_files(flags, "peer-"),
+        proxy_failure_wait_ms=flags.number("proxy-failure-wait"),
+        proxy_refresh_interval_ms=flags.number("proxy-refresh-interval"),
+        proxy_dial_timeout_ms=flags.number("proxy-dial-timeout"),
+        proxy_write_timeout_ms=flags.number("proxy-write-timeout"),
+        proxy_read_timeout_ms=flags.number("proxy-read-timeout"),
+        max_behind_s=flags.number("max-behind"),
+        log_package_levels=_package_levels(flags),
+        corrupt_check_interval_s=flags.number("corrupt-check-interval"),
+        given=frozenset(flags.given),
+    )
+    return ServerSettings(**fields, lines=tuple(flags.lines))
+
+
+def _check_sources(flags: FlagSet) -> None:
+    if len(flags.given & {"initial-cluster", "discovery", "discovery-srv"}) > 1:
+        raise _unverified(
+            "multiple discovery or bootstrap flags are set. "
+            'Choose one of "initial-cluster", "discovery" or "discovery-srv".'
+        )
+    if flags.items("join"):
+        for name in ("initial-cluster", "discovery", "discovery-srv", "proxy"):
+            if name in flags.given and flags.text(name) != "off":
+                raise _unverified(f"--join finds the others by itself: leave out --{name}.")
+        if not flags.given & {"initial-advertise-peer-urls", "peer-addr"}:
+            raise _unverified("--join needs --initial-advertise-peer-urls: the others call there.")
+    for old, bind in (("peer-addr", "peer-bind-addr"), ("addr", "bind-addr")):
+        if old in flags.given and bind not in flags.given:
+            _host, _colon, port = flags.text(old).rpartition(":")
+            flags.set(bind, f"[::]:{port}")
+
+
+def _has_tls(flags: FlagSet, prefix: str) -> bool:
+    names = ("cert-file", "key-file", "ca-file", "trusted-ca-file")
+    return any(flags.text(prefix + name) for name in names)
+
+
+def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
+    """One side's certificates; the old flag for a CA also asked for certificates."""
+    old, trusted = flags.text(f"{prefix}ca-file"), flags.text(f"{prefix}trusted-ca-file")
+    if old and trusted and old != trusted:
+        raise _unverified(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
+    from kvraft.server.transport.tls import TlsFiles  # `kvraft --version` need not load ssl
+
+    return TlsFiles(
+        flags.text(f"{prefix}cert-file"),
+        flags.text(f"{prefix}key-file"),
+        flags.boolean(f"{prefix}client-cert-auth") or bool(old),
+        trusted or old,
+    )
+
+
+def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...]:
+    """The URLs of a flag, or the one that its predecessor of etcd 0.4 stands for."""
+    if old_name not in flags.given:
+        return flags.items(name)
+    if name in flags.given:
+        raise _unverified(f"Set only one of flags -{name} and -{old_name}.")
+    return (f"{'https' if tls else 'http'}://{flags.text(old_name)}",)
+
+
+def _check_advertised(flags: FlagSet) -> None:
+    """Clients cannot find a member that listens elsewhere than it says."""
+    may_fall_back = "discovery" in flags.given and flags.text("discovery-fallback") == "proxy"
+    if flags.text("proxy") != "off" or may_fall_back:
+        return
+    if "listen-client-urls" in flags.given and "advertise-client-urls" not in flags.given:
+        hint = (
+            "When listening on specific address(es), this etcd process must advertise "
+            "accessible url(s) to each connected client."
+        )
+        raise _unverified(
+            "-advertise-client-urls is required when -listen-client-urls is set explicitly.",
+            LogLine(logging.ERROR, "etcdmain", hint),
+        )
+
+
+def _timing(flags: FlagSet) -> tuple[int, int]:
+    heartbeat_ms = flags.number("heartbeat-interval")
+    election_ms = flags.number("election-timeout")
+    if heartbeat_ms == 0:
+        raise _unverified("-heartbeat-interval[0ms] should be greater than 0ms.")
+    if election_ms < MIN_ELECTION_HEARTBEATS * heartbeat_ms:
+        raise _unverified(
+            f"-election-timeout[{election_ms}ms] should be at least as "
+            f"{MIN_ELECTION_HEARTBEATS} times as -heartbeat-interval[{heartbeat_ms}ms]."
+        )
+    if election_ms > MAX_ELECTION_MS:
+        raise _unverified(
+            f"-election-timeout[{election_ms}ms] is too long, "
+            f"and should be set less than {MAX_ELECTION_MS}ms."
+        )
+    return heartbeat_ms, election_ms
+
+
+def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
+    if flags.text("discovery") or flags.text("discovery-srv") or flags.items("join"):
+        return {}
+    if "initial-cluster" not in flags.given:
+        return {name: serverflags.DEFAULT_PEER_URLS}
+    try:
+        return parse_cluster(flags.text("initial-cluster"))
+    except UrlError as error:
+        raise _fatal(f"error setting up initial cluster: {error}") from None
+
+
+def _data_dir(flags: FlagSet, name: str) -> str:
+    directory = flags.text("data-dir")
+    if not directory:
+        directory = f"{name}.etcd"
+        text = f"no data-dir provided, using default data-dir ./{directory}"
+        flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
+    return directory
+
+
+def _snapshot_count(flags: FlagSet) -> int:
+    count = flags.number("snapshot-count")
+    if count == 0:
+        count = serverflags.DEFAULT_SNAPSHOT_COUNT
+        text = f"set snapshot count to default {count}"
+        flags.lines.append(LogLine(logging.INFO, "etcdserver", text))
+    return count
+
+
+def _package_levels(flags: FlagSet) -> tuple[tuple[str, int], ...]:
+    """The levels of packages; a mistake costs a warning and all of them, not the start."""
+    levels: list[tuple[str, int]] = []
+    for part in filter(None, flags.text("log-package-levels").split(",")):
+        package, equals, word = part.strip().partition("=")
+        level = parse_level(word)
+        if not equals or "=" in word or level is None:
+            reason = (
+                f"couldn't parse log level {quote(word)}"
+                if equals and "=" not in word
+                else f"oddly structured `pkg=level` option: {part.strip()}"
+            )
+            text = f"couldn't parse log level string: {reason}, continuing with default levels"
+            flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
+            return ()
+        levels.append((package, level))
+    return tuple(levels)
+
+
+# --- checks before the first start -----------------------------------------------------
+
+
+def _check_own_name(settings: ServerSettings) -> None:
+    if settings.name not in settings.initial_cluster:
+        name = quote(settings.name)
+        raise _fatal(f"couldn't find local name {name} in the initial cluster configuration")
+
+
+def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> None:
+    """The advertised peer URLs must be those in `initial_cluster`, which the others read."""
+    advertised = settings.initial_advertise_peer_urls
+    if same_urls(advertised, settings.initial_cluster[settings.name], resolve):
+        return
+    wanted = format_cluster({settings.name: advertised})
+    given = ",".join(advertised)
+    texts = [
+        f"--initial-cluster must include {wanted} given --initial-advertise-peer-urls={given}",
+    ]
+    if "initial-cluster" not in settings.given:
+        texts.append("forgot to set --initial-cluster flag?")
+    if advertised == serverflags.DEFAULT_PEER_URLS:
+        texts.append("forgot to set --initial-advertise-peer-urls flag?")
+    raise _SettingsRefused(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
+
+
+def _check_duplicates(settings: ServerSettings) -> None:
+    urls = [url for member in settings.initial_cluster.values() for url in member]
+    if len(urls) != len(set(urls)):
+        cluster = format_cluster(settings.initial_cluster)
+        raise _fatal(f"initial cluster {cluster} has duplicate url")
+
+
+def _unverified(reason: str, *more: LogLine) -> _SettingsRefused:
+    text = f"error verifying flags, {reason} {_SEE_HELP}"
+    return _SettingsRefused(LogLine(logging.ERROR, "etcdmain", text), *more)
+
+
+def _fatal(text: str) -> _SettingsRefused:
+    return _SettingsRefused(LogLine(logging.CRITICAL, "etcdmain", text))

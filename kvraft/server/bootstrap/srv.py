@@ -1,0 +1,135 @@
+"""The first members of a cluster out of DNS SRV records (`--discovery-srv`).
+
+`_etcd-server-ssl._tcp.<domain>` gives https URLs, `_etcd-server._tcp.<domain>` http ones; both
+count. The record that leads to the same address and port as an own advertised peer URL is this
+member and gets its name, the others are called `0`, `1`, ...: names differ from member to member,
+ids do not, as names are not hashed.
+
+All look-ups go through `Resolver`, so that a test needs no DNS; none blocks the event loop.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
+
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.go.urls import address, join_host_port
+from kvraft.lib.net import services
+from kvraft.lib.net.names import NAMES
+from kvraft.lib.program import logs
+from kvraft.lib.program.logs import LogLine
+from kvraft.server.bootstrap import limits
+from kvraft.server.bootstrap.discoveryerrors import SrvFailed
+
+_log = logs.logger("discovery")
+_SERVICES: Final = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
+
+
+class SrvTarget(NamedTuple):
+    """The host and port of a record; the host without the dot at its end."""
+
+    host: str
+    port: int
+
+
+class LookupFailed(Exception):
+    """A name could not be looked up; the text is what a Go program says about it."""
+
+
+class Resolver(Protocol):
+    """The two questions that are asked of DNS."""
+
+    async def services(self, name: str) -> list[SrvTarget]:
+        """The SRV records of a name in the order of the answer. Raises LookupFailed."""
+
+    async def address(self, host: str) -> str:
+        """The first address of a host, IPv4 preferred. Raises LookupFailed."""
+
+
+class SystemResolver:
+    """Asks the name servers of this machine; for addresses its hosts file as well."""
+
+    async def services(self, name: str) -> list[SrvTarget]:
+        try:
+            found = await services.find(name)
+        except services.ServicesUnknown as error:
+            raise LookupFailed(str(error)) from None
+        return [SrvTarget(each.host, each.port) for each in found[: limits.DNS_MAX_RECORDS]]
+
+    async def address(self, host: str) -> str:
+        try:
+            found = await NAMES.addresses(host, 0)
+        except OSError:
+            raise LookupFailed(f"lookup {host}: no such host") from None
+        return str(min(found, key=lambda item: item[0] != socket.AF_INET)[4][0])
+
+
+async def srv_cluster(
+    domain: str,
+    name: str,
+    advertise_peer_urls: Sequence[str],
+    resolver: Resolver | None = None,
+    *,
+    proxy: bool = False,
+) -> str:
+    """The initial cluster `name=url,...` of a domain. Raises SrvFailed.
+
+    A proxy need not be among the members; any member has to.
+    """
+    resolver = resolver or SystemResolver()
+    own = set() if proxy else await _own_addresses(advertise_peer_urls, resolver)
+    parts: list[str] = []
+    failures: list[str] = []
+    others = 0
+    found_self = False
+    for service, scheme in _SERVICES:
+        query = f"_{service}._tcp.{domain}"
+        try:
+            targets = await resolver.services(query)
+        except LookupFailed as failure:
+            failures.append(str(failure))
+            _log.warning("error querying DNS SRV records for _%s %s", service, failure)
+            continue
+        for target in targets:
+            resolved = await _resolved(target, resolver)
+            if resolved is None:
+                continue
+            if resolved in own:
+                label, found_self = name, True
+            else:
+                others += str(others) == name  # which is taken
+                label, others = str(others), others + 1
+            url = f"{scheme}://{join_host_port(*target)}"
+            parts.append(f"{label}={url}")
+            _log.log(logs.NOTICE, "got bootstrap from DNS for %s at %s", service, url)
+    if len(failures) == len(_SERVICES):
+        text = "SRV discovery failed: too many errors querying DNS SRV records"
+        raise SrvFailed(failures[-1], [LogLine(logging.ERROR, "discovery", text)])
+    if not proxy and not found_self:
+        raise SrvFailed(f"cannot find local etcd member {quote(name)} in SRV records")
+    return ",".join(parts)
+
+
+async def _own_addresses(urls: Sequence[str], resolver: Resolver) -> set[tuple[str, int]]:
+    """The addresses and ports at which this member says it can be reached."""
+    found = set()
+    for url in urls:
+        _, host, port = address(url)
+        try:
+            found.add((await resolver.address(host), port))
+        except LookupFailed as failure:
+            text = f"couldn't resolve host {join_host_port(host, port)} during SRV discovery"
+            raise SrvFailed(str(failure), [LogLine(logging.ERROR, "discovery", text)]) from None
+    return found
+
+
+async def _resolved(target: SrvTarget, resolver: Resolver) -> tuple[str, int] | None:
+    """The address and port of a record; None if the host has none."""
+    try:
+        return await resolver.address(target.host), target.port
+    except LookupFailed:
+        _log.warning("couldn't resolve host %s during SRV discovery", join_host_port(*target))
+        return None

@@ -1,0 +1,163 @@
+"""The discovery service keeps its tokens in a backend: any v2 key space.
+
+The service asks questions about keys and passes the answers on; it does not care whether they come
+from a cluster elsewhere (`HttpBackend`) or from a member in this process (`embedded.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Final, NamedTuple, Protocol
+from urllib.parse import urlsplit, urlunsplit
+
+from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.pool import Pool
+from kvraft.lib.http.redirect import redirect_url
+from kvraft.lib.http.stream import Stream
+from kvraft.lib.net.addresses import host_header
+from kvraft.lib.net.tls import usual_context
+from kvraft.server.bootstrap import limits as start_limits
+from kvraft.server.discovery import limits
+from kvraft.server.discovery.routes import escape_path, form_value
+
+_HOP_BY_HOP: Final = frozenset(
+    "connection keep-alive proxy-authenticate proxy-authorization proxy-connection te trailer "
+    "transfer-encoding upgrade".split()
+)
+_REDIRECTS: Final = (301, 302, 307, 308)
+_NOT_PASSED_ON: Final = _HOP_BY_HOP | {"host", "content-length", "expect"}
+
+
+class BackendDown(Exception):
+    """The key space gives no answer; the text is for the log."""
+
+
+class Question(NamedTuple):
+    """A request of the v2 keys API. `key` is decoded, `query` is as sent."""
+
+    method: str
+    key: str
+    query: str = ""
+    body: bytes = b""
+    headers: tuple[tuple[str, str], ...] = ()
+
+
+class Answer(NamedTuple):
+    """The answer; `length` is that of the whole body, None if it is not known yet."""
+
+    status: int
+    headers: tuple[tuple[str, str], ...]
+    length: int | None
+    chunks: AsyncIterator[bytes]
+
+    async def read(self) -> bytes:
+        """The whole body. Raises BackendDown if it breaks off or is too long."""
+        parts = bytearray()
+        async for chunk in self.chunks:
+            parts += chunk
+            if len(parts) > start_limits.DISCOVERY_MAX_ANSWER_BYTES:
+                raise BackendDown("the answer is too long")
+        return bytes(parts)
+
+
+class Backend(Protocol):
+    """A key space of the v2 API."""
+
+    async def start(self) -> None:
+        """Become ready for questions."""
+
+    async def stop(self) -> None:
+        """Let go of everything."""
+
+    def ask(self, question: Question) -> AbstractAsyncContextManager[Answer]:
+        """Ask; leaving the context ends the answer, also one that is not complete.
+
+        Raises BackendDown. So may the chunks of the answer.
+        """
+
+
+class HttpBackend:
+    """The key space of any v2 server, at one address."""
+
+    def __init__(self, url: str) -> None:
+        """`url` is `http://host:port` or `https://host:port`."""
+        self._url = url.rstrip("/")
+        self._pool: Pool | None = None
+
+    async def start(self) -> None:
+        self._pool = Pool(usual_context, dial_timeout_ms=limits.BACKEND_CONNECT_S * 1000)
+
+    async def stop(self) -> None:
+        if self._pool is not None:
+            await self._pool.close()
+
+    @asynccontextmanager
+    async def ask(self, question: Question) -> AsyncIterator[Answer]:
+        stream = await self._send(question)
+        try:
+            length = stream.headers.get("Content-Length")
+            lines = (
+                x.decode("utf-8", "surrogateescape") for x in stream.headers.lines.splitlines()
+            )
+            headers = tuple((name, value) for name, _, value in (x.partition(": ") for x in lines))
+            yield Answer(stream.status, headers, int(length) if length else None, _chunks(stream))
+        finally:
+            # Closes the connection if the answer was not read to its end.
+            stream.close()
+
+    async def _send(self, question: Question) -> Stream:
+        """Ask, and follow redirects with method and body kept."""
+        assert self._pool is not None, "not started"
+        query = f"?{question.query}" if question.query else ""
+        url = f"{self._url}/v2/keys{escape_path(question.key)}{query}"
+        # The head of a wait need not come before its event: not all v2 servers send it early.
+        waits = form_value(question.query, "wait") is not None
+        limit_s = limits.SERVED_WAIT_S if waits else limits.BACKEND_ANSWER_S
+        try:
+            async with asyncio.timeout(limit_s):
+                for _ in range(limits.MAX_REDIRECTS):
+                    origin, message = _message(url, question)
+                    safe = question.method == "GET"
+                    stream = await self._pool.open(origin, message, limit_s, safe=safe)
+                    if stream.status not in _REDIRECTS:
+                        return stream
+                    stream.close()
+                    url = redirect_url(url, stream.headers.get("Location", ""))
+        except (Unreachable, Broken, TimeoutError, ValueError) as error:
+            raise BackendDown(str(error) or "timeout") from error
+        raise BackendDown(f"{self._url} redirects again and again")
+
+
+def _message(url: str, question: Question) -> tuple[str, bytes]:
+    """The server's URL, and the request."""
+    parts = urlsplit(url)
+    target = urlunsplit(("", "", parts.path, parts.query, ""))
+    lines = [f"{question.method} {target} HTTP/1.1", f"Host: {host_header(url)}"]
+    lines += [f"{name}: {value}" for name, value in end_to_end(question.headers)]
+    if question.body:
+        lines.append(f"Content-Length: {len(question.body)}")
+    head = "\r\n".join([*lines, "", ""])
+    message = head.encode("utf-8", "surrogateescape") + question.body
+    return f"{parts.scheme}://{parts.netloc}", message
+
+
+def end_to_end(headers: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
+    """The headers that a proxy passes on."""
+    items = list(headers)
+    named = {
+        word.strip().lower()
+        for name, value in items
+        if name.lower() == "connection"
+        for word in value.split(",")
+    }
+    return (item for item in items if item[0].lower() not in _NOT_PASSED_ON | named)
+
+
+async def _chunks(stream: Stream) -> AsyncIterator[bytes]:
+    try:
+        while data := await stream.read():
+            yield data
+    except Broken as error:
+        raise BackendDown(str(error)) from error

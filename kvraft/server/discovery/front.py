@@ -1,0 +1,110 @@
+"""The discovery service's port: who may ask, and a line for each request."""
+
+from __future__ import annotations
+
+import socket
+import time
+from typing import Final, TextIO
+from urllib.parse import urlsplit
+
+from aiohttp import web
+
+from kvraft.lib.go.quoting import one_line
+from kvraft.lib.http.front import Connection, Front
+from kvraft.lib.http.guards import Guards, Refusals
+from kvraft.lib.http.slots import connection_cap
+from kvraft.lib.program import logs
+from kvraft.server.api.target import mend_start
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap.addresses import Group
+from kvraft.server.discovery import limits
+from kvraft.server.discovery.service import SENT_BYTES, DiscoveryService
+
+REFUSALS: Final = Refusals(
+    host=b"The host name %b is not one of this service's; "
+    b"start it with --host http://NAME:PORT, or use its IP address\n",
+    origin=b"The discovery service takes no changes from web pages of other origins; use curl\n",
+)
+_log = logs.logger("discovery")
+_QUOTED: Final = {ord('"'): '\\"', ord("\\"): "\\\\"}
+
+
+class TolerantConnection(Connection):
+    """A connection on which a request may begin in all the ways that etcd takes."""
+
+    _first: bytes | None = b""  # the beginning of the first request, as far as it is here
+
+    def data_received(self, data: bytes) -> None:
+        """Bytes from the client.
+
+        Only the first request of a connection is translated. Where a later one begins is known to
+        the parser alone, and programs that keep connections write usual requests.
+        """
+        if self._first is not None:
+            data = (self._first + data).lstrip(b"\r\n")
+            # The request line stays: pages here are for any method.
+            usual = mend_start(data, limits.MAX_LINE_BYTES, lambda line: line)
+            self._first = data if usual is None else None
+            if usual is None:
+                return
+            data = usual
+        super().data_received(data)
+
+
+class DiscoveryFront(Front):
+    """Listens for the clients of a service.
+
+    `access_log` takes a line for each request; None means that nobody wants them.
+    """
+
+    connection = TolerantConnection
+
+    def __init__(
+        self,
+        service: DiscoveryService,
+        max_connections: int = limits.MAX_CONNECTIONS,
+        access_log: TextIO | None = None,
+    ) -> None:
+        self._service = service
+        self._access_log = access_log
+        names = {socket.gethostname(), urlsplit(service.host).hostname or ""}
+        self._pages = web.Server(
+            service.handle,
+            handler_cancellation=True,  # so that the wait of a client that left ends
+        )
+        guards = Guards(names, refusals=REFUSALS)
+        super().__init__(self._pages, guards, _log, min(max_connections, connection_cap()))
+
+    async def start(self, url: str) -> int:
+        """Listen there; the port, which may be one that was free. Raises OSError."""
+        (bound,) = await addresses.take(Group((url,)))
+        for sock in bound[url]:
+            await self.open(sock=sock)
+        port: int = bound[url][0].getsockname()[1]
+        return port
+
+    async def stop(self) -> None:
+        """Close the port and all connections; waits that are open end."""
+        self.close()
+        self._service.end_waits()
+        self._pages.pre_shutdown()
+        await self._pages.shutdown(limits.DRAIN_S)
+
+    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+        started_s = time.time()
+        response = await super().answer(request)
+        if self._access_log is not None:
+            self._access_log.write(access_line(request, response, started_s) + "\n")
+            self._access_log.flush()
+        return response
+
+
+def access_line(request: web.BaseRequest, response: web.StreamResponse, now_s: float) -> str:
+    """A request in the common log format."""
+    when = time.strftime("%d/%b/%Y:%H:%M:%S %z", time.localtime(now_s))
+    version = f"HTTP/{request.version.major}.{request.version.minor}"
+    line = one_line(f"{request.method} {request.raw_path} {version}".translate(_QUOTED))
+    size = request.get(SENT_BYTES, 0)
+    if isinstance(response, web.Response) and isinstance(response.body, bytes):
+        size = 0 if request.method == "HEAD" else len(response.body)
+    return f'{request.remote or "-"} - - [{when}] "{line}" {response.status} {size}'

@@ -1,0 +1,145 @@
+"""`kvraft-discovery`: the service's process, from its settings to its end.
+
+With `--embedded` a member of its own runs in the same process and keeps the tokens; the service is
+then complete, and one command. It ends as the server does: by the signal that stopped it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from functools import partial
+from typing import Final
+
+from kvraft.lib.go.urls import Address, join_host_port, url_of
+from kvraft.lib.program import daemon, descriptors, logs, process
+from kvraft.lib.program.daemon import Server, Shutdown
+from kvraft.lib.program.flags import Exit
+from kvraft.lib.program.refusal import refused
+from kvraft.server import lifecycle
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.settings import ServerSettings
+from kvraft.server.discovery import settings
+from kvraft.server.discovery.backend import Backend, HttpBackend
+from kvraft.server.discovery.embedded import MemberBackend
+from kvraft.server.discovery.front import DiscoveryFront
+from kvraft.server.discovery.rate import RateLimit
+from kvraft.server.discovery.service import DiscoveryService
+from kvraft.server.discovery.settings import DiscoverySettings
+from kvraft.server.lifecycle import MemberServer
+
+MEMBER_NAME: Final = "discovery"
+_ELSEWHERE: Final = "192.0.2.1"  # an address of the documentation: nothing is ever sent there
+
+_log = logs.logger("discovery")
+
+
+def main(argv: list[str] | None = None) -> None:
+    """Entry point of the command; ends the process."""
+    outcome = settings.parse(sys.argv[1:] if argv is None else argv, os.environ)
+    if isinstance(outcome, Exit):
+        outcome.exit()
+    if sys.flags.optimize:
+        sys.exit("kvraft-discovery: run without -O: the assertions guard the data")
+    logs.configure(formatter=process.log_formatter("text", os.environ))
+    process.prepare()
+    descriptors.raise_descriptor_limit()
+    process.run_to_end(daemon.run(partial(start, outcome)))
+
+
+class DiscoveryServer(Server):
+    """The service with what keeps its tokens."""
+
+    def __init__(self, given: DiscoverySettings, member: MemberServer | None) -> None:
+        self._given = given
+        self._member = member
+        self._backend: Backend = (
+            HttpBackend(given.etcd) if member is None else MemberBackend(member.member)
+        )
+        rate = None
+        if given.new_per_minute:
+            rate = RateLimit(given.new_per_minute, asyncio.get_running_loop().time)
+        self._service = DiscoveryService(
+            self._backend, given.host, token_ttl_s=given.token_ttl_s, new_rate=rate
+        )
+        self._front = DiscoveryFront(self._service, given.max_connections, sys.stdout)
+
+    async def start(self) -> None:
+        """Serve. Raises StartRefused if the address cannot be had."""
+        given = self._given
+        await self._backend.start()
+        listen_url = url_of(Address("http", given.listen_host, given.listen_port))
+        try:
+            port = await self._front.start(listen_url)
+        except OSError as error:
+            raise refused(str(error.strerror or error), "discovery") from error
+        prefix = self._service.host = given.host or own_url(given.listen_host, port)
+        store = given.etcd or f"embedded:{given.embedded_dir}"
+        _log.info('discovery server started with etcd "%s" and host "%s"', store, prefix)
+        _log.info("discovery serving on %s", join_host_port(given.listen_host, port))
+        if given.embedded_dir:
+            _log.info("for a new token: curl -w '\\n' '%s/new?size=3'", prefix)
+
+    def ready(self) -> bool:
+        """Clients are always answered, even while there is no store."""
+        return True
+
+    def status(self) -> str:
+        return f"serving discovery tokens at {self._service.host}"
+
+    async def stop(self) -> None:
+        await self._front.stop()
+        await self._backend.stop()
+        if self._member is not None:
+            await self._member.stop()
+
+
+async def start(given: DiscoverySettings, shutdown: Shutdown) -> Server:
+    """Start the service, and the member that it keeps its tokens in. Raises StartRefused."""
+    member = None
+    if given.embedded_dir:
+        member = await lifecycle.start_member(
+            member_config(given), shutdown.fatal, on_removed=lambda: shutdown.begin(0), alone=False
+        )
+    server = DiscoveryServer(given, member)
+    try:
+        await server.start()
+    except BaseException:
+        await server.stop()
+        raise
+    return server
+
+
+def member_config(given: DiscoverySettings) -> ServerSettings:
+    """The settings of the embedded member: alone, and without a port for peers."""
+    urls = (given.client_url,) if given.client_url else ()
+    flags = ["--name", MEMBER_NAME, "--data-dir", given.embedded_dir]
+    parsed = server_settings.parse(flags, {})
+    assert isinstance(parsed, ServerSettings), parsed
+    peer_urls = parsed.initial_advertise_peer_urls
+    return parsed._replace(
+        listen_peer_urls=(),
+        listen_client_urls=urls,
+        advertise_client_urls=urls or parsed.advertise_client_urls,
+        initial_cluster={MEMBER_NAME: peer_urls},
+    )
+
+
+def own_url(listen_host: str, port: int) -> str:
+    """The URL of this service, as far as this machine can tell."""
+    host = listen_host
+    if host in ("", "0.0.0.0", "::"):
+        host = _outward_address()
+    return f"http://{join_host_port(host, port)}"
+
+
+def _outward_address() -> str:
+    """The address that this machine shows to others; the loopback one if it is alone."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect((_ELSEWHERE, 9))  # of a datagram socket: only looks up the route
+        except OSError:
+            return "127.0.0.1"
+        return str(probe.getsockname()[0])

@@ -1,0 +1,119 @@
+"""Finds the page for a path of the discovery service, and reads forms and numbers.
+
+Pure: paths and texts in, decisions out. The table of routes is the reference's (discovery, 2.2),
+and paths are cleaned as by Go's router, since the usual services are written in Go.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Enum
+from typing import Final, NamedTuple
+from urllib.parse import quote as escape
+from urllib.parse import unquote_to_bytes
+
+from kvraft.lib.go.quoting import quote
+from kvraft.server.api.target import clean_path
+
+REGISTRY: Final = "/_etcd/registry"
+"""Below this key all tokens are kept; their directories are named as they are."""
+DEFAULT_SIZE: Final = "3"
+
+_TOKEN: Final = re.compile(r"/([a-f0-9]{32})(?:/|/([^/]+)|/_config/size)?")
+_CUT_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})").search
+_NUMBER: Final = re.compile(r"[+-]?[0-9]+").fullmatch
+_MAX_DIGITS: Final = 20
+
+
+class Page(Enum):
+    """The pages of the service."""
+
+    ROOT = "/"
+    NEW = "/new"
+    HEALTH = "/health"
+    ROBOTS = "/robots.txt"
+    METRICS = "/metrics"
+    TOKEN = "a token"
+    MEMBER = "a token's member"
+    CONFIG = "a token's settings"
+    SIZE = "a token's size"
+    MOVED = "a path that should be written otherwise"
+    MALFORMED = "a path that cannot be read"
+    UNKNOWN = "none of the others"
+
+
+class Route(NamedTuple):
+    """The page of a request; `key` is its key in the store, or the cleaned path."""
+
+    page: Page
+    token: str = ""
+    key: str = ""
+
+
+_FIXED: Final = {
+    page.value: page for page in (Page.ROOT, Page.NEW, Page.HEALTH, Page.ROBOTS, Page.METRICS)
+}
+# The other pages take any method.
+METHODS: Final = {
+    Page.TOKEN: ("GET", "PUT"),
+    Page.MEMBER: ("GET", "PUT", "DELETE"),
+    Page.CONFIG: ("GET", "PUT", "DELETE"),
+    Page.SIZE: ("GET",),
+}
+
+
+def route(raw_path: str) -> Route:
+    """Find the page for the path of a request line, as sent and without its query."""
+    if _CUT_ESCAPE(raw_path):
+        return Route(Page.MALFORMED)
+    path = unquote_to_bytes(raw_path.encode("utf-8", "surrogateescape"))
+    clean = clean_path(path)
+    if clean != path:
+        return Route(Page.MOVED, key=clean.decode("utf-8", "surrogateescape"))
+    text = path.decode("utf-8", "surrogateescape")
+    fixed = _FIXED.get(text)
+    if fixed is not None:
+        return Route(fixed)
+    found = _TOKEN.fullmatch(text)
+    if found is None:
+        return Route(Page.UNKNOWN)
+    token, segment = found[1], found[2]
+    key = f"{REGISTRY}{text.rstrip('/')}"
+    if segment is not None:
+        return Route(Page.CONFIG if segment == "_config" else Page.MEMBER, token, key)
+    return Route(Page.SIZE if text.endswith("/size") else Page.TOKEN, token, key)
+
+
+def escape_path(path: str) -> str:
+    """A path as it is sent."""
+    return escape(path.encode("utf-8", "surrogateescape"), safe="/$&+,:;=@~")
+
+
+def form_value(form: str, name: str) -> str | None:
+    """The first value of a field in a query or a form; what cannot be read is passed over."""
+    for pair in form.split("&"):
+        if ";" in pair or _CUT_ESCAPE(pair):
+            continue
+        field, _, value = pair.partition("=")
+        if _decode(field) == name:
+            return _decode(value)
+    return None
+
+
+def _decode(text: str) -> str:
+    raw = text.replace("+", " ").encode("utf-8", "surrogateescape")
+    return unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
+
+
+def read_size(text: str | None) -> int:
+    """The size of a new cluster. Raises ValueError with the text for the client."""
+    text = text or DEFAULT_SIZE
+    if not _NUMBER(text):
+        raise ValueError(f"strconv.Atoi: parsing {quote(text)}: invalid syntax")
+    digits = text.lstrip("+-").lstrip("0") or "0"
+    number = int(digits[: _MAX_DIGITS + 1]) * (-1 if text.startswith("-") else 1)
+    if not -(1 << 63) <= number < 1 << 63:
+        raise ValueError(f"strconv.Atoi: parsing {quote(text)}: value out of range")
+    if number < 1:
+        raise ValueError(f"a cluster has at least one member: size is {number}")
+    return number

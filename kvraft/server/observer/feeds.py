@@ -1,0 +1,316 @@
+"""Feeds committed entries to observers. Their source is a member, or an observer in its turn.
+
+Each observer gets what its source has applied: a snapshot if the log does not reach back far
+enough, then entries. They leave as the frames of a leader, so that an observer takes them with the
+code of any replica. A slow reader is passed over until it has caught up. Its next entries stay in
+the log, or else it gets another snapshot.
+
+An observer is fed only after the source has verified its history (`history.py`). Heartbeats report
+when the source last had all committed entries: a member finds out by a linearizable read, an
+observer from its own source. A stale source sends no heartbeats, and disconnects its observers.
+
+It knows no connections: links carry the bytes, and say when they can take more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from kvraft.core.raft.entry import MAX_ID, SnapshotMeta
+from kvraft.core.raft.limits import MAX_APPEND_BYTES
+from kvraft.core.raft.log import UNKNOWN_TERM
+from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.server.observer.history import UNKNOWN, log_checksum
+from kvraft.server.observer.limits import AHEAD_MARGIN_S, SOURCE_SILENCE_S
+from kvraft.server.observer.notices import FRAME_NUMBERS, Notice, NoticeKind
+from kvraft.server.observer.tree import Branch, Tree, joined
+from kvraft.server.transport.codec import FrameEncoder, head_of
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.outcomes import Unavailable
+    from kvraft.core.replica.replica import Replica
+
+# All observers get the same bytes, as if from one leader to one member.
+_OBSERVER = 1
+_SOURCE = 2
+_STALE_NS = SOURCE_SILENCE_S * 10**9
+_AHEAD_MARGIN_NS = AHEAD_MARGIN_S * 10**9
+
+
+class Position(NamedTuple):
+    """An entry of the log: the last one that an observer has applied."""
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
+    term: int
+
+
+class Link(Protocol):
+    """Carries bytes to one observer, in order, until it ends."""
+
+    def write(self, data: bytes) -> None:
+        """Send it something."""
+
+    def abort(self) -> None:
+        """End the link now."""
+
+
+class Feed:
+    """One observer, and how far it has been fed."""
+
+    link: Link
+
+    def __init__(self, position: Position, urls: Sequence[str] = (), admitted_ns: int = 0) -> None:
+        """`urls`: where it can be followed itself."""
+        self.position = position
+        self.urls = urls
+        self.paused = False  # it reads slowly
+        self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
+        self.due = False  # the next piece of the snapshot is about to be sent
+        self.branch = Branch()
+        self.admitted_ns = admitted_ns
+        self.unverified: int | None = None  # its log checksum, until that has been compared
+        self.clock_offset_ns: int | None = None  # from the source's clock; None: release 0.3.0
+
+    def is_open(self) -> bool:
+        """Whether entries and heartbeats may be sent now."""
+        return not self.paused and self.snapshot is None and self.unverified is None
+
+
+class Feeds:
+    """All observers that follow one replica."""
+
+    def __init__(
+        self, replica: Replica, max_feeds: int, soon: Callable[[Callable[[], None]], object]
+    ) -> None:
+        """`max_feeds`: so many may follow at one time. `soon`: runs a call in the next turn."""
+        self.distance = 0  # from the members: that of an observer is one more than its source's
+        self.proven = True  # False: the source may be stale, so an observer may be ahead of it
+        self._replica = replica
+        self._max_feeds = max_feeds
+        self._led_term = 0  # the latest one whose leader was known during a call
+        self._soon = soon
+        self._encoder = FrameEncoder(FRAME_NUMBERS)
+        self._now_ns = replica.clock.monotonic_ns
+        self._polling = False
+        self._feeds: dict[Feed, None] = {}  # in the order in which they came
+
+    def __len__(self) -> int:
+        return len(self._feeds)
+
+    def admit(
+        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
+    ) -> Feed | list[str]:
+        """The feed for an observer with the log up to this entry, or the URLs of other sources.
+
+        `verify`: its log checksum and its clock.
+        """
+        if len(self._feeds) >= self._max_feeds:
+            return [url for feed in self._feeds for url in feed.urls]
+        feed = Feed(Position(index, term), urls, self._now_ns())
+        if verify is not None:
+            checksum, clock_ns = verify
+            # An empty observer waits for a current source, too, unless it sends no checksum.
+            feed.unverified = checksum if index or checksum != UNKNOWN else None
+            feed.clock_offset_ns = clock_ns - feed.admitted_ns
+        return feed
+
+    def begin(self, feed: Feed, link: Link) -> None:
+        """Feed one more observer, over this link."""
+        feed.link = link
+        self._feeds[feed] = None
+        if feed.clock_offset_ns is None:
+            self.tick()
+        else:
+            link.write(self._notice(NoticeKind.CURRENT, 0))
+        self.advance()
+
+    def end(self, feed: Feed) -> None:
+        self._feeds.pop(feed, None)
+        if feed.snapshot is not None:
+            feed.snapshot.close()
+            feed.snapshot = None
+
+    def pause(self, feed: Feed) -> None:
+        """Its link takes no more for now."""
+        feed.paused = True
+
+    def resume(self, feed: Feed) -> None:
+        """Its link takes more again."""
+        feed.paused = False
+        if feed.snapshot is None:
+            self.advance()
+        else:
+            self._send_piece_soon(feed)
+
+    def hear(self, feed: Feed, data: bytes, now_s: float) -> None:
+        """Take an observer's report; see `Branch.take`."""
+        clock_ns = feed.branch.take(data, self._replica.applied_index, now_s)
+        if clock_ns is not None:
+            feed.clock_offset_ns = clock_ns - self._now_ns()
+
+    def tree(self, now_s: float) -> Tree:
+        """All observers that follow, directly or through others."""
+        applied = self._replica.applied_index
+        return joined(feed.branch.tree(applied, now_s) for feed in self._feeds)
+
+    def close(self) -> None:
+        """Let all observers look for another source."""
+        for feed in list(self._feeds):
+            feed.link.abort()
+
+    def poll(self) -> None:
+        """On a member, at each tick: compare the applied index with the leader's commit index."""
+        if self._feeds and not self._polling:
+            self._polling = True
+            self._replica.read_barrier(partial(self._polled, self._now_ns()))
+
+    def _polled(self, began_ns: int, problem: Unavailable | None) -> None:
+        self._polling = False
+        if problem is None:
+            self._replica.current_ns = began_ns
+            self._soon(self.tick)
+
+    def tick(self) -> None:
+        """The source is confirmed as current: verify new observers, and send heartbeats."""
+        replica = self._replica
+        if not replica.core.leader or self._now_ns() - replica.current_ns > _STALE_NS:
+            return
+        # A source that was last current before an observer connected may have an obsolete history.
+        confirmed = [feed for feed in self._feeds if replica.current_ns >= feed.admitted_ns]
+        for feed in confirmed:
+            if feed.unverified is not None:
+                self._verify(feed)
+        self.advance()
+        context = replica.log_time.known_ns()
+        beat = Heartbeat(_OBSERVER, _SOURCE, self._term(), 0, self.distance, context)
+        data = self._encoder.encode([beat])
+        for feed in self._feeds:
+            if not feed.is_open():
+                continue
+            if feed.clock_offset_ns is None:
+                feed.link.write(data)
+                if self._is_foreign(feed.position):
+                    self._begin_snapshot(feed)
+            elif replica.current_ns >= feed.admitted_ns:
+                current_ns = min(max(0, replica.current_ns + feed.clock_offset_ns), MAX_ID)
+                feed.link.write(self._notice(NoticeKind.CURRENT, current_ns) + data)
+
+    def advance(self) -> None:
+        """Send what has been applied since; called after each step of the replica."""
+        self._disconnect_if_stale()
+        applied = self._replica.applied_index
+        encoded: dict[Position, tuple[Position, bytes]] = {}  # most share one
+        for feed in self._feeds:
+            while feed.position.index < applied and feed.is_open():
+                if feed.position not in encoded:
+                    made = self._next(feed.position)
+                    if made is None:
+                        self._begin_snapshot(feed)
+                        break
+                    encoded[feed.position] = made
+                feed.position, data = encoded[feed.position]
+                feed.link.write(data)
+
+    def _disconnect_if_stale(self) -> None:
+        """Make observers find another source, even if this one still has old entries to send."""
+        limit_ns = self._now_ns() - _STALE_NS
+        if self._replica.current_ns >= limit_ns:
+            return
+        for feed in list(self._feeds):
+            if feed.admitted_ns < limit_ns and feed.snapshot is None:
+                self.end(feed)
+                feed.link.abort()
+
+    def _verify(self, feed: Feed) -> None:
+        """Compare the observer's history with that of this source, which is current."""
+        replica = self._replica
+        index, term = feed.position
+        if index > replica.applied_index:
+            if self.proven and replica.current_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
+                feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
+            return
+        checksums = {feed.unverified, log_checksum(replica, index)}
+        other_term = replica.core.log.term_at(index) not in (term, UNKNOWN_TERM)
+        if other_term or len(checksums - {UNKNOWN}) > 1:
+            feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
+            return
+        feed.unverified = None
+        if UNKNOWN in checksums:
+            self._begin_snapshot(feed)  # what cannot be verified is replaced as a whole
+
+    def _notice(self, kind: NoticeKind, value: int) -> bytes:
+        return self._encoder.encode([Notice(kind, value)])
+
+    def _term(self) -> int:
+        """The latest term that had a leader, as far as the source knows.
+
+        Observers leave sources that are behind this term. That of a candidate which is never
+        elected would have them leave all other members.
+        """
+        core = self._replica.core
+        if core.leader:
+            self._led_term = core.term
+        return max(self._led_term, self._replica.applied_term)
+
+    def _is_foreign(self, position: Position) -> bool:
+        """Whether this cluster has never had that entry, as terms never fall along a log.
+
+        This is the only check for observers of release 0.3.0, which send no checksum.
+        """
+        replica = self._replica
+        return position.index > replica.applied_index and position.term < replica.applied_term
+
+    def _next(self, position: Position) -> tuple[Position, bytes] | None:
+        """The entries after a position, as many as one frame takes; None if the log lacks them."""
+        core, applied = self._replica.core, self._replica.applied_index
+        index, term = position
+        if core.log.term_at(index) != term or term == UNKNOWN_TERM:
+            return None
+        last = core.log.fit(index + 1, applied, MAX_APPEND_BYTES)
+        entries = core.log.slice(index + 1, last)
+        append = Append(_OBSERVER, _SOURCE, self._term(), index, term, last, entries, 0)
+        return Position(last, entries[-1].term), self._encoder.encode([append])
+
+    # --- snapshots ----------------------------------------------------------------------
+
+    def _begin_snapshot(self, feed: Feed) -> None:
+        """Send everything as it is now, piece by piece; the changes since then follow."""
+        replica, core = self._replica, self._replica.core
+        meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
+        feed.position = Position(meta.index, meta.term)
+        if feed.clock_offset_ns is not None:
+            feed.link.write(self._notice(NoticeKind.CHECKSUM, log_checksum(replica, meta.index)))
+        feed.snapshot = self._pieces(InstallSnapshot(_OBSERVER, _SOURCE, self._term(), meta))
+        feed.link.write(next(feed.snapshot))  # at once, so that the keys are frozen as they are
+        self._send_piece_soon(feed)
+
+    def _pieces(self, message: InstallSnapshot) -> Generator[bytes]:
+        view = self._replica.store.snapshot()
+        try:
+            yield self._encoder.encode([message])
+            for chunk in view.chunks(SNAPSHOT_CHUNK_NODES):
+                yield head_of(chunk) + chunk
+            yield head_of(b"")
+        finally:
+            view.close()
+
+    def _send_piece_soon(self, feed: Feed) -> None:
+        """One piece a turn, as each keeps the loop for a moment."""
+        if not feed.due:
+            feed.due = True
+            self._soon(partial(self._send_piece, feed))
+
+    def _send_piece(self, feed: Feed) -> None:
+        feed.due = False
+        if feed.snapshot is None or feed.paused:
+            return
+        piece = next(feed.snapshot, None)
+        if piece is None:
+            feed.snapshot = None
+            self.advance()
+        else:
+            feed.link.write(piece)
+            self._send_piece_soon(feed)

@@ -1,0 +1,150 @@
+"""A running observer: a proxy that answers reads from a copy of the keys.
+
+It finds the members as a proxy does, and has one of them, or another observer, send it the log.
+Nothing here is on a disk but the addresses of the members, as with any proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import secrets
+import socket
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvraft.core.raft.message import from_wire
+from kvraft.lib.clock import SystemClock
+from kvraft.lib.program import logs
+from kvraft.server.api.listener import listen
+from kvraft.server.api.port import ClientPort
+from kvraft.server.bootstrap import addresses, bootstrap
+from kvraft.server.observer.housekeeping import reclaim_regularly
+from kvraft.server.observer.peers import ObserverPeers
+from kvraft.server.observer.replica import ObservedState
+from kvraft.server.observer.search import SourceSearch
+from kvraft.server.observer.service import ObserverMetrics, ObserverService
+from kvraft.server.observer.source import SourceFollower
+from kvraft.server.observer.tree import own_entry, report_of
+from kvraft.server.observer.upstream import ObserverUpstream
+from kvraft.server.proxy.limits import MAX_BODY_BYTES
+from kvraft.server.proxy.main import MemberUrls, ProxyServer, guards_of, urls_of
+from kvraft.server.transport.listener import PeerConnection, peer_protocol_factory
+
+if TYPE_CHECKING:
+    from kvraft.lib.http.pool import Pool
+    from kvraft.server.api.port import Port
+    from kvraft.server.proxy.checks import Checks
+    from kvraft.server.proxy.forwarder import ProxyParts
+
+_log = logs.logger("observer")
+
+
+class ObserverServer(ProxyServer):
+    """See the module's description."""
+
+    state: ObservedState
+    following: SourceFollower
+    _following_task: asyncio.Task[None] | None = None
+    _peers: ObserverPeers
+    _reclaiming: asyncio.Task[None] | None = None
+
+    async def _serve(self, upstream: Pool, checks: Checks) -> None:
+        """Serve clients, and observers at the peer port if there is one."""
+        await super()._serve(upstream, checks)
+        self._reclaiming = asyncio.create_task(
+            reclaim_regularly(self.state.replica, self._on_fatal)
+        )
+        if not self.listen_peer_urls:
+            return
+        self._connections: set[PeerConnection] = set()
+        factory = peer_protocol_factory(self._peers, from_wire, self._connections)
+        (self._bound_peers,) = await addresses.take(addresses.Group(self.listen_peer_urls))
+        for url, sockets in self._bound_peers.items():
+            context = self.certificates.peer.listener(url)
+            loop = asyncio.get_running_loop()
+            self._listeners.append(await listen(loop, factory, sockets, context))
+            _log.info("listening for observers on %s", url)
+
+    def _port_for(self, parts: ProxyParts) -> Port:
+        replica_settings = bootstrap.replica_settings(self._settings)
+        own_id = secrets.randbits(63) + 1
+        self.state = state = ObservedState(replica_settings, own_id, random.Random(), SystemClock())
+        state.serves_unconfirmed = not self._settings.max_behind_s
+        search = SourceSearch(self._sources)
+        if self.listen_peer_urls:
+            given = "initial-advertise-peer-urls" in self._settings.given
+            advertised = self._settings.initial_advertise_peer_urls
+            search.own_urls = advertised if given else self.listen_peer_urls
+        context = self.certificates.peer.client_context
+        self.following = following = SourceFollower(
+            state, search, context, partial(self._report, state)
+        )
+        self._peers = ObserverPeers(state, following, self._settings.max_observers)
+        self._follow()
+        metrics = ObserverMetrics(state, following)
+        service = ObserverService(state, following, metrics)
+        upstream = ObserverUpstream(
+            state, following, parts._replace(metrics=metrics), self._settings.max_behind_s
+        )
+        loop = asyncio.get_running_loop()
+        port = ClientPort(service, loop, guards_of(self._settings), upstream)
+        port.max_body_bytes = MAX_BODY_BYTES
+        state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
+        return port
+
+    def _follow(self) -> None:
+        self._following_task = asyncio.create_task(self.following.run())
+        self._following_task.add_done_callback(self._ended)
+
+    async def _stop_following(self) -> None:
+        """Disconnect from the source, if there is one."""
+        if self._following_task is not None:
+            self._following_task.cancel()
+            await asyncio.wait([self._following_task])
+
+    def _sources(self) -> list[str]:
+        """The peer ports of the members in any order, so that observers spread."""
+        urls = list({*self._peer_urls, *self._members_in_log().peer_urls})
+        return random.sample(urls, len(urls))
+
+    def _members_in_log(self) -> MemberUrls:
+        """The members in the applied log; none before that log has been current."""
+        return urls_of(self.state.replica.members.values() if self.state.confirmed else ())
+
+    def _known_members(self) -> MemberUrls | None:
+        """See `ProxyServer._known_members`: those in the log, while it is current."""
+        if self._following_task is None or not self.state.is_healthy():
+            return None
+        return self._members_in_log()
+
+    def _report(self, state: ObservedState) -> bytes:
+        """The report of this observer to its source, about itself and those that follow it."""
+        settings, port = self._settings, self._port
+        advertised = "advertise-client-urls" in settings.given
+        own = own_entry(
+            settings.name if "name" in settings.given else socket.gethostname(),
+            settings.advertise_client_urls if advertised else settings.listen_client_urls,
+            watchers=state.replica.store.hub.count,
+            clients=0 if port is None else len(port.connections),
+        )
+        below = self._peers.feeds.tree(asyncio.get_running_loop().time())
+        return report_of(state.replica.applied_index, own, below)
+
+    def ready(self) -> bool:
+        """See `ProxyServer.ready`: once it has a copy, without which it answers no reads."""
+        return self.state.accepting()
+
+    def status(self) -> str:
+        source = self.following.search.url
+        if not source:
+            return "looking for a member to follow"
+        return f"{'answering reads' if self.ready() else 'catching up'}, following {source}"
+
+    async def stop(self) -> None:
+        await self._stop_following()
+        if self._following_task is not None:
+            self._peers.feeds.close()
+        if self._reclaiming is not None:
+            self._reclaiming.cancel()
+        await super().stop()

@@ -1,0 +1,66 @@
+"""What a source and an observer exchange besides Raft frames, unless one is of release 0.3.0.
+
+Staleness is measured without synchronized clocks. The observer sends readings of its monotonic
+clock: in its request, and then regularly. A reading is late when it arrives, so the source's
+estimate of that clock is never ahead, and the observer never appears more current than it is.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from struct import Struct
+from typing import Any, Final, NamedTuple
+
+from kvraft.core.raft.entry import MAX_ID
+from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
+from kvraft.server.transport.codec import Frame, head_of
+
+_NOTICE: Final = 128  # the frames between members have lower numbers
+_CLOCK: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
+
+
+class NoticeKind(IntEnum):
+    """The meaning of a notice's value."""
+
+    CURRENT = 0
+    """The frames so far contain all that was committed at this time of the observer's clock.
+
+    A source starts with the time 0, which shows the observer that it sends notices.
+    """
+    CHECKSUM = 1
+    """The log checksum of the snapshot that follows."""
+    REPLACED = 2
+    """The cluster, which is at this index, does not have the observer's history."""
+
+
+class Notice(NamedTuple):
+    """A frame from a source, sent only to observers that request verification."""
+
+    kind: int
+    value: int
+
+
+FRAME_NUMBERS: Final[dict[type[Frame], int]] = {
+    **{kind: number for number, kind in enumerate(MESSAGE_KINDS)},
+    Notice: _NOTICE,
+}
+
+
+def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
+    """A checked notice or Raft frame. Raises MalformedMessage."""
+    if number != _NOTICE:
+        return from_wire(number, fields)
+    if len(fields) != 2 or not all(type(field) is int and 0 <= field <= MAX_ID for field in fields):
+        raise MalformedMessage("a notice does not consist of two numbers")
+    return Notice(*fields)
+
+
+def encode_clock(now_ns: int) -> bytes:
+    """A reading of the observer's clock, as it is sent to the source."""
+    body = _CLOCK.pack(now_ns)
+    return head_of(body) + body
+
+
+def decode_clock(body: bytes) -> int | None:
+    """The clock reading in a piece from an observer; None for any other piece."""
+    return _CLOCK.unpack(body)[0] if len(body) == _CLOCK.size and not body[0] else None

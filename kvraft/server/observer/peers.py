@@ -1,0 +1,70 @@
+"""The peer port of an observer, by which others follow it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from kvraft.core.replica import membership
+from kvraft.lib.program import logs
+from kvraft.server.api.response import go_json
+from kvraft.server.observer.connection import admit
+from kvraft.server.observer.feeds import Feeds
+from kvraft.server.transport.listener import Document
+
+if TYPE_CHECKING:
+    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.source import SourceFollower
+    from kvraft.server.transport.handshake import Hello
+
+_log = logs.logger("observer")
+
+
+class ObserverPeers:
+    """Implements `transport.listener.PeerPort` for other observers."""
+
+    def __init__(self, state: ObservedState, following: SourceFollower, max_observers: int) -> None:
+        self._state = state
+        self._following = following
+        self.member_id = state.replica.core.member_id
+        soon = asyncio.get_running_loop().call_soon
+        self.feeds = state.feeds = Feeds(state.replica, max_observers, soon)
+
+    @property
+    def cluster_id(self) -> int:
+        return self._following.cluster_id
+
+    def feed(
+        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
+    ) -> asyncio.Protocol | Sequence[str]:
+        if not self._following.search.url:
+            return ()  # the caller would take old data for news
+        return admit(self.feeds, index, term, urls, verify)
+
+    def document(self, path: str) -> Document | None:
+        """See `PeerPort.document`: the members."""
+        if path != "/members":
+            return None
+        documents = membership.member_documents(self._state.replica.members.values())
+        return Document("application/json", go_json(documents) + b"\n", names_cluster=True)
+
+    def warn(self, text: str) -> None:
+        _log.warning("%s", text)
+
+    def receive_frames(self, frames: list[Any]) -> None:
+        raise NotImplementedError
+
+    def count_received(self, member_id: int, size: int) -> None:
+        """See `PeerPort.count_received`."""
+
+    async def receive_snapshot(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        raise NotImplementedError
+
+    def called_by(self, hello: Hello) -> None:
+        """See `PeerPort.called_by`."""
+
+    def is_removed(self, member_id: int) -> bool:
+        return False

@@ -1,0 +1,205 @@
+"""The state of an observer: a replica that does not vote and that no member knows.
+
+It takes the frames of a source with the code of any replica. It has no disk, and no member relies
+on it, so entries count as durable at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.entry import HardState, SnapshotMeta
+from kvraft.core.raft.message import Append, Heartbeat, MalformedMessage
+from kvraft.core.raft.settings import RaftSettings
+from kvraft.core.replica.limits import KEPT_LOG_BYTES
+from kvraft.core.replica.replica import Replica
+from kvraft.core.store.store import Store
+from kvraft.errors import StorageError
+from kvraft.server.observer.history import UNKNOWN, log_checksum
+from kvraft.server.observer.limits import KEPT_ENTRIES, MAX_DISTANCE, SOURCE_SILENCE_S
+
+if TYPE_CHECKING:
+    import random
+
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.raft.message import InstallSnapshot
+    from kvraft.core.replica.replica import ReplicaSettings
+    from kvraft.lib.clock import Clock
+    from kvraft.server.observer.feeds import Feeds
+
+
+class UselessSource(ValueError):
+    """A source knows nothing that is new here, and has no way to it."""
+
+
+class ClusterReplaced(StorageError):
+    """This observer shows keys that the present cluster has never had.
+
+    It ends, and its service starts it anew. Programs that watch here then learn that they have to
+    read everything again.
+    """
+
+    @classmethod
+    def at(cls, cluster_index: int, own_index: int) -> ClusterReplaced:
+        return cls(
+            f"cannot follow the cluster: its history was replaced. Its log is at index "
+            f"{cluster_index}, and does not contain this observer's log up to index {own_index}; "
+            "restart the observer to load the new keys"
+        )
+
+
+class IgnoringMachine:
+    """In place of a program's own state machine, of which an observer shows nothing."""
+
+    def apply(self, command: bytes, index: int) -> None:
+        """See `Machine`."""
+
+    def snapshot(self) -> Iterable[bytes]:
+        return ()
+
+    def restore(self, parts: Iterable[bytes]) -> None:
+        """See `Machine`."""
+
+
+class ObservedState:
+    """See the module's description."""
+
+    def __init__(
+        self, settings: ReplicaSettings, member_id: int, rng: random.Random, clock: Clock
+    ) -> None:
+        """`member_id`: one that no member has."""
+        core = RaftCore(
+            RaftSettings(member_id, settings.election_ticks),
+            rng,
+            hard_state=HardState(0, 0, 0),
+            snapshot=None,
+            entries=[],
+            applied=0,
+        )
+        nameless = settings._replace(name="")  # so it publishes nothing
+        self.replica = Replica(nameless, core, Store(), clock, 1, IgnoringMachine())
+        self._waiting: dict[Callable[[], None], tuple[int, int]] = {}
+        self.feeds: Feeds | None = None  # of observers that follow this one
+        self.confirmed = False  # it has been current at least once
+        self.serves_unconfirmed = True  # False if the staleness of reads is limited
+
+    def behind_s(self) -> float:
+        """The time since this copy last had all committed entries; until then, since the start."""
+        return (self.replica.clock.monotonic_ns() - self.replica.current_ns) / 1e9
+
+    def accepting(self) -> bool:
+        """Whether clients may read. If no source is current at the start, a stale copy will do."""
+        return self.replica.applied_index > 0 and (
+            self.confirmed or (self.serves_unconfirmed and self.behind_s() >= SOURCE_SILENCE_S)
+        )
+
+    def is_healthy(self) -> bool:
+        return self.accepting() and self.behind_s() < SOURCE_SILENCE_S
+
+    def confirm(self, current_ns: int, *, proven: bool = True) -> None:
+        """This copy has all that was committed at this time of its clock.
+
+        `proven`: False if that is only assumed, because the source is of release 0.3.0.
+        """
+        if current_ns > self.replica.current_ns:
+            self.replica.current_ns = current_ns
+            self.confirmed = True
+            if self.feeds is not None:
+                self.feeds.proven = proven
+
+    def verification(self, *, last_resort: bool = False) -> tuple[int, int]:
+        """The log checksum and the clock, for the request to a source.
+
+        `last_resort`: no source was current so far, so an empty observer accepts a stale copy. It
+        must not do so earlier, since that copy may be left over from a replaced history.
+        """
+        replica = self.replica
+        checksum = log_checksum(replica, replica.applied_index)
+        if last_resort and not replica.applied_index:
+            checksum = UNKNOWN
+        return checksum, replica.clock.monotonic_ns()
+
+    def receive(self, frame: Any) -> None:
+        """Take a frame of a source. Raises UselessSource or MalformedMessage."""
+        if type(frame) is Append and frame.prev_index > self.replica.applied_index:
+            raise MalformedMessage(
+                f"what follows index {frame.prev_index} of the log came after index "
+                f"{self.replica.applied_index}"
+            )
+        self.replica.receive(frame)
+        self._work()
+        if type(frame) is Heartbeat and self.feeds is not None:
+            # In a circle each heartbeat comes back, from farther away each time.
+            if frame.read_round >= MAX_DISTANCE:
+                raise UselessSource("it has no way to the members, or one that is too long")
+            self.feeds.distance = frame.read_round + 1
+            self.feeds.tick()
+
+    def expect(self, message: InstallSnapshot) -> None:
+        """A snapshot is on its way. Raises ClusterReplaced."""
+        meta, replica = message.meta, self.replica
+        if meta.index < replica.applied_index and meta.term > replica.applied_term:
+            raise ClusterReplaced(
+                f"the cluster was set back to index {meta.index} of its log, and this observer is "
+                f"at {replica.applied_index}: start it again"
+            )
+
+    def install(self, message: InstallSnapshot, store: Store) -> None:
+        """Go on from a snapshot. Raises ClusterReplaced."""
+        meta, replica = message.meta, self.replica
+        went_back = store.index < replica.store.index or meta.term < replica.applied_term
+        if meta.index >= replica.applied_index and (went_back or store.contradicts(replica.store)):
+            raise ClusterReplaced.at(meta.index, replica.applied_index)
+        if meta.index == replica.applied_index:
+            replica.reload(meta, store)
+            if self.feeds is not None:
+                self.feeds.close()  # they were verified against the previous state
+        else:
+            replica.receive_snapshot(message, store)
+        self._work()
+
+    def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:
+        """Call as soon as this shows the entry of the log at `index`, and the keys as they were at
+        `key_index`."""
+        if self._shows(index, key_index):
+            call()
+        else:
+            self._waiting[call] = index, key_index
+
+    def _shows(self, index: int, key_index: int) -> bool:
+        return index <= self.replica.applied_index and key_index <= self.replica.store.index
+
+    def forget(self, call: Callable[[], None]) -> None:
+        """Drop a call of `once_applied`."""
+        self._waiting.pop(call, None)
+
+    def apply(self, committed: list[Entry]) -> None:
+        """Apply entries of a source."""
+        self.replica.apply(committed)
+
+    def _work(self) -> None:
+        replica = self.replica
+        while (work := replica.take_work()) is not None:
+            if work.persist is not None:
+                replica.persisted(work.persist)
+            if work.committed:
+                self.apply(work.committed)
+        if self.feeds is not None:
+            self.feeds.advance()
+        self._drop_old_entries()
+        for call in [call for call, wanted in self._waiting.items() if self._shows(*wanted)]:
+            del self._waiting[call]
+            call()
+
+    def _drop_old_entries(self) -> None:
+        """Keep no more of the log than observers need that follow this one."""
+        replica = self.replica
+        if (
+            replica.applied_index > replica.snapshot_index + 2 * KEPT_ENTRIES
+            or replica.bytes_since_snapshot() > KEPT_LOG_BYTES
+        ):
+            core = replica.core
+            last = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
+            replica.snapshot_done(last)

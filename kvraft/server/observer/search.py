@@ -1,0 +1,74 @@
+"""The search for a source: an observer tries all that it knows, round after round."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from kvraft.server.observer.limits import MAX_NAMED, MAX_RETRY_S, RETRY_S
+
+
+class SourceSearch:
+    """One round after the other; each tries every source once.
+
+    A source that is full names others, which are tried in the same round. One that is followed ends
+    no round: when it is lost, the next one is tried at once.
+    """
+
+    def __init__(self, sources: Callable[[], Sequence[str]]) -> None:
+        """`sources`: the peer URLs that may be followed now, the best ones first."""
+        self.url = ""  # of the source that is followed
+        self.own_urls: tuple[str, ...] = ()  # where this observer can be followed
+        self.followed = False  # some source, in this round
+        self.rounds = 0  # that have begun
+        self._sources = sources
+        self._untried: deque[str] = deque()
+        self._tried: set[str] = set()
+        self._pause_s = RETRY_S
+        self._last_url = ""  # of the source that was followed last: it may be stale
+        self._same_cluster: dict[str, bool | None] = {}  # by member; None: no response this round
+
+    def begin(self) -> None:
+        self.rounds += 1
+        self.followed = False
+        self._untried = deque(sorted(self._sources(), key=lambda url: url == self._last_url))
+        self._same_cluster = dict.fromkeys(self._untried)
+        self._tried = set(self.own_urls)
+
+    def next(self) -> str | None:
+        """The source to try now; None at the end of a round."""
+        while self._untried:
+            url = self._untried.popleft()
+            if url not in self._tried:
+                self._tried.add(url)
+                return url
+        return None
+
+    def identified(self, url: str, *, same_cluster: bool) -> None:
+        """This source has reported its cluster id."""
+        if url in self._same_cluster:
+            self._same_cluster[url] = same_cluster
+
+    def found_other_cluster(self) -> bool:
+        """Whether this round found another cluster, and too few of the own members for a quorum.
+
+        Members that are down, or left over from the old cluster, must not hide a replacement. A
+        single address that another cluster has reused is not a replacement.
+        """
+        found = list(self._same_cluster.values())
+        return False in found and 2 * found.count(True) <= len(found)
+
+    def accepted(self, url: str) -> None:
+        """This source feeds the observer."""
+        self.url = self._last_url = url
+        self.followed = True
+
+    def lost(self, named: Sequence[str] = ()) -> None:
+        """The source cannot be followed, or not any more. `named`: other sources that it names."""
+        self.url = ""
+        self._untried.extend(named[:MAX_NAMED])
+
+    def pause_s(self) -> float:
+        """The time to wait before another round."""
+        self._pause_s = RETRY_S if self.followed else min(2 * self._pause_s, MAX_RETRY_S)
+        return self._pause_s

@@ -1,0 +1,157 @@
+"""Answers the clients of an observer from its copy of the store.
+
+Everything that a copy cannot do is handed to a member before it comes here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, NoReturn
+
+from prometheus_client.core import GaugeMetricFamily
+
+from kvraft.core.ids import format_id
+from kvraft.core.replica import membership
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.server.proxy.metrics import ProxyMetrics
+
+if TYPE_CHECKING:
+    from prometheus_client.metrics_core import Metric
+
+    from kvraft.core.replica.outcomes import ChangeDone, Judge, MemberChange, MemberInfo
+    from kvraft.core.store.request import Request
+    from kvraft.core.store.store import Store
+    from kvraft.server.api.requestmetrics import HttpMetrics
+    from kvraft.server.api.service import BarrierDone, WriteDone
+    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.source import SourceFollower
+
+_FOR_MEMBERS = Unavailable("this is for a member, not for an observer", definite=True)
+
+
+class ObserverMetrics(ProxyMetrics):
+    """The metrics of one observer."""
+
+    def __init__(self, state: ObservedState, following: SourceFollower) -> None:
+        self._state = state
+        self._following = following
+        super().__init__()
+
+    def collect(self) -> Iterator[Metric]:
+        yield from super().collect()
+        yield GaugeMetricFamily(
+            "kvraft_observer_behind_seconds",
+            "Time since this observer last had all committed entries; usually below 1.",
+            self._following.behind_s(),
+        )
+        yield GaugeMetricFamily(
+            "kvraft_observer_applied_index",
+            "The last entry of the log that shows here.",
+            self._state.replica.applied_index,
+        )
+        following = GaugeMetricFamily(
+            "kvraft_observer_following", "Whom it follows.", labels=("source",)
+        )
+        if self._following.search.url:
+            following.add_metric((self._following.search.url,), 1)
+        yield following
+        feeds = self._state.feeds
+        yield GaugeMetricFamily(
+            "kvraft_observers", "Observers that follow this one.", len(feeds) if feeds else 0
+        )
+
+
+class ObserverService:
+    """Implements `api.service.Service` and `api.service.Diagnostics`."""
+
+    def __init__(
+        self, state: ObservedState, following: SourceFollower, metrics: ObserverMetrics
+    ) -> None:
+        self._state = state
+        self._following = following
+        self._metrics = metrics
+
+    @property
+    def cluster_id_hex(self) -> bytes:
+        """See `Service.cluster_id_hex`; empty until a source has reported it."""
+        cluster_id = self._following.cluster_id
+        return format_id(cluster_id).encode() if cluster_id else b""
+
+    # --- the copy ------------------------------------------------------------------------
+
+    @property
+    def store(self) -> Store:
+        return self._state.replica.store
+
+    @property
+    def applied_index(self) -> int:
+        return self._state.replica.applied_index
+
+    @property
+    def applied_term(self) -> int:
+        return self._state.replica.applied_term
+
+    @property
+    def cluster_version(self) -> str | None:
+        version = self.store.get_record(membership.VERSION_RECORD)
+        return None if version is None else version.decode()
+
+    def now_ns(self) -> int:
+        return self._state.replica.log_time.now_ns()
+
+    def members(self) -> list[MemberInfo]:
+        return list(self._state.replica.members.values())
+
+    def accepting(self) -> bool:
+        return self._state.accepting()
+
+    def health(self, done: Callable[[bool], None]) -> None:
+        done(self._state.is_healthy())
+
+    # --- what only members do ------------------------------------------------------------
+
+    write_refusal = ""
+
+    def propose(self, request: Request, done: WriteDone, judge: Judge | None = None) -> None:
+        done(_FOR_MEMBERS)
+
+    def read_barrier(self, done: BarrierDone) -> None:
+        done(_FOR_MEMBERS)
+
+    def change_membership(
+        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+    ) -> None:
+        done(_FOR_MEMBERS)
+
+    def leader(self) -> None:
+        """See `Service.leader`."""
+
+    def leader_stats(self) -> None:
+        """See `Service.leader_stats`."""
+
+    def self_stats(self) -> dict[str, object]:
+        return {}
+
+    def observer_stats(self) -> dict[str, object]:
+        return {}
+
+    def begin_backup(self, *, passwords: bool = True) -> NoReturn:
+        raise NotImplementedError
+
+    # --- what it says about itself -------------------------------------------------------
+
+    @property
+    def diagnostics(self) -> ObserverService:
+        return self
+
+    def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
+        return "the answer itself took so long"
+
+    def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
+        done(self._metrics.exposition())
+
+    def variables(self) -> dict[str, object]:
+        return {}
+
+    def set_log_level(self, level: str) -> bool:
+        return False

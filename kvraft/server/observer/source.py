@@ -1,0 +1,165 @@
+"""The observer's end of the connection to its source: follows one source after another."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from kvraft.core.raft.message import MalformedMessage
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.sockets import connect_streams
+from kvraft.lib.program.logs import logger
+from kvraft.server.bootstrap.limits import MAX_MEMBERS_BYTES
+from kvraft.server.bootstrap.peerdocument import fetch
+from kvraft.server.observer.frames import SourceFrames
+from kvraft.server.observer.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
+from kvraft.server.observer.replica import ClusterReplaced
+from kvraft.server.observer.tree import Reporter
+from kvraft.server.transport.codec import MalformedFrame
+from kvraft.server.transport.handshake import (
+    OBSERVE_PATH,
+    POSITION,
+    VERIFY,
+    AnswerReader,
+    HandshakeError,
+    Hello,
+    request_head,
+)
+from kvraft.server.transport.peer import context_for
+
+if TYPE_CHECKING:
+    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.search import SourceSearch
+    from kvraft.server.transport.tls import ContextSource
+
+_FAILURES = (OSError, ValueError, HandshakeError, MalformedFrame, MalformedMessage, CorruptSnapshot)
+_READ_BYTES = 256 << 10
+_FULL = 503
+_UNKNOWN = 404
+
+_log = logger("observer")
+
+
+class SourceFollower:
+    """Keeps an observer up to date."""
+
+    def __init__(
+        self,
+        state: ObservedState,
+        search: SourceSearch,
+        context: ContextSource | None,
+        report: Callable[[], bytes],
+    ) -> None:
+        """`report`: makes the report of this observer to its source, see `tree.report_of`."""
+        self.search = search
+        self.cluster_id = 0  # once a source has told it
+        self._complaint = ""  # the last warning about sources that cannot be followed
+        self._state = state
+        self._context = context
+        self._report = report
+        self._now_s = asyncio.get_running_loop().time
+
+    async def run(self) -> None:
+        """Follow one source after another, for ever. Raises ClusterReplaced."""
+        search = self.search
+        while True:
+            search.begin()
+            current_ns = self._state.replica.current_ns
+            problems: dict[str, Exception] = {}
+            while (url := search.next()) is not None:
+                if problem := await self._try(url):
+                    problems[url] = problem
+            told = "; ".join(sorted(f"{url}: {_explained(why)}" for url, why in problems.items()))
+            if search.found_other_cluster() and self._state.replica.current_ns == current_ns:
+                raise ClusterReplaced(f"another cluster has taken the place of this one: {told}")
+            self._complain("" if search.followed else told)
+            await asyncio.sleep(search.pause_s())
+
+    async def _try(self, url: str) -> Exception | None:
+        """Follow one source as long as it is there. Returns why it never was."""
+        problem = None
+        named: list[str] = []
+        try:
+            await self._follow(url)
+        except _FAILURES as error:
+            named = _named(error)
+            if self.search.url:
+                _log.warning("lost %s, which this observer followed: %s", url, _explained(error))
+            else:
+                problem = error
+        finally:
+            self.search.lost(named)
+        return problem
+
+    def _complain(self, told: str) -> None:
+        """Log once why no source can be followed."""
+        if told and told != self._complaint:
+            _log.warning("nobody can be followed: %s", told)
+        self._complaint = told
+
+    def behind_s(self) -> float:
+        """See `ObservedState.behind_s`."""
+        return self._state.behind_s()
+
+    async def _follow(self, url: str) -> None:
+        """Follow one source as long as it is there. Raises one of the failures."""
+        async with asyncio.timeout(DOCUMENT_TIMEOUT_S):
+            about = await fetch(url, "/members", self._context, MAX_MEMBERS_BYTES)
+        cluster_id = int(about.cluster_id or "0", 16)
+        replica = self._state.replica
+        same_cluster = self.cluster_id == cluster_id or not replica.applied_index
+        self.search.identified(url, same_cluster=same_cluster)
+        if not same_cluster:
+            raise ValueError(f"it belongs to cluster {cluster_id:x}, not {self.cluster_id:x}")
+        address = server_address(url)
+        context = context_for(url, self._context)
+        reader, writer = await connect_streams(address, DOCUMENT_TIMEOUT_S, context)
+        try:
+            hello = Hello(cluster_id, replica.core.member_id, 0, self.search.own_urls)
+            position = f"{POSITION}: {replica.applied_index}-{replica.applied_term}"
+            checksum, clock_ns = self._state.verification(last_resort=self.search.rounds > 1)
+            verify = f"{VERIFY}: {checksum}-{clock_ns}"
+            writer.write(request_head(OBSERVE_PATH, address.header, hello, position, verify))
+            await self._listen(url, cluster_id, reader, writer.write)
+        finally:
+            writer.close()
+
+    async def _listen(
+        self, url: str, cluster_id: int, reader: asyncio.StreamReader, send: Callable[[bytes], None]
+    ) -> None:
+        answer = AnswerReader()
+        accepted = False
+        stream = SourceFrames(self._state, send)
+        reporter = Reporter(self._report, send)
+        while True:
+            async with asyncio.timeout(SOURCE_SILENCE_S):
+                data = await reader.read(_READ_BYTES)
+            if not data:
+                raise ConnectionError("the connection was closed")
+            if not accepted:
+                rest = answer.feed(data)
+                if rest is None:
+                    continue
+                accepted, data = True, rest
+                self.cluster_id = cluster_id
+                self.search.accepted(url)
+                _log.info("following %s", url)
+            if stream.feed(data):
+                reporter.tell(self._now_s())
+
+
+def _named(error: Exception) -> list[str]:
+    """The other sources that a full one names."""
+    if not isinstance(error, HandshakeError) or error.status != _FULL:
+        return []
+    return [word for word in str(error).split() if word.startswith(("http://", "https://"))]
+
+
+def _explained(error: Exception) -> str:
+    if isinstance(error, HandshakeError) and error.status == _UNKNOWN:
+        return "a member of an earlier version, which feeds no observers"
+    if isinstance(error, TimeoutError):
+        return "timed out: it is unreachable, or not current itself"
+    return str(error) or type(error).__name__

@@ -1,0 +1,180 @@
+"""The tree of observers below a source, as they report it themselves.
+
+Each observer tells the source that it follows about itself and about all that follow it. The source
+adds how far behind it is, and tells its own source in turn. So a member knows all observers below
+it without asking.
+
+Pure. A report comes from outside: one that makes no sense raises ValueError or MalformedFrame.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+
+from kvraft.server.observer.limits import (
+    MAX_REPORT_BYTES,
+    MAX_REPORTED,
+    MAX_TEXT_BYTES,
+    MAX_URLS,
+    REPORT_BYTES,
+    REPORT_S,
+)
+from kvraft.server.observer.notices import decode_clock
+from kvraft.server.transport.codec import Pieces, head_of
+
+_MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all readers of JSON take
+
+
+class Observer(NamedTuple):
+    """One observer of a tree."""
+
+    level: int  # it follows the last one before it that is one level higher; at 1 the source
+    name: str
+    client_urls: Sequence[str]
+    behind: int  # so many entries of the log that the source has applied are missing here
+    watchers: int
+    clients: int  # connections
+
+
+class Tree(NamedTuple):
+    """Observers in the order in which a tree is read: each before those that follow it."""
+
+    observers: Sequence[Observer]
+    more: int  # that follow, too, but are not among them
+
+    def document(self) -> dict[str, object]:
+        """As people and programs get it."""
+        names = ("level", "name", "clientURLs", "behind", "watchers", "clients")
+        observers = [dict(zip(names, observer, strict=True)) for observer in self.observers]
+        return {"observers": observers, "more": self.more}
+
+
+def joined(trees: Iterable[Tree]) -> Tree:
+    """Those that follow one source, by name."""
+    trees = sorted(trees, key=lambda tree: [each.name for each in tree.observers[:1]])
+    observers = [observer for tree in trees for observer in tree.observers]
+    return _bounded(observers, sum(tree.more for tree in trees))
+
+
+def _bounded(observers: Sequence[Observer], more: int) -> Tree:
+    """Leave out the farthest if they are too many, so that all others still have their source."""
+    excess = len(observers) - MAX_REPORTED
+    if excess <= 0:
+        return Tree(observers, more)
+    nearest = sorted(range(len(observers)), key=lambda index: observers[index].level)
+    return Tree([observers[index] for index in sorted(nearest[:-excess])], more + excess)
+
+
+class Reporter:
+    """Tells one source about an observer, whenever that has changed."""
+
+    def __init__(self, report: Callable[[], bytes], write: Callable[[bytes], None]) -> None:
+        self._report = report
+        self._write = write
+        self._last = b""
+        self._due_s = -math.inf
+
+    def tell(self, now_s: float) -> None:
+        """Called often; see `_pause_s`."""
+        if now_s < self._due_s:
+            return
+        report = self._report()
+        self._due_s = now_s + _pause_s(report)
+        if report != self._last:
+            self._last = report
+            self._write(head_of(report) + report)
+
+
+def _pause_s(report: bytes) -> float:
+    """The time until the next report, as each costs the source something."""
+    return REPORT_S * max(1, len(report) / REPORT_BYTES)
+
+
+def own_entry(name: str, client_urls: Iterable[str], watchers: int, clients: int) -> Observer:
+    """An observer as it describes itself, at level 0."""
+    urls = [url for url in client_urls if len(url.encode()) <= MAX_TEXT_BYTES]
+    short = name.encode("utf-8", "replace")[:MAX_TEXT_BYTES].decode("utf-8", "ignore")
+    return Observer(0, short, urls[:MAX_URLS], 0, watchers, clients)
+
+
+def report_of(applied: int, own: Observer, below: Tree) -> bytes:
+    """The report of an observer that has applied the log up to this entry."""
+    tree = _bounded([own, *below.observers], below.more)
+    return json.dumps({"applied": applied, **tree.document()}).encode()
+
+
+class Branch:
+    """The reports of one observer to its source."""
+
+    def __init__(self) -> None:
+        self._pieces = Pieces(MAX_REPORT_BYTES)
+        self._tree = Tree((), 1)  # one of an earlier release never tells more
+        self._applied = self._applied_above = 0
+        self._next_s = -math.inf  # when another report should have come
+
+    def take(self, data: bytes, applied: int, now_s: float) -> int | None:
+        """Read reports; `applied`: the last entry of the source. Raises as the module says.
+
+        Returns the last clock reading between the reports, if there is one.
+        """
+        clock_ns = None
+        for body in self._pieces.feed(data):
+            if (reading_ns := decode_clock(body)) is not None:
+                clock_ns = reading_ns
+                continue
+            self._applied, self._tree = _read(body)
+            self._applied_above, self._next_s = applied, now_s + 2 * _pause_s(body)
+        return clock_ns
+
+    def tree(self, applied: int, now_s: float) -> Tree:
+        """The observer at level 1, and all below it."""
+        # A busy log has gone on since the report, and so has the observer. One that is silent for
+        # longer has not.
+        above = self._applied_above if now_s < self._next_s else applied
+        behind = max(0, above - self._applied)
+        observers = [
+            each._replace(level=each.level + 1, behind=each.behind + behind)
+            for each in self._tree.observers
+        ]
+        return Tree(observers, self._tree.more)
+
+
+def _read(body: bytes) -> tuple[int, Tree]:
+    """The last entry that the observer has applied, and its tree."""
+    try:
+        found = json.loads(body)
+        applied, more = _number(found["applied"]), _number(found["more"])
+        observers = [_observer(each) for each in found["observers"]]
+    except (KeyError, TypeError, RecursionError) as error:
+        raise ValueError("not a report of an observer") from error
+    levels = [observer.level for observer in observers]
+    if not 0 < len(levels) <= MAX_REPORTED or levels[0] != 0:
+        raise ValueError("a report of nobody, or of too many")
+    if not all(0 < level <= above + 1 for above, level in pairwise(levels)):
+        raise ValueError("an observer that follows nobody")
+    return applied, Tree(observers, more)
+
+
+def _observer(found: Any) -> Observer:
+    urls = [_text(url) for url in found["clientURLs"]]
+    if len(urls) > MAX_URLS or not all(url.startswith(("http://", "https://")) for url in urls):
+        raise ValueError("client URLs that are too many, or none")
+    numbers = (_number(found[name]) for name in ("behind", "watchers", "clients"))
+    return Observer(_number(found["level"]), _text(found["name"]), urls, *numbers)
+
+
+def _number(found: object) -> int:
+    if type(found) is not int or found < 0:
+        raise ValueError("a number that counts nothing")
+    return min(found, _MAX_INTEGER)
+
+
+def _text(found: object) -> str:
+    """It may have any characters: programs that show it have to expect that."""
+    if type(found) is not str or len(found.encode()) > MAX_TEXT_BYTES:
+        raise ValueError("a text that is too long, or none")
+    return found

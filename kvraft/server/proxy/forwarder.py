@@ -1,0 +1,233 @@
+"""One request on its way: from endpoint to endpoint until one answers, then piece by piece back.
+
+A request is repeated at the next endpoint only if that cannot execute it twice: when nothing has
+been sent, or when it changes nothing. No request waits at a member that has fallen silent for
+longer than a member may take. An answer flows as it comes, and only as fast as the client takes it;
+one that breaks off ends the client's connection. A client that goes away takes its request along.
+
+Must not know where endpoints come from, or how answers are parsed.
+"""
+
+from __future__ import annotations
+
+import time
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from kvraft.lib.go.urls import join_host_port
+from kvraft.lib.http.connection import Broken, Connection, Silent, Unreachable
+from kvraft.lib.http.pool import Pool
+from kvraft.lib.net.addresses import host_header
+from kvraft.lib.program import logs
+from kvraft.server.api.exchange import Exchange
+from kvraft.server.proxy.checks import Checks
+from kvraft.server.proxy.director import Director
+from kvraft.server.proxy.headers import for_member, without
+from kvraft.server.proxy.limits import MAX_HOSTS
+from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMetrics
+from kvraft.server.proxy.waits import Wait
+
+SAFE: Final = frozenset((b"GET", b"HEAD"))  # they change nothing, so they may be repeated
+
+_log = logs.logger("proxy")
+
+
+class ProxyParts(NamedTuple):
+    """The parts of a proxy that all its requests use."""
+
+    director: Director
+    upstream: Pool
+    checks: Checks
+    metrics: ProxyMetrics
+    name: bytes  # of this proxy, in Via headers
+
+
+class Forwarding:
+    """One request. Hears of its client (`api.exchange.Stream`) and of its answer (`Asker`)."""
+
+    __slots__ = (
+        "_begun",
+        "_endpoints",
+        "_exchange",
+        "_sized",
+        "_start_s",
+        "_tried",
+        "_wait",
+        "_parts",
+        "connection",
+    )
+
+    def __init__(self, parts: ProxyParts, exchange: Exchange, endpoints: list[str]) -> None:
+        """`endpoints`: those that may be asked, at least one."""
+        self.connection: Connection | None = None
+        self._parts = parts
+        self._exchange = exchange
+        self._endpoints = endpoints
+        self._tried = 0
+        self._start_s = time.perf_counter()
+        self._begun = False
+        self._sized = False
+        self._wait: Wait | None = None
+
+    def start(self) -> None:
+        """Ask the first endpoint."""
+        self._exchange.await_answer(self)
+        self._ask_next()
+
+    def _ask_next(self) -> None:
+        exchange, parts = self._exchange, self._parts
+        endpoint = self._endpoints[self._tried]
+        self._tried += 1
+        method = exchange.method
+        safe = method in SAFE
+        movable = safe and self._tried < len(self._endpoints)
+        self._wait = parts.checks.waits.enter(endpoint, self._give_up, movable=movable)
+        headers = for_member(
+            exchange.fields,
+            client=exchange.client[0].encode(),
+            proxy_name=parts.name,
+            is_judged=exchange.port.guards.accepts_origin,
+        )
+        body = exchange.body
+        length = b"Content-Length: %d\r\n" % len(body) if body or not safe else b""
+        target = exchange.target
+        parts.upstream.ask(
+            endpoint,
+            self,
+            b"".join(
+                (
+                    method,
+                    b" ",
+                    target.replace(b"#", b"%23"),  # a plain character, elsewhere the end of a URL
+                    b" HTTP/1.1\r\nHost: ",
+                    _host(endpoint),
+                    b"\r\n",
+                    headers,
+                    length,
+                    b"\r\n",
+                    body,
+                )
+            ),
+            safe=safe,
+            head_only=method == b"HEAD",
+            open_ended=target.find(b"wait=") >= 0 or target.startswith(b"/debug/"),
+        )
+
+    # --- the answer --------------------------------------------------------------------
+
+    def begins(
+        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+    ) -> None:
+        exchange, parts = self._exchange, self._parts
+        self._end_wait()
+        took_s = time.perf_counter() - self._start_s
+        parts.metrics.handled(exchange.method, status[:3], took_s)
+        if exchange.cors:
+            headers = without(headers, exchange.cors)
+        if headers.find(b"Date: ") < 0:
+            headers += exchange.port.date_line
+        if sized:
+            exchange.pass_head(status, headers, True, body)
+        else:
+            exchange.pass_head(status, headers, False)
+            if body:
+                exchange.chunk(body)
+        if complete:
+            exchange.pass_end(sized)
+            return
+        self._begun = True
+        self._sized = sized
+        exchange.body = b""  # a watch may last for days
+        self._await_more()
+
+    def goes_on(self, data: bytes, complete: bool) -> None:
+        self._end_wait()
+        exchange = self._exchange
+        if data and self._sized:
+            exchange.pass_piece(data)
+        elif data:
+            exchange.chunk(data)
+        if complete:
+            exchange.pass_end(self._sized)
+        else:
+            self._await_more()
+
+    def _await_more(self) -> None:
+        """Wait for more, if the client can take it."""
+        connection = self.connection
+        assert connection is not None, "it has just said something"
+        if self._exchange.paused:
+            connection.pause()
+        else:
+            self._wait = self._parts.checks.waits.enter(
+                connection.endpoint, self._give_up, movable=False, begun=True
+            )
+
+    def fails(self, error: Unreachable | Broken) -> None:
+        self._end_wait()
+        self.connection = None
+        exchange = self._exchange
+        if self._begun:
+            # Ending the answer in order would tell the client that it has got everything.
+            _log.info("the answer to %s was cut off: %s", join_host_port(*exchange.client), error)
+            exchange.break_off()
+            return
+        endpoint = self._endpoints[self._tried - 1]
+        self._note_failure(endpoint, error)
+        executed = isinstance(error, Broken) and exchange.method not in SAFE
+        if not executed and self._tried < len(self._endpoints):
+            self._ask_next()
+            return
+        remark = "; the request may have been executed" if executed else ""
+        self._parts.metrics.dropped(exchange.method, FAILED_GETTING)
+        text = f"unable to get response from {self._tried} endpoint(s){remark}"
+        _log.info("%s", text)
+        exchange.respond_message(502, f"proxy: {text}")
+
+    def _note_failure(self, endpoint: str, error: Unreachable | Broken) -> None:
+        parts = self._parts
+        parts.metrics.dropped(self._exchange.method, FAILED_SENDING)
+        _log.info("failed to direct request to %s: %s", endpoint, error)
+        if isinstance(error, Silent):
+            parts.checks.mark_silent(endpoint)
+        elif parts.director.mark_failed(endpoint):
+            _log.info("marked endpoint %s unavailable", endpoint)
+
+    def _give_up(self) -> None:
+        """The member shows no sign of life."""
+        asked = self.connection is not None
+        self._parts.upstream.give_up(self)
+        reason = "the member does not answer"
+        self.fails(Silent(reason) if asked else Unreachable(reason))
+
+    def _end_wait(self) -> None:
+        if self._wait is not None:
+            self._parts.checks.waits.leave(self._wait)
+            self._wait = None
+
+    # --- the client --------------------------------------------------------------------
+
+    @property
+    def is_watch(self) -> bool:
+        return self._exchange.target.find(b"wait=") >= 0
+
+    def resume(self) -> None:
+        """The client has taken what was written."""
+        if self._begun and self._wait is None and self.connection is not None:
+            self.connection.resume()
+            self._await_more()
+
+    def wind_up(self) -> None:
+        """The proxy stops: the answer has a moment to come, then the connection is cut."""
+
+    def abandon(self) -> None:
+        self._end_wait()
+        self._parts.upstream.give_up(self)
+        exchange = self._exchange
+        if not exchange.port.draining:
+            _log.info("client %s closed request prematurely", join_host_port(*exchange.client))
+
+
+@lru_cache(MAX_HOSTS)
+def _host(endpoint: str) -> bytes:
+    return host_header(endpoint).encode()

@@ -1,0 +1,403 @@
+"""A running proxy: it keeps finding the members, and passes requests of clients on to them.
+
+Started by the server's process instead of a member. Nothing here is replicated or promised: a proxy
+can be thrown away at any time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import secrets
+import socket
+import time
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.errors import StorageError
+from kvraft.lib.clock import Clock, SystemClock
+from kvraft.lib.files import PosixFiles
+from kvraft.lib.go.quoting import quote
+from kvraft.lib.go.urls import address
+from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.guards import Guards
+from kvraft.lib.http.pool import Pool
+from kvraft.lib.http.question import Reply
+from kvraft.lib.http.slots import connection_cap
+from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.tls import TlsError
+from kvraft.lib.program import logs
+from kvraft.lib.program.daemon import Server
+from kvraft.lib.program.refusal import refused
+from kvraft.server.api.listener import Listener, listen
+from kvraft.server.api.port import Port
+from kvraft.server.bootstrap import addresses, datadirkind, proxystate
+from kvraft.server.bootstrap.addresses import Bound, Group
+from kvraft.server.bootstrap.certificates import Certificates, lent_certificate, proxy_peer_port
+from kvraft.server.bootstrap.firstmembers import first_peer_urls
+from kvraft.server.bootstrap.peerdocument import read_members
+from kvraft.server.proxy.checks import Checks
+from kvraft.server.proxy.director import Director, own_addresses
+from kvraft.server.proxy.forwarder import ProxyParts
+from kvraft.server.proxy.limits import (
+    ANSWER_SLACK_MS,
+    CHECK_S,
+    FIRST_REFRESH_S,
+    MAX_BODY_BYTES,
+    MAX_MEMBERS_BYTES,
+    MEMBERS_TIMEOUT_S,
+)
+from kvraft.server.proxy.metrics import ProxyMetrics
+from kvraft.server.proxy.reverse import ReverseProxy
+from kvraft.server.webui.modes import READ
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.outcomes import MemberInfo
+    from kvraft.lib.program.daemon import Shutdown
+    from kvraft.server.bootstrap.settings import ServerSettings
+
+DRAIN_SECONDS: Final = 0.5
+"""How long requests may take to finish when the proxy stops; watches are cut after it."""
+_NAME_BYTES: Final = 8
+_DUE_CHECK_S: Final = 1.0
+
+_log = logs.logger("proxy")
+_main_log = logs.logger("etcdmain")
+
+
+class MemberUrls(NamedTuple):
+    """The URLs in a member list; both sorted and without repetitions."""
+
+    peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...]
+
+
+class ProxyServer(Server):
+    """A proxy with its client ports."""
+
+    def __init__(
+        self,
+        settings: ServerSettings,
+        peer_urls: Sequence[str],
+        on_fatal: Callable[[BaseException], None],
+        clock: Clock | None = None,
+    ) -> None:
+        """`peer_urls`: where to look for members first; `on_fatal` hears of what ends the proxy.
+
+        Reads the certificates; raises TlsError.
+        """
+        self._settings = settings
+        self.listen_peer_urls = proxy_peer_port(settings)
+        self.certificates = Certificates(settings._replace(listen_peer_urls=self.listen_peer_urls))
+        self._peer_urls = tuple(peer_urls)
+        self._on_fatal = on_fatal
+        advertised = settings.advertise_client_urls if _advertises(settings) else ()
+        self._clock = clock or SystemClock()
+        self._director = Director(
+            self._clock,
+            settings.proxy_failure_wait_ms,
+            settings.proxy_refresh_interval_ms,
+            random.Random().shuffle,
+            own_addresses(settings.listen_client_urls, advertised, [socket.gethostname()]),
+        )
+        self._saved: tuple[str, ...] | None = None
+        self._found_before = False
+        self._complaint = ""
+        self._upstream: Pool | None = None
+        self._checks: Checks | None = None
+        self._port: Port | None = None
+        self._bound: Bound = {}
+        self._listeners: list[Listener] = []
+        self._refreshing: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Look for the members, then listen.
+
+        Raises OSError for an address that cannot be used, StorageError for a directory; nothing
+        runs then.
+        """
+        try:
+            await self._start()
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def _start(self) -> None:
+        settings = self._settings
+        await self._open_directory()
+        self._upstream = Pool(
+            self.certificates.peer.client_context,
+            dial_timeout_ms=settings.proxy_dial_timeout_ms,
+            write_timeout_ms=settings.proxy_write_timeout_ms,
+            read_timeout_ms=settings.proxy_read_timeout_ms,
+            answer_timeout_ms=settings.request_timeout_ms + ANSWER_SLACK_MS,
+        )
+        is_alive = partial(_is_alive, self._upstream)
+        self._checks = Checks(self._director, is_alive, self._clock, self._on_fatal)
+        self._checks.start()
+        first_look = asyncio.Event()
+        refreshing = self._keep_refreshing(self._upstream, self._checks, first_look)
+        self._refreshing = asyncio.create_task(refreshing)
+        self._refreshing.add_done_callback(self._ended)
+        try:
+            async with asyncio.timeout(FIRST_REFRESH_S):
+                await first_look.wait()
+        except TimeoutError:
+            pass  # the members may come later; meanwhile clients are told that there are none
+        await self._serve(self._upstream, self._checks)
+        self.certificates.start()
+
+    async def _open_directory(self) -> None:
+        """Make the data directory that of a proxy, and read which members were found last."""
+        await asyncio.to_thread(proxystate.prepare, self._settings.data_dir)
+        self._saved = await asyncio.to_thread(proxystate.load, self._settings.data_dir)
+
+    async def stop(self) -> None:
+        """Let requests finish for a moment, cut the rest, close everything."""
+        for listener in self._listeners:
+            listener.close()
+        addresses.close(self._bound)
+        if self._refreshing is not None:
+            self._refreshing.cancel()
+            await asyncio.wait([self._refreshing])
+        if self._checks is not None:
+            await self._checks.stop()
+        if self._port is not None:
+            await self._port.drain(DRAIN_SECONDS)
+        if self._upstream is not None:
+            await self._upstream.close()
+        await self.certificates.stop()
+
+    def ready(self) -> bool:
+        """Whether clients are served: as soon as it listens, with or without members."""
+        return True
+
+    def status(self) -> str:
+        return "passing requests on to the members of a cluster"
+
+    def reload(self) -> None:
+        self.certificates.look()
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """Host and port of every listening socket."""
+        sockets = (one for listener in self._listeners for one in listener.sockets)
+        return [one.getsockname()[:2] for one in sockets]
+
+    # --- clients -----------------------------------------------------------------------
+
+    async def _serve(self, upstream: Pool, checks: Checks) -> None:
+        settings = self._settings
+        # No other process has this name: a request that comes back with it runs in a circle.
+        name = f"kvraft-{secrets.token_hex(_NAME_BYTES)}".encode()
+        self._port = port = self._port_for(
+            ProxyParts(self._director, upstream, checks, ProxyMetrics(), name)
+        )
+        port.start()
+        loop = asyncio.get_running_loop()
+        (self._bound,) = await addresses.take(Group(settings.listen_client_urls))
+        for url, sockets in self._bound.items():
+            context = self.certificates.client.listener(url)
+            self._listeners.append(await listen(loop, port.connection, sockets, context))
+            _main_log.info("proxy: listening for client requests on %s", url)
+        if warning := lent_certificate(settings):
+            _main_log.warning("proxy: %s", warning)
+
+    def _port_for(self, parts: ProxyParts) -> Port:
+        proxy = ReverseProxy(parts, readonly=self._settings.proxy == "readonly")
+        return Port(
+            asyncio.get_running_loop(),
+            guards_of(self._settings),
+            proxy.serve,
+            forward=proxy.forward,
+            max_connections=max(1, connection_cap() // 2),  # each may need one to a member
+            max_body_bytes=MAX_BODY_BYTES,
+        )
+
+    # --- members -----------------------------------------------------------------------
+
+    async def _keep_refreshing(
+        self, upstream: Pool, checks: Checks, first_look: asyncio.Event
+    ) -> None:
+        """Refresh when it is due, which is looked at every second: requests change the due time."""
+        while True:
+            begun_s = time.monotonic()
+            known = self._known_members()
+            await self._refresh(upstream)
+            await checks.ask(self._director.available())
+            first_look.set()
+            while True:
+                left_s = begun_s + self._director.refresh_after_ms() / 1000 - time.monotonic()
+                if left_s <= 0 or self._known_members() not in (None, known):
+                    break
+                await asyncio.sleep(min(left_s, _DUE_CHECK_S))
+                for url in self._director.released():
+                    _log.info("marked endpoint %s available, to retest connectivity", url)
+
+    def _known_members(self) -> MemberUrls | None:
+        """The current members, if they are known without a request; a change causes a refresh."""
+        return None
+
+    async def _refresh(self, upstream: Pool) -> None:
+        """Renew the list of endpoints."""
+        found = self._known_members() or await self._first_list(upstream)
+        if found is not None:
+            self._complaint = ""
+            await self._adopt(found)
+            return
+        # The endpoints stay as they are: that the peer ports are out of reach says nothing
+        # about the client ports.
+        complaint = "could not retrieve cluster information from the given urls"
+        if complaint != self._complaint:
+            _main_log.warning("proxy: %s", complaint)
+            self._complaint = complaint
+
+    async def _first_list(self, upstream: Pool) -> MemberUrls | None:
+        """Ask one peer after the other; the first answer counts.
+
+        One that takes long goes on being waited for while the next one is asked.
+        """
+        left = list(self._peer_urls)
+        asking: set[asyncio.Task[MemberUrls | None]] = set()
+        try:
+            while left or asking:
+                if left:
+                    asking.add(asyncio.create_task(_members(upstream, left.pop(0))))
+                done, asking = await asyncio.wait(
+                    asking,
+                    timeout=CHECK_S if left else None,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                for task in done:
+                    if (found := task.result()) is not None:
+                        return found
+            return None
+        finally:
+            for task in asking:
+                task.cancel()
+
+    async def _adopt(self, found: MemberUrls) -> None:
+        self._peer_urls = found.peer_urls
+        self._director.refresh(found.client_urls)
+        endpoints = self._director.available()
+        if endpoints and not self._found_before:
+            self._found_before = True
+            _log.info("endpoints found [%s]", " ".join(map(quote, endpoints)))
+        if found.peer_urls == self._saved:
+            return
+        try:
+            await asyncio.to_thread(proxystate.save, self._settings.data_dir, found.peer_urls)
+        except StorageError as error:
+            # The file serves the next start only: this one goes on with what it knows.
+            _main_log.warning("proxy: %s", error)
+            return
+        self._saved = found.peer_urls
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._on_fatal(error)
+
+
+async def _is_alive(upstream: Pool, endpoint: str) -> bool:
+    """Whether a member answers at all, to a request that costs it nothing."""
+    try:
+        await get(upstream, endpoint, "/version", CHECK_S)
+    except (Unreachable, Broken):
+        return False
+    return True
+
+
+async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
+    """The member list of a peer; None if it has none of use."""
+    try:
+        reply = await get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
+        if reply.status != 200:
+            raise Broken(f"status {reply.status}")
+        return read_urls(reply.body)
+    except (Unreachable, Broken, ValueError) as error:
+        _log.debug("no member list from %s: %s", peer_url, error)
+        return None
+
+
+async def get(upstream: Pool, url: str, path: str, limit_s: float) -> Reply:
+    """Ask a member on behalf of this proxy itself. Raises Unreachable or Broken."""
+    peer = server_address(url)
+    await NAMES.prepare(peer.host)
+    request = f"GET {path} HTTP/1.1\r\nHost: {peer.header}\r\n\r\n".encode()
+    return await upstream.exchange(url, request, limit_s=limit_s, max_bytes=MAX_MEMBERS_BYTES)
+
+
+def _advertises(settings: ServerSettings) -> bool:
+    """Whether the advertised URLs are this proxy's; their default is that of members, too."""
+    return "advertise-client-urls" in settings.given
+
+
+def guards_of(settings: ServerSettings) -> Guards:
+    """The names by which clients may call this proxy, beside addresses."""
+    names = {address(url).host for url in settings.listen_client_urls}
+    if _advertises(settings):
+        names |= {address(url).host for url in settings.advertise_client_urls}
+    names |= {socket.gethostname(), *settings.host_whitelist}
+    guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
+    guards.page_reads_only = settings.ui == READ  # the members cannot tell where a request began
+    return guards
+
+
+def read_urls(member_list: bytes) -> MemberUrls:
+    """The URLs in the document of a peer port. Raises ValueError."""
+    urls = urls_of(read_members(member_list))
+    if not urls.peer_urls:
+        raise ValueError("no member has a peer URL")
+    return urls
+
+
+def urls_of(members: Collection[MemberInfo]) -> MemberUrls:
+    peer_urls = {url for member in members for url in member.peer_urls}
+    client_urls = {url for member in members for url in member.client_urls}
+    return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))
+
+
+# --- the start -------------------------------------------------------------------------
+
+
+async def start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
+    """Begin to serve as the settings say, or as the last run left it. Raises StartRefused."""
+    datadirkind.make_data_dir(PosixFiles(), settings.data_dir)
+    try:
+        saved = proxystate.load(settings.data_dir)
+        path = proxystate.cluster_file(settings.data_dir)
+        if saved is not None:
+            urls = saved
+            _warn_of_ignored_sources(settings, path)
+            shown = " ".join(urls)
+            _main_log.info('proxy: using peer urls [%s] from cluster file "%s"', shown, path)
+        else:
+            urls = await first_peer_urls(settings)
+            _main_log.info("proxy: using peer urls [%s]", " ".join(urls))
+        server = _server(settings)(settings, urls, shutdown.fatal)
+        await server.start()
+    except (StorageError, TlsError) as error:
+        raise refused(str(error)) from error
+    except OSError as error:
+        raise refused(str(error.strerror or error)) from error
+    return server
+
+
+def _server(settings: ServerSettings) -> type[ProxyServer]:
+    if settings.proxy != "observe":
+        return ProxyServer
+    from kvraft.server.observer.main import (
+        ObserverServer,  # with all that a copy of the keys needs
+    )
+
+    return ObserverServer
+
+
+def _warn_of_ignored_sources(settings: ServerSettings, path: str) -> None:
+    ignored = "ignored since the proxy has already been initialized. Valid cluster file found at"
+    if settings.discovery:
+        _main_log.warning('discovery token %s "%s"', ignored, path)
+    if settings.discovery_srv:
+        _main_log.warning('DNS SRV discovery %s "%s"', ignored, path)

@@ -1,0 +1,94 @@
+"""The counters of a proxy, shown at `/metrics` under the names of etcd 2.3.
+
+Counting costs a dictionary look-up; the text is made for each scrape.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import accumulate
+from typing import Final
+
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from kvraft.core.histogram import Histogram, doubling
+
+CONTENT_TYPE: Final = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+_BOUNDS_S: Final = doubling(0.0005, 13)
+
+ZERO_ENDPOINTS: Final = "zero_endpoints"
+FAILED_SENDING: Final = "failed_sending_request"
+FAILED_GETTING: Final = "failed_getting_response"
+
+# A label is kept for ever: what clients make up must not become one.
+_METHODS: Final = frozenset((b"GET", b"HEAD", b"PUT", b"POST", b"DELETE", b"OPTIONS", b"PATCH"))
+_OTHER: Final = b"OTHER"
+
+
+class _Answers:
+    """The answers of members to one method."""
+
+    __slots__ = ("codes", "durations")
+
+    def __init__(self) -> None:
+        self.codes: Counter[bytes] = Counter()
+        self.durations = Histogram(_BOUNDS_S)
+
+
+class ProxyMetrics(Collector):
+    """The counters of one proxy."""
+
+    def __init__(self) -> None:
+        self._answers: dict[bytes, _Answers] = {}
+        self._dropped: Counter[tuple[bytes, str]] = Counter()
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def handled(self, method: bytes, code: bytes, seconds: float) -> None:
+        """Count an answer of a member; `seconds` went by until its head was there."""
+        answers = self._answers.get(method)
+        if answers is None:
+            name = method if method in _METHODS else _OTHER
+            answers = self._answers.setdefault(name, _Answers())
+        answers.codes[code] += 1
+        answers.durations.observe(seconds)
+
+    def dropped(self, method: bytes, error: str) -> None:
+        """A request, or one attempt at it, has failed for one of the reasons above."""
+        self._dropped[method if method in _METHODS else _OTHER, error] += 1
+
+    def exposition(self) -> bytes:
+        return generate_latest(self._registry)
+
+    def collect(self) -> Iterator[Metric]:
+        handled = CounterMetricFamily(
+            "etcd_proxy_handled",
+            "Requests that a member has answered.",
+            labels=("method", "code"),
+        )
+        for method, seen in sorted(self._answers.items()):
+            for code, count in sorted(seen.codes.items()):
+                handled.add_metric((method.decode(), code.decode()), count)
+        dropped = CounterMetricFamily(
+            "etcd_proxy_dropped",
+            "Requests, and attempts at them, that got no answer from a member.",
+            labels=("method", "proxying_error"),
+        )
+        for (method, error), count in sorted(self._dropped.items()):
+            dropped.add_metric((method.decode(), error), count)
+        durations = HistogramMetricFamily(
+            "etcd_proxy_handling_duration_seconds",
+            "Time until the head of a member's answer.",
+            labels=("method",),
+        )
+        bounds = (*map(repr, _BOUNDS_S), "+Inf")
+        for method, seen in sorted(self._answers.items()):
+            buckets = zip(bounds, accumulate(seen.durations.counts), strict=True)
+            durations.add_metric((method.decode(),), list(buckets), seen.durations.total)
+        # As with etcd, a name that has not been counted yet is not there at all.
+        yield from (family for family in (handled, dropped, durations) if family.samples)

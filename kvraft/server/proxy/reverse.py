@@ -1,0 +1,90 @@
+"""The requests of clients: what a proxy answers itself, and what goes on to the members.
+
+Connections, and who may ask, are the business of the client port (`api/port.py`); the way to a
+member and back is that of `forwarder.py`. Must not know where endpoints come from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvraft.lib.program import logs
+from kvraft.server.api.exchange import Exchange
+from kvraft.server.api.response import go_json
+from kvraft.server.api.routes import Router, plain_text
+from kvraft.server.proxy.forwarder import Forwarding, ProxyParts
+from kvraft.server.proxy.headers import has_passed
+from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
+
+CONFIG_PATH: Final = b"/v2/config/local/proxy"
+METRICS_PATH: Final = b"/metrics"
+
+_log = logs.logger("proxy")
+
+
+class ReverseProxy:
+    """Answers all requests of one proxy."""
+
+    def __init__(
+        self,
+        parts: ProxyParts,
+        *,
+        readonly: bool,
+        forwarding: Callable[[ProxyParts, Exchange, list[str]], Forwarding] = Forwarding,
+    ) -> None:
+        """`forwarding` makes a request on its way to one of these endpoints."""
+        self._parts = parts
+        self._forwarding = forwarding
+        self._readonly = readonly
+        self._router = Router()
+        self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
+        self._router.add(METRICS_PATH, (), self._show_metrics)
+        self._router.add(b"/", (), self.forward)
+
+    def serve(self, exchange: Exchange) -> None:
+        if self._readonly and exchange.method != b"GET":
+            exchange.cors = b""  # etcd looks at this before it looks at origins
+            exchange.respond(501, b"", b"")
+        else:
+            self._router.serve(exchange)
+
+    def forward(self, exchange: Exchange) -> None:
+        """Serve a request on keys."""
+        parts = self._parts
+        if self._readonly and exchange.method != b"GET":
+            self.serve(exchange)
+            return
+        if not exchange.client[0]:
+            exchange.client = _client(exchange)
+        endpoints = parts.director.available()
+        if has_passed(exchange.fields, parts.name):
+            target = exchange.target.decode("latin-1")
+            _log.error("request for %s runs in a circle: an endpoint leads back here", target)
+            text = "this request has been here before, an endpoint leads back to this proxy"
+            exchange.respond_message(508, f"proxy: {text}")
+        elif exchange.body_too_large:
+            self._refuse(exchange, 413, "failed to read request body: http: request body too large")
+        elif not endpoints:
+            parts.metrics.dropped(exchange.method, ZERO_ENDPOINTS)
+            self._refuse(exchange, 503, "zero endpoints currently available")
+        else:
+            self._forwarding(parts, exchange, endpoints).start()
+
+    @staticmethod
+    def _refuse(exchange: Exchange, status: int, reason: str) -> None:
+        _log.info("%s", reason)
+        exchange.respond_message(status, f"proxy: {reason}")
+
+    def _show_endpoints(self, exchange: Exchange) -> None:
+        endpoints = self._parts.director.available()
+        plain_text(exchange, go_json({"endpoints": endpoints}) + b"\n")
+
+    def _show_metrics(self, exchange: Exchange) -> None:
+        exchange.respond(200, CONTENT_TYPE, self._parts.metrics.exposition())
+
+
+def _client(exchange: Exchange) -> tuple[str, int]:
+    """The other end of a connection; asked for once, as the system takes its time."""
+    peer = exchange.transport.get_extra_info("peername")
+    return (str(peer[0]), int(peer[1])) if peer else ("unknown", 0)

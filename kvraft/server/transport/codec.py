@@ -1,0 +1,133 @@
+"""The frames between members as bytes: pieces with a checksum, most of which hold one frame.
+
+    length   u32, of the body
+    inverse  u32, the length with all bits inverted
+    crc      u32, CRC-32 of the body                          (integers little endian)
+    body     a msgpack array `[kind, field, ...]`, or a chunk of a snapshot
+
+TCP's own checksums let one damaged segment in some thousands pass, and a member that applied one
+flipped bit would differ from all others for good. The length has a proof of its own: a wrong one
+would swallow all that follows, heartbeats included, until so many bytes are there.
+
+The codec gets the numbers of the frame kinds from a table, and does not know their meaning. It
+bounds the size of all that comes from the wire and checks its shape. Anything wrong ends the
+connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from struct import Struct
+from typing import Any, Final
+from zlib import crc32
+
+import msgpack
+
+from kvraft.lib import limits as shared_limits
+from kvraft.server.transport import limits
+
+_HEAD: Final = Struct("<III")
+_ALL_BITS: Final = 0xFFFF_FFFF
+
+Frame = tuple[Any, ...]
+FromWire = Callable[[int, tuple[Any, ...]], Frame]
+
+
+class MalformedFrame(Exception):
+    """A peer sent bytes that are no frame of ours."""
+
+
+def head_of(body: bytes) -> bytes:
+    return _HEAD.pack(len(body), len(body) ^ _ALL_BITS, crc32(body))
+
+
+class Pieces:
+    """Finds the bodies of sealed pieces in the bytes of one connection."""
+
+    def __init__(self, max_bytes: int = shared_limits.MAX_FRAME_BYTES) -> None:
+        self._max_bytes = max_bytes
+        self._parts: list[bytes] = []  # of a piece that is not complete
+        self._missing = 0  # bytes until more can be said about it
+
+    def feed(self, data: bytes) -> Iterator[bytes]:
+        """The bodies completed by `data`. Raises MalformedFrame."""
+        self._parts.append(data)
+        self._missing -= len(data)
+        if self._missing > 0:
+            return
+        data = b"".join(self._parts)
+        start, end = 0, _HEAD.size
+        while end <= len(data):
+            length, inverse, crc = _HEAD.unpack_from(data, start)
+            if length ^ inverse != _ALL_BITS:
+                raise MalformedFrame("no frame begins here")
+            if length > self._max_bytes:
+                raise MalformedFrame(f"{length} bytes are more than the {self._max_bytes} allowed")
+            body = data[end : end + length]
+            if len(body) < length:
+                end += length
+                break
+            if crc32(body) != crc:
+                raise MalformedFrame("damaged on its way: the checksum does not fit")
+            start = end + length
+            end = start + _HEAD.size
+            yield body
+        self._parts = [data[start:]]
+        self._missing = end - len(data)
+
+
+class FrameEncoder:
+    """Turns frames into bytes."""
+
+    def __init__(
+        self,
+        numbers: Mapping[type[Frame], int],
+        old_field_counts: Mapping[type[Frame], int] | None = None,
+    ) -> None:
+        """`old_field_counts`: how many fields earlier releases read of a kind, if not all."""
+        self._numbers = numbers
+        self._old_field_counts = old_field_counts or {}
+        self._pack = msgpack.Packer().pack
+
+    def encode(self, frames: Iterable[Frame], *, whole: bool = True) -> bytes:
+        """The bytes of these frames, in order; if not whole, as earlier releases read them."""
+        numbers, pack = self._numbers, self._pack
+        parts: list[bytes] = []
+        for frame in frames:
+            fields = frame if whole else frame[: self._old_field_counts.get(type(frame))]
+            body = pack((numbers[type(frame)], *fields))
+            parts += (head_of(body), body)
+            if len(body) > shared_limits.PACKER_BYTES:
+                self._pack = pack = msgpack.Packer().pack
+        return b"".join(parts)
+
+
+class FrameDecoder:
+    """Turns bytes from one connection into frames."""
+
+    def __init__(self, from_wire: FromWire) -> None:
+        self._from_wire = from_wire
+        self._pieces = Pieces()
+
+    def feed(self, data: bytes) -> Iterator[Frame]:
+        """The frames completed by `data`. Raises MalformedFrame."""
+        for body in self._pieces.feed(data):
+            yield frame_of(body, self._from_wire)
+
+
+def frame_of(body: bytes, from_wire: FromWire) -> Frame:
+    """The frame in a piece: no maps, no text, no extensions. Raises MalformedFrame."""
+    try:
+        fields = msgpack.unpackb(
+            body,
+            use_list=False,
+            max_array_len=limits.MAX_FRAME_FIELDS,
+            max_str_len=0,
+            max_map_len=0,
+            max_ext_len=0,
+        )
+    except ValueError as error:
+        raise MalformedFrame(str(error)) from error
+    if type(fields) is not tuple or not fields or type(fields[0]) is not int:
+        raise MalformedFrame("not an array that begins with a frame kind")
+    return from_wire(fields[0], fields[1:])

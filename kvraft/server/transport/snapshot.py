@@ -1,0 +1,132 @@
+"""A snapshot on its way to another member: a connection of its own, piece by piece.
+
+The sender writes sealed pieces: the InstallSnapshot frame, the chunks, and an empty one at the end.
+The receiver answers with one byte once all is on its disk. Neither side holds more than a chunk or
+two in memory, or keeps its event loop busy for longer than one chunk takes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.lib import limits as shared_limits
+from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.sockets import connect_streams
+from kvraft.server.transport import limits
+from kvraft.server.transport.codec import MalformedFrame, Pieces, frame_of, head_of
+from kvraft.server.transport.handshake import (
+    SNAPSHOT_PATH,
+    AnswerReader,
+    HandshakeError,
+    request_head,
+)
+from kvraft.server.transport.peer import context_for
+
+if TYPE_CHECKING:
+    from urllib.parse import SplitResult
+
+    from kvraft.server.transport.codec import Frame, FrameEncoder, FromWire
+    from kvraft.server.transport.handshake import Hello
+    from kvraft.server.transport.tls import ContextSource
+
+_RECEIVED = b"\x01"
+_READ_BYTES = 256 << 10
+_TIMEOUT = limits.SNAPSHOT_TRANSFER_TIMEOUT_MS / 1000
+
+
+async def send_snapshot(
+    target: SplitResult,
+    hello: Hello,
+    message: Frame,
+    chunks: AsyncIterator[bytes],
+    encoder: FrameEncoder,
+    source: ContextSource | None = None,
+) -> None:
+    """Transfer a snapshot. Raises OSError, TimeoutError or HandshakeError if it failed."""
+    url = target.geturl()
+    address = server_address(url)
+    limit_s = limits.PEER_CONNECT_TIMEOUT_MS / 1000
+    reader, writer = await connect_streams(address, limit_s, context_for(url, source))
+    try:
+        writer.write(request_head(SNAPSHOT_PATH, address.header, hello))
+        await _accepted(reader)
+        writer.write(encoder.encode([message]))
+        async for chunk in chunks:
+            if chunk:  # an empty piece is the end
+                _require_open(writer)
+                writer.write(head_of(chunk) + chunk)
+                async with asyncio.timeout(_TIMEOUT):
+                    await writer.drain()
+        _require_open(writer)
+        writer.write(head_of(b""))
+        async with asyncio.timeout(_TIMEOUT):
+            answer = await reader.read(1)
+        if answer != _RECEIVED:
+            raise HandshakeError("the member could not take the snapshot")
+    finally:
+        writer.close()
+
+
+def _require_open(writer: asyncio.StreamWriter) -> None:
+    """Raise ConnectionError if the receiver is gone: uvloop's transports do not say it as one."""
+    if writer.is_closing():
+        raise ConnectionError("the connection broke off")
+
+
+async def _accepted(reader: asyncio.StreamReader) -> None:
+    answer = AnswerReader()
+    rest = None
+    async with asyncio.timeout(_TIMEOUT):
+        while rest is None:
+            data = await reader.read(_READ_BYTES)
+            if not data:
+                raise HandshakeError("connection closed")
+            rest = answer.feed(data)
+
+
+async def pieces(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    """The pieces that the sender writes: the frame, then the chunks up to the last one.
+
+    Raises MalformedFrame, TimeoutError, or ConnectionError when it breaks off.
+    """
+    found = Pieces(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES)
+    while True:
+        async with asyncio.timeout(_TIMEOUT):
+            data = await reader.read(_READ_BYTES)
+        if not data:
+            raise ConnectionError("the snapshot broke off")
+        for body in found.feed(data):
+            if not body:
+                return
+            yield body
+
+
+async def received_parts(
+    reader: asyncio.StreamReader, member_id: int, from_wire: FromWire
+) -> AsyncIterator[InstallSnapshot | bytes]:
+    """The message and the chunks of a snapshot for this member. Raises as `pieces` does."""
+    stream = pieces(reader)
+    message = frame_of(await anext(stream, b""), from_wire)
+    if type(message) is not InstallSnapshot or message.to != member_id:
+        raise MalformedFrame("this is no snapshot for this member")
+    yield message
+    async for chunk in stream:
+        yield chunk
+
+
+async def read_by(
+    run: Callable[[Callable[[], Any]], Awaitable[Any]], chunks: Iterator[bytes]
+) -> AsyncIterator[bytes]:
+    """The chunks of a stored snapshot. `run` reads each when the one before is on its way."""
+    while (chunk := await run(lambda: next(chunks, None))) is not None:
+        yield chunk
+
+
+async def confirm(writer: asyncio.StreamWriter) -> None:
+    """Tell the sender that the snapshot is here."""
+    writer.write(_RECEIVED)
+    async with asyncio.timeout(_TIMEOUT):
+        await writer.drain()

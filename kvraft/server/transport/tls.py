@@ -1,0 +1,398 @@
+"""TLS for one side of a member: from files to contexts, renewed while the member runs.
+
+A side is a port and the role of a client that goes with it: members dial each other with the
+certificate of their peer port. Connections get the context that is current when they begin; a
+renewed file makes a new context, and old connections live on with theirs. `kvraft/lib/net/tls.py`
+has the common settings of clients' contexts, and the errors for unusable files.
+
+Invariant: `reload_if_changed` leaves either everything new or everything as it was, for any files
+on the disk.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
+
+from kvraft.lib.files import PosixFiles
+from kvraft.lib.net.addresses import certified_name
+from kvraft.lib.net.tls import (
+    TlsError,
+    bare_client_context,
+    harden,
+    load_certificate,
+    reason,
+    trust,
+)
+from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
+
+ContextSource = Callable[[], ssl.SSLContext]
+handshaking: Final[ContextVar[socket.socket | None]] = ContextVar("handshaking", default=None)
+"""The accepted socket that the current task is about to give to the event loop."""
+
+_log = logging.getLogger("kvraft.tls")
+_files = PosixFiles()
+_NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)  # X509_V_FLAG_NO_CHECK_TIME; ssl has no name
+_OTHERS_MAY_READ: Final = 0o004
+_FATAL_ALERT: Final = b"\x15\x03\x03\x00\x02\x02\x28"  # a record: level 2, handshake failure
+_OPTIONS: Final = ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
+
+
+class TlsFiles(NamedTuple):
+    """Paths as given by the flags of one side; an empty one means: not given.
+
+    `client_cert_auth`: a caller has to show a certificate that chains to `trusted_ca_file`, or to
+    the system's roots if that is empty.
+    """
+
+    cert_file: str = ""
+    key_file: str = ""
+    client_cert_auth: bool = False
+    trusted_ca_file: str = ""
+
+    @property
+    def paths(self) -> tuple[str, ...]:
+        """The files that are given."""
+        return tuple(path for path in (self.cert_file, self.key_file, self.trusted_ca_file) if path)
+
+
+class _ServerObject(ssl.SSLObject):
+    """The server's end of a connection, which differs from OpenSSL's in two ways.
+
+    It tells the client why a handshake failed: event loops drop OpenSSL's alert, so
+    the client would see nothing but the end. And it resumes no session, since that would let in a
+    client whose certificate has expired meanwhile. There are no tickets; but below TLS 1.3 OpenSSL
+    also keeps sessions itself, and Python has no switch for that.
+    """
+
+    incoming: ssl.MemoryBIO
+    outgoing: ssl.MemoryBIO
+    socket: socket.socket | None
+    hello: bytes | None = b""
+    """The client's words; None once they have been answered."""
+
+    def do_handshake(self) -> None:
+        """Go on as far as the arrived bytes allow. Raises ssl.SSLError."""
+        if self.hello is not None:
+            arrived = self.incoming.read()
+            self.hello += arrived
+            self.incoming.write(arrived)
+        try:
+            super().do_handshake()
+        except ssl.SSLWantReadError:
+            hello = self.hello
+            if self.outgoing.pending:
+                self.hello = None
+            if not self.session_reused or hello is None:
+                raise
+            self._begin_anew(hello)
+        except ssl.SSLError:
+            alert = self.outgoing.read()
+            if alert and self.socket is not None:
+                try:
+                    self.socket.send(alert)
+                except OSError:
+                    pass  # the client is gone
+            raise
+
+    def _begin_anew(self, hello: bytes) -> None:
+        """Make OpenSSL forget the session that it was about to resume, and read the hello again.
+
+        It forgets a session when it hears of an error. Its answer so far is dropped.
+        """
+        self.incoming.write(_FATAL_ALERT)
+        with suppress(ssl.SSLError):
+            super().do_handshake()
+        self.outgoing.read()
+        self.incoming.read()
+        fresh = self.context.wrap_bio(self.incoming, self.outgoing, server_side=True)
+        self._sslobj = fresh._sslobj  # type: ignore[attr-defined]  # what this object wraps
+        self.incoming.write(hello)
+        super().do_handshake()
+
+
+class _ServerContext(ssl.SSLContext):
+    """Makes a `_ServerObject` for each connection."""
+
+    sslobject_class = _ServerObject
+
+    def wrap_bio(
+        self,
+        incoming: ssl.MemoryBIO,
+        outgoing: ssl.MemoryBIO,
+        server_side: bool = False,
+        server_hostname: str | bytes | None = None,
+        session: ssl.SSLSession | None = None,
+    ) -> ssl.SSLObject:
+        """See `ssl.SSLContext.wrap_bio`; called by event loops."""
+        made = super().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
+        assert isinstance(made, _ServerObject)
+        made.incoming = incoming
+        made.outgoing = outgoing
+        made.socket = handshaking.get()
+        return made
+
+
+class Validity(NamedTuple):
+    """When a certificate is good: Unix seconds."""
+
+    what: str
+    begin_s: float
+    end_s: float
+
+
+class _Loaded(NamedTuple):
+    """Everything made from one state of the files."""
+
+    server: ssl.SSLContext | None
+    client: ssl.SSLContext
+    dates: tuple[Validity, ...]
+    remarks: tuple[str, ...]
+
+
+class Tls:
+    """The TLS of one side of a member; see the module's description."""
+
+    def __init__(self, files: TlsFiles, *, peer: bool) -> None:
+        """Nothing is read yet: see `load`."""
+        self.files = files
+        self.side = "peer" if peer else "client"
+        self._marks: object = None  # of the files that were read last: they show a change
+        self._loaded: _Loaded | None = None
+
+    @classmethod
+    def load(cls, files: TlsFiles, *, peer: bool) -> Tls:
+        """Read the files. Raises TlsError. Blocks for some milliseconds."""
+        tls = cls(files, peer=peer)
+        if files.paths or files.client_cert_auth:
+            tls._marks = tls._marks_now()
+            tls._loaded = _load(files, peer)
+        return tls
+
+    def server_context(self) -> ssl.SSLContext | None:
+        """For a connection accepted now; None if there is no certificate to show."""
+        return None if self._loaded is None else self._loaded.server
+
+    def client_context(self) -> ssl.SSLContext:
+        """For a connection dialled now; with our certificate if there is one."""
+        if self._loaded is None:
+            # Reading the system's roots takes 20 ms, and few members without files need them.
+            self._loaded = _load(self.files, self.side == "peer")
+        return self._loaded.client
+
+    def listener(self, url: str) -> ContextSource | None:
+        """The source of contexts for a listening URL; None for http. Raises TlsError."""
+        if not url.startswith("https:"):
+            return None
+        if self.server_context() is None:
+            where = url if self.side == "peer" else "given listener"
+            raise TlsError(
+                f"cannot listen on TLS for {where}: KeyFile and CertFile are not presented"
+            )
+        return self._current_server_context
+
+    def reload_if_changed(self) -> None:
+        """Read the files again if one has changed. Bad ones are logged, and the old ones stay.
+
+        Blocks: not for the event loop's thread. One call at a time.
+        """
+        marks = self._marks_now()
+        if marks == self._marks:
+            return
+        self._marks = marks
+        try:
+            self._loaded = _load(self.files, self.side == "peer")
+        except TlsError as error:
+            _log.error(
+                "the changed TLS files of the %s side cannot be used, those read before stay: %s",
+                self.side,
+                error,
+            )
+            return
+        _log.info(
+            "new connections on the %s side use the changed files %s",
+            self.side,
+            ", ".join(self.files.paths),
+        )
+
+    @property
+    def validities(self) -> tuple[Validity, ...]:
+        """The dates of the certificates that were read last."""
+        return () if self._loaded is None else self._loaded.dates
+
+    @property
+    def authorities(self) -> frozenset[bytes]:
+        """The authorities in the file that was read last; nothing of the system's."""
+        if self._loaded is None or not self.files.trusted_ca_file:
+            return frozenset()
+        return frozenset(self._loaded.client.get_ca_certs(binary_form=True))
+
+    def refusal_of_name(self, host: str) -> str:
+        """Why a client that trusts our certificate refuses it at this host; empty if it does not.
+
+        Takes some milliseconds.
+        """
+        if self._loaded is None or self._loaded.server is None:
+            return ""
+        try:
+            _decoded(self.files, both_roles=False, host=certified_name(host))
+        except ssl.SSLCertVerificationError as error:
+            return error.verify_message
+        return ""
+
+    def problems(self, now_s: float) -> list[str]:
+        """The faults that others refuse at this time (Unix seconds), or soon will."""
+        if self._loaded is None:
+            return []
+        return [*self._loaded.remarks, *_date_problems(self._loaded.dates, now_s)]
+
+    def _current_server_context(self) -> ssl.SSLContext:
+        context = self.server_context()
+        assert context is not None, "a listener has had one from the start"
+        return context
+
+    def _marks_now(self) -> object:
+        return [_files.fingerprint(path) for path in self.files.paths]
+
+
+def prepare(files: TlsFiles, urls: Sequence[str], *, peer: bool) -> tuple[Tls, list[str]]:
+    """The TLS of a side that listens at these URLs, and warnings. Raises TlsError.
+
+    The files of a client side without https are not read at all; those of the peer side are, as
+    a member dials others with them.
+    """
+    side = "peer" if peer else "client"
+    plain = [url for url in urls if not url.startswith("https:")]
+    warnings = []
+    if files.cert_file or files.key_file:
+        elsewhere = "; this member uses them to call others by https" if peer else ""
+        warnings = [
+            f"The scheme of {side} url {url} is http while {side} key/cert files are presented. "
+            f"Ignored {side} key/cert files there{elsewhere}."
+            for url in plain
+        ]
+    elif files.client_cert_auth:
+        warnings = [
+            f"The scheme of {side} url {url} is http: no certificate is asked for there, "
+            f"whatever the {side} flags say."
+            for url in plain
+        ]
+    unused = not peer and len(plain) == len(urls)
+    tls = Tls.load(TlsFiles() if unused else files, peer=peer)
+    for url in urls:
+        tls.listener(url)
+    return tls, warnings
+
+
+# --- from files to contexts ----------------------------------------------------------------
+
+
+def _load(files: TlsFiles, peer: bool) -> _Loaded:
+    if bool(files.cert_file) != bool(files.key_file):
+        raise TlsError(
+            "KeyFile and CertFile must both be present"
+            f"[key: {files.key_file}, cert: {files.cert_file}]"
+        )
+    server = None
+    dates: list[Validity] = []
+    remarks: list[str] = []
+    client = bare_client_context()
+    client.hostname_checks_common_name = False
+    client.options |= _OPTIONS
+    if files.cert_file:
+        server = _server_context()
+        for context in (server, client):
+            load_certificate(context, files.cert_file, files.key_file)
+        remarks += _key_remarks(files.key_file)
+        try:
+            dates += _validity(f"the certificate in {files.cert_file}", _decoded(files, peer))
+        except ssl.SSLError as error:
+            remarks.append(
+                f"the certificate in {files.cert_file} will not do: {reason(error)}"
+                + ("; members need it for both the server's and the client's role" * peer)
+            )
+    trust(client, files.trusted_ca_file)
+    if server is not None and files.client_cert_auth:
+        server.verify_mode = ssl.CERT_REQUIRED
+        trust(server, files.trusted_ca_file)
+    if files.trusted_ca_file:
+        for authority in client.get_ca_certs():
+            dates += _validity(f"a certificate in {files.trusted_ca_file}", authority)
+    return _Loaded(server, client, tuple(dates), tuple(remarks))
+
+
+def _server_context() -> ssl.SSLContext:
+    context = _ServerContext(ssl.PROTOCOL_TLS_SERVER)
+    harden(context)
+    # A resumed session would outlive the certificate it began with: no tickets, new or old ones.
+    context.num_tickets = 0
+    context.options |= _OPTIONS | ssl.OP_NO_TICKET
+    return context
+
+
+def _key_remarks(path: str) -> list[str]:
+    if _files.mode(path) & _OTHERS_MAY_READ:
+        return [f"every user of this machine may read the private key: run chmod 600 {path}"]
+    return []
+
+
+# --- the view of others --------------------------------------------------------------------
+
+
+def _decoded(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any]:
+    """Our own certificate, as a client decodes it that trusts it at any date.
+
+    With a host, as a client that has called us by that name or address.
+    The standard library decodes a certificate only as part of a connection, so one is made in
+    memory. Raises ssl.SSLError if the certificate does not allow the use that is made of it.
+    """
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = bool(host)
+    client.hostname_checks_common_name = False
+    for context in (server, client):
+        load_certificate(context, files.cert_file, files.key_file)
+        context.load_verify_locations(files.cert_file)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    if both_roles:
+        server.verify_mode = ssl.CERT_REQUIRED
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    named = client.wrap_bio(back, there, server_hostname=host or None)
+    sides = [named, server.wrap_bio(there, back, server_side=True)]
+    waiting = list(sides)
+    while waiting:
+        for side in list(waiting):
+            try:
+                side.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+            waiting.remove(side)
+    return sides[0].getpeercert() or {}
+
+
+def _validity(what: str, certificate: dict[str, Any]) -> list[Validity]:
+    try:
+        begin, end = certificate["notBefore"], certificate["notAfter"]
+        return [Validity(what, ssl.cert_time_to_seconds(begin), ssl.cert_time_to_seconds(end))]
+    except (KeyError, ValueError):
+        return []
+
+
+def _date_problems(dates: Sequence[Validity], now_s: float) -> Iterator[str]:
+    for what, begin_s, end_s in dates:
+        if now_s < begin_s:
+            yield f"{what} is not valid before {_date(begin_s)}: others will refuse it until then"
+        elif now_s >= end_s:
+            yield f"{what} expired on {_date(end_s)}: others refuse it"
+        elif now_s >= end_s - CERTIFICATE_NOTICE_S:
+            yield f"{what} expires on {_date(end_s)}: others will refuse it from then on"
+
+
+def _date(seconds: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))

@@ -1,0 +1,144 @@
+"""Serves the page to browsers, and names to the page. `add_page` enters it into a client port.
+
+Other clients than browsers get at `/` what was there before. If the page may only read, the guards
+of the port refuse the changes that it sends. They know it by its Referer: other clients are not
+bound.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Final
+
+from kvraft.core.auth.model import User
+from kvraft.core.auth.permission import below
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.names import Wanted
+from kvraft.core.store.path import clean
+from kvraft.lib.http.guards import PAGE
+from kvraft.server.api.access import NeededPermission
+from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
+from kvraft.server.api.exchange import Exchange
+from kvraft.server.api.port import ClientPort
+from kvraft.server.api.response import JSON, PLAIN_ERROR
+from kvraft.server.api.routes import HTML, NOT_FOUND
+from kvraft.server.webui.limits import MAX_FIELDS, MAX_NAMES, MAX_TEXT_BYTES
+from kvraft.server.webui.modes import OFF, READ
+
+NAMES: Final = PAGE + b"names/"
+LOGIN: Final = PAGE + b"login"
+_INDEX: Final = "index.html"
+# The second is where etcd 0.4 had its dashboard, and people still look.
+_ENTRANCES: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
+_TYPES: Final = {
+    "html": HTML,
+    "css": b"Content-Type: text/css; charset=utf-8\r\n",
+    "js": b"Content-Type: text/javascript; charset=utf-8\r\n",
+}
+# Nothing from elsewhere is loaded or called, and no other site shows the page in a frame.
+_HEADERS: Final = (
+    b"Cache-Control: no-cache\r\n"
+    b"Content-Security-Policy: default-src 'self'; img-src data:; base-uri 'none'; "
+    b"form-action 'none'; frame-ancestors 'none'\r\n"
+    b"%bReferrer-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n"
+)
+# A logged-in user's data must not stay on the browser's disk.
+_NOT_STORED: Final = b"Cache-Control: no-store\r\n"
+
+
+def add_page(port: ClientPort, mode: str) -> None:
+    """Serve the page there, unless the mode is `off`."""
+    if mode == OFF:
+        return
+    routes = PageRoutes(port, mode)
+    port.guards.page_reads_only = mode == READ
+    port.router.add(b"/", (), routes.root)
+    port.router.add(PAGE, (b"GET",), routes.file)
+    port.router.add(LOGIN, (b"GET",), routes.login)
+    port.router.add(NAMES, (b"GET",), routes.names)
+
+
+class PageRoutes:
+    """Serves browsers, and the page itself."""
+
+    def __init__(self, port: ClientPort, mode: str) -> None:
+        self._port = port
+        self._mode = mode.encode()
+
+    def root(self, exchange: Exchange) -> None:
+        """Show browsers the page, and answer for all unknown paths."""
+        is_entrance = exchange.path in _ENTRANCES and exchange.method == b"GET"
+        if is_entrance and b"text/html" in (exchange.field(b"accept") or b""):
+            self._send(exchange, _INDEX)
+        else:
+            exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
+
+    def file(self, exchange: Exchange) -> None:
+        self._send(exchange, exchange.path[len(PAGE) :].decode("latin-1") or _INDEX)
+
+    def _send(self, exchange: Exchange, name: str) -> None:
+        content = _files().get(name)
+        if content is None:
+            exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
+            return
+        if name == _INDEX:
+            content = content.replace(b'data-mode=""', b'data-mode="%b"' % self._mode)
+        exchange.respond(200, _HEADERS % _TYPES[name.rpartition(".")[2]], content)
+
+    def login(self, exchange: Exchange) -> None:
+        """Tell whether name and password are those of a user: other refusals do not say."""
+        access = self._port.access
+
+        def told(user: User | None) -> None:
+            exchange.respond(200, _NOT_STORED + JSON, b"false\n" if user is None else b"true\n")
+
+        access.when_known(exchange, lambda: access.recognise(exchange, told))
+
+    def names(self, exchange: Exchange) -> None:
+        """Serve `/ui/names/`, a directory and a slash: see `Wanted` for the query."""
+        path = clean(exchange.path[len(NAMES) - 1 :])
+        try:
+            wanted = _wanted(exchange.query)
+        except ValueError as error:
+            exchange.refuse(INVALID_FORM, str(error).encode(), 0)
+            return
+        asked = NeededPermission(below(path), write=False, recursive=True)
+        self._port.access.admit(exchange, asked, lambda: self._list(exchange, path, wanted))
+
+    def _list(self, exchange: Exchange, path: bytes, wanted: Wanted) -> None:
+        service = self._port.service
+        store = service.store
+        try:
+            names = store.names(path, wanted, service.now_ns())
+        except StoreError as error:
+            exchange.refuse(STORE_ERRORS[error.kind], error.cause, error.index)
+        else:
+            exchange.listing(store.index, names, _NOT_STORED)
+
+
+def _wanted(query: bytes) -> Wanted:
+    """The names that a query asks for. Raises ValueError."""
+    from urllib.parse import parse_qs  # only where there is a page
+
+    given = {name: values[0] for name, values in parse_qs(query, max_num_fields=MAX_FIELDS).items()}
+    limit = int(given.get(b"limit", MAX_NAMES))
+    if limit < 1:
+        raise ValueError(f"limit {limit} is less than 1")
+    text = given.get(b"text", b"")
+    if len(text) > MAX_TEXT_BYTES:
+        raise ValueError(f"the text is longer than {MAX_TEXT_BYTES} bytes")
+    return Wanted(
+        text,
+        b"values" in given,
+        b"recursive" in given,
+        b"hidden" in given,
+        0 if b"count" in given else min(limit, MAX_NAMES),
+    )
+
+
+@cache
+def _files() -> dict[str, bytes]:
+    """All files of the page; they are few and small."""
+    from importlib.resources import files  # a start need not wait for it
+
+    return {entry.name: entry.read_bytes() for entry in (files(__package__) / "files").iterdir()}

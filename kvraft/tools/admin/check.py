@@ -1,0 +1,391 @@
+"""`kvraft --check`: what a start with these settings would run into, without starting anything.
+
+Looks at addresses, names, certificates, the data directory and its disk, the clock and the limits
+of the process, and says everything it finds, not only the first thing. What would end a start is
+an error, what would only disappoint a warning. It takes addresses for a moment and writes to a file
+without a name; nothing else is touched, and nothing is registered anywhere.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import ipaddress
+import os
+import time
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, TextIO
+from urllib.parse import urlsplit
+
+from kvraft.core.ids import format_id
+from kvraft.core.storage import PosixFiles
+from kvraft.lib.go.urls import address, resolve_host
+from kvraft.lib.http.slots import connection_cap
+from kvraft.lib.net.tls import TlsError
+from kvraft.lib.program import descriptors
+from kvraft.lib.program.logs import NOTICE
+from kvraft.lib.program.refusal import StartRefused
+from kvraft.server.bootstrap import (
+    addresses,
+    admission,
+    bootstrap,
+    datadirkind,
+    firstmembers,
+    runningcluster,
+)
+from kvraft.server.bootstrap import limits as start_limits
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.addresses import Group
+from kvraft.server.bootstrap.certificates import (
+    lent_certificate,
+    peer_port_warnings,
+    proxy_peer_port,
+)
+from kvraft.server.bootstrap.datadirkind import ProcessKind
+from kvraft.server.bootstrap.runningcluster import JoinError
+from kvraft.server.transport import limits as transport_limits
+from kvraft.server.transport.tls import Tls, TlsFiles, prepare
+from kvraft.tools.admin import checkdisk
+from kvraft.tools.admin.findings import Finding, Severity, error, ok, warning, write
+
+if TYPE_CHECKING:
+    from kvraft.server.bootstrap.settings import ServerSettings
+
+_DAY_S: Final = 86_400
+_MIN_CLOCK_S: Final = 1_735_689_600  # 2025-01-01: a clock before that was never set
+_COMFORTABLE_CLIENTS: Final = 1000
+
+
+def run(settings: ServerSettings, out: TextIO) -> int:
+    """Report to `out`; 0 if a start would succeed as far as can be told, else 1."""
+    colour = out.isatty() and not os.environ.get("NO_COLOR")
+    counts = write(examine(settings), out, colour)
+    if counts[Severity.ERROR]:
+        out.write(f"It would not start: {_count(counts[Severity.ERROR], 'error')}.\n")
+        return 1
+    out.write(f"It could start: {_count(counts[Severity.WARNING], 'warning')}.\n")
+    return 0
+
+
+def examine(settings: ServerSettings) -> Iterator[Finding]:
+    """All findings, each as soon as it is known; takes some seconds."""
+    descriptors.raise_descriptor_limit()
+    kind = yield from _process_kind(settings)
+    for line in settings.lines:
+        if line.level > NOTICE:
+            yield warning(f"{line.text}.")
+    if kind is ProcessKind.PROXY:
+        settings = settings._replace(listen_peer_urls=proxy_peer_port(settings))
+    yield from _listening(settings)
+    if kind is not ProcessKind.PROXY:
+        yield from _advertised(settings)
+    tls = yield from _certificates(settings, kind)
+    if kind is ProcessKind.PROXY:
+        yield from _first_members(settings, kind)
+    elif checkdisk.is_new_member(settings):
+        yield from _new_member(settings, tls)
+    yield from checkdisk.check_disk(settings, kind, os.geteuid())
+    yield from _clock(time.time())
+    if kind is not ProcessKind.PROXY:
+        yield from _descriptors()
+
+
+def _count(number: int, word: str) -> str:
+    return f"{number or 'no'} {word}{'' if number == 1 else 's'}"
+
+
+# --- addresses --------------------------------------------------------------------------
+
+
+def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessKind]:
+    try:
+        kind, lines = datadirkind.decide(PosixFiles(), settings.data_dir)
+    except StartRefused as refusal:
+        yield error(_text(refusal))
+        return ProcessKind.MEMBER
+    for line in lines:
+        if line.level > NOTICE:
+            yield warning(f"{line.text}.")
+    if kind is ProcessKind.EMPTY:
+        kind = ProcessKind.MEMBER if settings.proxy == "off" else ProcessKind.PROXY
+    elif kind is ProcessKind.MEMBER and settings.proxy != "off":
+        yield warning("The data directory belongs to a member, so --proxy has no effect.")
+    yield ok(f"This will be a {kind.value}.")
+    return kind
+
+
+def _text(refusal: StartRefused) -> str:
+    return "; ".join(line.text for line in refusal.lines)
+
+
+def _listening(settings: ServerSettings) -> Iterator[Finding]:
+    flags = {
+        "listen-client-urls": settings.listen_client_urls,
+        "listen-peer-urls": settings.listen_peer_urls,
+    }
+    yield from asyncio.run(_take_addresses(flags))
+
+
+async def _take_addresses(flags: Mapping[str, Sequence[str]]) -> list[Finding]:
+    """Take all at once, so that two flags that name the same address are noticed."""
+    findings: list[Finding] = []
+    # Listening, since sockets of two processes may share an address as long as neither does.
+    groups = [Group(urls, backlog=1) for urls in flags.values()]
+    for flag, outcomes in zip(flags, await addresses.attempt(*groups), strict=True):
+        for url, outcome in outcomes.items():
+            if isinstance(outcome, OSError):
+                findings.append(error(_why_not(outcome, url, flag)))
+            else:
+                findings.append(ok(f"{url} can be listened at."))
+                addresses.close({url: outcome})
+    return findings
+
+
+def _why_not(problem: OSError, url: str, flag: str) -> str:
+    advice = {
+        errno.EADDRINUSE: "another process, or another of these flags, has this address; stop that "
+        f"process or choose another port in --{flag}",
+        errno.EADDRNOTAVAIL: "this machine does not have that address; name one that it has, or "
+        f"0.0.0.0 for all, in --{flag}",
+        errno.EACCES: f"ports below 1024 are for root; choose another one in --{flag}",
+    }.get(problem.errno or 0, f"correct --{flag}")
+    return f"Cannot listen at {url} ({problem.strerror or problem}): {advice}."
+
+
+def _advertised(settings: ServerSettings) -> Iterator[Finding]:
+    others = [
+        url
+        for name, urls in settings.initial_cluster.items()
+        if name != settings.name
+        for url in urls
+    ]
+    spread = any(not _is_local(address(url).host) for url in others)
+    for flag, urls in (
+        ("advertise-client-urls", settings.advertise_client_urls),
+        ("initial-advertise-peer-urls", settings.initial_advertise_peer_urls),
+    ):
+        for url in urls:
+            yield from _check_reachable(url, f"--{flag}", spread)
+    for url in others:
+        yield from _check_reachable(url, "--initial-cluster", False)
+
+
+def _check_reachable(url: str, flag: str, spread: bool) -> Iterator[Finding]:
+    host = address(url).host
+    if _is_wildcard(host):
+        yield warning(f"{url} in {flag} is no address that others can call; name a real one.")
+    elif spread and _is_local(host):
+        yield warning(
+            f"{url} in {flag} leads every machine to itself, but the cluster has members "
+            "elsewhere; name an address of this machine."
+        )
+    else:
+        try:
+            resolve_host(host)
+        except OSError as problem:
+            yield warning(
+                f"The host of {url} in {flag} cannot be looked up ({problem.strerror or problem}): "
+                "correct it, or put it into DNS or /etc/hosts before others need it."
+            )
+
+
+def _is_wildcard(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_unspecified
+    except ValueError:
+        return not host
+
+
+def _is_local(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+# --- certificates -----------------------------------------------------------------------
+
+
+def _certificates(
+    settings: ServerSettings, kind: ProcessKind
+) -> Generator[Finding, None, Tls | None]:
+    """Returns what other members are dialled with."""
+    client = yield from _check_tls(
+        settings.client_tls, settings.listen_client_urls, settings.advertise_client_urls
+    )
+    peer = yield from _check_tls(
+        settings.peer_tls,
+        settings.listen_peer_urls,
+        settings.initial_advertise_peer_urls,
+        peer=True,
+    )
+    if client is not None and peer is not None:
+        yield from map(warning, peer_port_warnings(settings, client, peer))
+    if kind is ProcessKind.PROXY and (text := lent_certificate(settings)):
+        yield warning(f"{text[0].upper()}{text[1:]}.")
+    return peer
+
+
+def _check_tls(
+    files: TlsFiles, listening: Sequence[str], advertised: Sequence[str], *, peer: bool = False
+) -> Generator[Finding, None, Tls | None]:
+    side = "peer" if peer else "client"
+    try:
+        tls, warnings = prepare(files, listening, peer=peer)
+    except TlsError as problem:
+        yield error(f"TLS of the {side} side: {problem}.")
+        return None
+    for text in (*warnings, *tls.problems(time.time())):
+        yield warning(f"TLS of the {side} side: {text.removesuffix('.')}.")
+    for what, _begin_s, end_s in tls.validities:
+        days = int((end_s - time.time()) // _DAY_S)
+        if days * _DAY_S >= transport_limits.CERTIFICATE_NOTICE_S:
+            yield ok(f"{what[0].upper()}{what[1:]} is good for another {days} days.")
+    for url in advertised:
+        reason = tls.refusal_of_name(address(url).host) if url.startswith("https:") else ""
+        if reason:
+            yield warning(
+                f"The certificate in {tls.files.cert_file} is not for {url}, where others are told "
+                f"to connect ({reason}): add the name or address to the certificate."
+            )
+    return tls
+
+
+# --- the first members ------------------------------------------------------------------
+
+
+def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
+    if settings.join:
+        if peer_tls is not None:  # otherwise the error has been reported
+            yield _admission(settings, peer_tls)
+        return
+    if settings.initial_cluster_state == "existing":
+        yield from _joining(settings, peer_tls)
+        return
+    if settings.discovery:
+        yield from _discovery(settings)
+        return
+    try:
+        settings = asyncio.run(firstmembers.with_first_members(settings))
+    except StartRefused as refusal:
+        yield error(_text(refusal))
+        return
+    refused = server_settings.check_new_cluster(settings)
+    if refused is not None:
+        yield error("; ".join(line.text for line in refused.lines))
+        return
+    founding = bootstrap.new_cluster(
+        settings.initial_cluster, settings.initial_cluster_token, settings.name
+    )
+    own_id = founding.identity.member_id
+    own, cluster = (format_id(i) for i in founding.identity)
+    size = len(founding.members)
+    yield ok(f"A start founds cluster {cluster} of {_count(size, 'member')}; this one is {own}.")
+    if size % 2 == 0:
+        yield warning(
+            f"A cluster of {size} survives no more failures than one of {size - 1}: an odd number "
+            "of members is better."
+        )
+    others = [url for one in founding.members if one.id != own_id for url in one.peer_urls]
+    context = None if peer_tls is None else peer_tls.client_context
+    if not others:
+        return
+    probe_s = start_limits.BOOTSTRAP_PROBE_S
+    if seen := asyncio.run(runningcluster.already_bootstrapped(own_id, others, probe_s, context)):
+        yield error(f"The cluster runs, and {seen.data_lost(own_id)}.")
+
+
+def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
+    try:
+        obstacle = asyncio.run(admission.obstacle(settings, peer_tls.client_context))
+    except JoinError as problem:
+        return error(f"{problem}.")
+    urls = " ".join(settings.join)
+    if obstacle:
+        return warning(
+            f"The cluster at {urls} cannot add this member now ({obstacle}); a start retries for "
+            f"{start_limits.ADMISSION_S} s."
+        )
+    return ok(f"A start has the cluster at {urls} add this member.")
+
+
+def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
+    if settings.discovery:
+        yield error("--discovery is for new clusters; leave it out to join an existing one.")
+        return
+    try:
+        settings = asyncio.run(firstmembers.with_first_members(settings))
+        refused = server_settings.check_joining(settings)
+        if refused is not None:
+            raise StartRefused(*refused.lines)
+        context = None if peer_tls is None else peer_tls.client_context
+        joined = asyncio.run(runningcluster.join(settings.initial_cluster, settings.name, context))
+    except StartRefused as refusal:
+        yield error(_text(refusal))
+    except JoinError as problem:
+        yield error(
+            f"The running cluster would not take this member: {problem}. Add it there first, and "
+            "name all members in --initial-cluster as the cluster does."
+        )
+    else:
+        own, cluster = (format_id(i) for i in joined.identity)
+        yield ok(f"A start joins cluster {cluster} as member {own}.")
+
+
+def _discovery(settings: ServerSettings) -> Iterator[Finding]:
+    try:
+        host = urlsplit(settings.discovery).hostname or ""
+        found = bool(host and resolve_host(host))
+    except (OSError, ValueError):
+        found = False
+    if found:
+        yield ok(
+            f"The members will be found through {settings.discovery}; it is not asked now, as "
+            "asking registers this member."
+        )
+    else:
+        yield error(
+            f"The host in --discovery {settings.discovery} cannot be looked up; correct it."
+        )
+
+
+def _first_members(settings: ServerSettings, kind: ProcessKind) -> Iterator[Finding]:
+    """Show the URLs at which a proxy looks for members, unless it has found some before."""
+    assert kind is ProcessKind.PROXY
+    if settings.discovery:
+        yield from _discovery(settings)
+        return
+    try:
+        urls = asyncio.run(firstmembers.first_peer_urls(settings))
+    except StartRefused as refusal:
+        yield error(_text(refusal))
+    else:
+        yield ok(f"The proxy looks for members at {' '.join(urls)}, if it knows none yet.")
+
+
+# --- the machine ------------------------------------------------------------------------
+
+
+def _clock(now_s: float) -> Iterator[Finding]:
+    shown = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(now_s))
+    if now_s < _MIN_CLOCK_S:
+        yield warning(
+            f"The clock says {shown}, which cannot be: keys would expire at the wrong time and "
+            "certificates be refused; set it, and run a time service."
+        )
+    else:
+        yield ok(f"The clock says {shown}.")
+
+
+def _descriptors() -> Iterator[Finding]:
+    try:
+        descriptors.check_descriptor_limit()
+    except StartRefused as refusal:
+        yield error(f"{_text(refusal)}; raise it with ulimit -n or LimitNOFILE=.")
+        return
+    clients = connection_cap()
+    text = f"The limit of open files leaves room for {clients} clients at once"
+    if clients < _COMFORTABLE_CLIENTS:
+        yield warning(f"{text}; raise it with ulimit -n or LimitNOFILE=.")
+    else:
+        yield ok(f"{text}.")

@@ -1,0 +1,481 @@
+"""`kvraft backup`, `kvraft verify`, `kvraft restore`: what operators run beside the members.
+
+Exit codes: 0 done, 1 failed or damaged, 2 the command line cannot be read. What was asked for goes
+to stdout; what went wrong, and what to do about it, to stderr.
+"""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import math
+import os
+import shlex
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final, NoReturn
+from urllib.parse import urlsplit
+
+from kvraft.client import options
+from kvraft.client.requests import url_list
+from kvraft.core.ids import format_id
+from kvraft.core.storage import PosixFiles, Storage, datadirstatus
+from kvraft.core.storage.backups import BackupInfo
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.errors import KvraftError
+from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.go.quoting import without_credentials
+from kvraft.lib.net.tls import command_context
+from kvraft.lib.outputfile import OutputError, OutputFile
+from kvraft.server.backup import (
+    Directory,
+    backup_directory,
+    backup_file,
+    building,
+    open_directory,
+    reread_if_damaged,
+)
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.replay import Census, census_of, last_index
+from kvraft.tools.admin import newcluster
+from kvraft.tools.admin.download import NO_QUORUM, BackupSource, DownloadFailed, download
+from kvraft.tools.admin.limits import BACKUP_READ_TIMEOUT_S
+
+_MIB: Final = 1 << 20
+# kvraftctl's flags, with the other names under which this command accepts them.
+_CONNECTION_FLAGS: Final = (
+    (
+        "--endpoints --endpoint --peers -C",
+        "URLS",
+        f"client URLs (default: {options.DEFAULT_ENDPOINTS})",
+    ),
+    ("--discovery-srv -D", "DOMAIN", "domain whose SRV records name the endpoints"),
+    ("--username --user -u", "NAME[:PASSWORD]", "user; prompts for a password that is left out"),
+    ("--ca-file --cacert", "FILE", "CA bundle for verifying the members' certificates"),
+    ("--cert-file --cert", "FILE", "client certificate"),
+    ("--key-file --key", "FILE", "key of the client certificate"),
+)
+# Part of an error, what the user can do about it, and the flags for that.
+_REMEDIES: Final = (
+    (NO_QUORUM, "to save what this member has, which may lack the last writes", "--local"),
+    ("x509: certificate signed by unknown", "give the CA of the members", "--ca-file CA.pem"),
+    (
+        "remote error: tls:",
+        "give a client certificate that the members trust",
+        "--cert-file CERT.pem --key-file KEY.pem",
+    ),
+)
+
+_BACKUP: Final = """\
+Copy everything a cluster holds into one file, or a data directory into another one.
+
+  of a running cluster, with every write that was acknowledged before:
+    kvraft backup --endpoint http://10.0.0.1:2379 --out /backup/monday.backup
+    kvraft backup --endpoint https://10.0.0.1:2379 --ca-file ca.pem --user root --out m.backup
+    kvraft backup --out - | gzip > monday.backup.gz
+  of a member that cannot reach the others any more, what it has:
+    kvraft backup --endpoint http://10.0.0.1:2379 --local --out m.backup
+  of the files of a member, running or stopped:
+    kvraft backup --data-dir /var/lib/kvraft --out m.backup
+  of a data directory under new ids, as etcdctl does; to be started with --force-new-cluster:
+    kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
+
+The ETCDCTL_* variables apply as in kvraftctl.
+Members are connected to directly: http_proxy and its like are not used.
+"""
+_VERIFY: Final = """\
+Read a backup, a snapshot file or a whole data directory, prove every byte of it, and say what it
+holds. Changes nothing; the member may be running.
+
+    kvraft verify /backup/monday.backup
+    kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
+"""
+_RESTORE: Final = """\
+Make the data directory of a new cluster out of a backup. Keys, their indices and TTLs, users and
+roles are kept. The ids are new, so that nothing of the old cluster is taken for a part of it.
+
+Run it once for each member, with the same file and the same flags but for --name,
+--initial-advertise-peer-urls and --data-dir; then start the members with these flags.
+
+    kvraft restore monday.backup --data-dir /var/lib/kvraft
+
+    kvraft restore monday.backup --data-dir /var/lib/kvraft --name a \\
+        --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
+        --initial-advertise-peer-urls http://10.0.0.1:2380
+"""
+
+
+def backup(argv: list[str]) -> int:
+    parser = _parser("backup", _BACKUP)
+    for names, metavar, text in _CONNECTION_FLAGS:
+        parser.add_argument(*names.split(), metavar=metavar, default="", help=text)
+    parser.add_argument("--no-sync", action="store_true", help="use only the given URLs (always)")
+    for name, text in (
+        ("--timeout", f"limit until a member responds (default: {BACKUP_READ_TIMEOUT_S}s)"),
+        ("--total-timeout", "limit for the whole download (default: none)"),
+    ):
+        parser.add_argument(name, type=_duration, metavar="DURATION", help=text)
+    parser.add_argument("--local", action="store_true", help="do not ask the other members")
+    parser.add_argument("--data-dir", help="copy this data directory instead")
+    parser.add_argument("--wal-dir", help="its log, if that is elsewhere")
+    parser.add_argument("--out", metavar="FILE", help="file to write; - is standard output")
+    parser.add_argument("--backup-dir", help="data directory to write")
+    parser.add_argument("--backup-wal-dir", help="its log, if that is to be elsewhere")
+    flags = parser.parse_args(argv)
+    if flags.data_dir and (flags.endpoints or flags.discovery_srv):
+        parser.error("give either --endpoint or --data-dir")
+    if bool(flags.out) == bool(flags.backup_dir):
+        parser.error("give either --out FILE or --backup-dir DIR")
+    if flags.backup_dir and not flags.data_dir:
+        parser.error("--backup-dir needs --data-dir")
+    if flags.data_dir is None:
+        return _guarded(lambda: _backup_online(parser, flags, argv))
+    if flags.backup_dir:
+        return _guarded(lambda: _backup_directory(flags))
+    return _guarded(lambda: _backup_offline(flags))
+
+
+def verify(argv: list[str]) -> int:
+    parser = _parser("verify", _VERIFY)
+    parser.add_argument("path", metavar="FILE|DIR")
+    parser.add_argument("--wal-dir", help="the log of the data directory, if that is elsewhere")
+    flags = parser.parse_args(argv)
+    if PosixFiles().is_dir(flags.path):
+        return _guarded(lambda: _verify_directory(flags.path, flags.wal_dir))
+    return _guarded(lambda: _verify_file(flags.path))
+
+
+def restore(argv: list[str]) -> int:
+    parser = _parser("restore", _RESTORE)
+    parser.add_argument("file", metavar="FILE", help="a backup, or a member's snapshot file")
+    parser.add_argument("--data-dir", required=True, help="directory to make")
+    parser.add_argument("--wal-dir", help="directory for the log, if it is to be elsewhere")
+    given = (
+        ("name", "name of this member (default: default)"),
+        ("initial-cluster", "all members: NAME=PEER-URL,..."),
+        ("initial-cluster-token", "sets clusters apart that are restored from one file"),
+        ("initial-advertise-peer-urls", "peer URLs of this member"),
+    )
+    for name, text in given:
+        parser.add_argument(f"--{name}", help=text)
+    flags = parser.parse_args(argv)
+    values = vars(flags)
+    words = [
+        f"--{name}={values[name.replace('-', '_')]}"
+        for name in ("data-dir", *(name for name, _ in given))
+        if values[name.replace("-", "_")] is not None
+    ]
+    # The flags mean what they mean to a member, and are refused in its words.
+    settings = server_settings.parse(words, {})
+    if isinstance(settings, server_settings.Exit):
+        return server_settings.report(settings, sys.stdout, sys.stderr)
+    refusal = server_settings.check_new_cluster(settings)
+    if refusal is not None:
+        return server_settings.report(refusal, sys.stdout, sys.stderr)
+    return _guarded(partial(_restore, flags, settings))
+
+
+COMMANDS: Final[dict[str, Callable[[list[str]], int]]] = {
+    "backup": backup,
+    "restore": restore,
+    "verify": verify,
+}
+
+
+# --- backup ---------------------------------------------------------------------------------
+
+
+def _duration(text: str) -> float:
+    try:
+        return parse_seconds(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list[str]:
+    """The validated URLs of the members. Raises DownloadFailed if DNS discovery fails."""
+    try:
+        # Unlike in etcdctl, no variable overrides the flag: that would save the wrong cluster.
+        origin, given = options.endpoints(flag, {} if flag("endpoints") else os.environ)
+    except LookupError as error:
+        raise DownloadFailed(error.args[0]) from None
+    urls = url_list(given)
+    for url in urls or [""]:
+        try:
+            parts = urlsplit(url)
+            _ = parts.port  # raises ValueError if it is not a number
+        except ValueError as error:
+            parser.error(f"{origin}: {url!r}: {error}")
+        if parts.scheme not in ("http", "https") or not parts.hostname:
+            parser.error(f"{origin}: {url!r} is not a URL such as http://10.0.0.1:2379")
+    return [url.rstrip("/") for url in urls]
+
+
+def _password(user: str) -> str:
+    """A password that is typed unseen, or the first line of a script. Raises DownloadFailed."""
+    if sys.stdin and sys.stdin.isatty():
+        return getpass.getpass(f"Password of {user}: ")
+    line = sys.stdin.buffer.readline() if sys.stdin else b""
+    if not line:
+        raise DownloadFailed(f"there is no password of {user} on standard input")
+    return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
+
+
+def _output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
+    """The destination of a backup, and a function that prints messages outside of it."""
+    output = OutputFile(name, sys.stdout)
+    if output.is_stdout and sys.stdout.isatty():
+        raise OutputError("cannot write a backup to a terminal: redirect it, or give --out FILE")
+    return output, _complain if output.is_stdout else _say
+
+
+def _backup_online(
+    parser: argparse.ArgumentParser, flags: argparse.Namespace, argv: Sequence[str]
+) -> int:
+    def flag(name: str) -> str:
+        return str(getattr(flags, name.replace("-", "_"), ""))
+
+    endpoints = _endpoints(parser, flag)
+    tls_files = options.tls_files(flag, os.environ)
+    context = command_context(*tls_files) if any(tls_files) else None
+    output, say = _output(flags.out)
+    user = flags.username
+    if user and ":" not in user:
+        user = f"{user}:{_password(user)}"
+    shown = sys.stderr.isatty()
+
+    def progress(total: int, took_s: float) -> None:
+        if shown:
+            rate = total / _MIB / max(took_s, 0.001)
+            sys.stderr.write(f"\rreceived {total / _MIB:.1f} MiB ({rate:.1f} MiB/s) ")
+            sys.stderr.flush()
+
+    timeout_s = flags.timeout or BACKUP_READ_TIMEOUT_S
+    deadline_s = time.monotonic() + (flags.total_timeout or math.inf)
+    source = BackupSource(endpoints, user, context, flags.local, timeout_s, deadline_s)
+    try:
+        try:
+            info, left_out = download(source, output, progress)
+        finally:
+            if shown:
+                sys.stderr.write("\n")
+    except DownloadFailed as error:
+        # Without its password, which the command prompts for.
+        words = [word.replace(user, user.partition(":")[0]) for word in argv]
+        hints = (
+            f"hint: {what}: `kvraft backup {shlex.join(words)} {more}`"
+            for symptom, what, more in _REMEDIES
+            if symptom in str(error)
+        )
+        return _failed("\n".join([str(error), *hints]))
+    say(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
+    if left_out:
+        say(f"left out the {left_out} of users, and the user root: give --user root to have them")
+    return 0
+
+
+def _backup_offline(flags: argparse.Namespace) -> int:
+    output, say = _output(flags.out)
+    found = backup_file(PosixFiles(), flags.data_dir, flags.wal_dir, output)
+    replica = found.replica
+    say(f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}")
+    if found.left_out:
+        say(f"left out {_not_certain(found)}")
+    return 0
+
+
+def _backup_directory(flags: argparse.Namespace) -> int:
+    identity = backup_directory(
+        PosixFiles(),
+        flags.data_dir,
+        flags.wal_dir,
+        flags.backup_dir,
+        flags.backup_wal_dir,
+    )
+    member, cluster = (format_id(number) for number in identity)
+    _say(f"saved {flags.backup_dir}: member {member} of cluster {cluster}")
+    _say("start it with --force-new-cluster once, then without")
+    return 0
+
+
+def _not_certain(found: Directory) -> str:
+    return (
+        f"the last {found.left_out} of the log's entries, which this member alone cannot know to be"
+        " committed; a backup of the running cluster has them if they are"
+    )
+
+
+# --- verify ---------------------------------------------------------------------------------
+
+
+def _verify_file(path: str) -> int:
+    proved = newcluster.prove(PosixFiles(), path)
+    info = proved.info
+    rows = [("cluster id", format_id(info.cluster_id))]
+    if info.created_unix_s is not None:
+        made = datetime.fromtimestamp(info.created_unix_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+        rows.append(("made by member", f"{format_id(info.member_id)}, {made}, {info.program}"))
+    rows += [
+        ("raft index", f"{info.meta.index} of term {info.meta.term}"),
+        ("etcd index", str(proved.etcd_index)),
+        ("members", _ids(info)),
+        *_census_rows(proved.census),
+    ]
+    kind = "backup" if info.created_unix_s is not None else "snapshot"
+    _say(f"{kind} {path}")
+    _table(rows)
+    _say("whole and readable")
+    return 0
+
+
+def _verify_directory(path: str, wal_dir: str | None) -> int:
+    files = PosixFiles()
+    found = reread_if_damaged(lambda: datadirstatus.read_status(files, path, wal_dir))
+    state = open_directory(files, path, wal_dir)
+    recovered, replica = state.recovered, state.replica
+    member, cluster = (format_id(number) for number in recovered.identity)
+    meta = recovered.snapshot
+    hard = recovered.hard_state
+    _say(f"data directory {path}")
+    _table(
+        [
+            ("cluster id", cluster),
+            ("member id", member),
+            ("term", f"{hard.term}, voted for {format_id(hard.vote) if hard.vote else 'nobody'}"),
+            ("log", f"ends at {last_index(recovered)}, {found.segments} segments"),
+            ("committed", f"up to {replica.applied_index} of term {replica.applied_term}"),
+            ("snapshots", f"{found.snapshots}, in use: {'none' if meta is None else meta.index}"),
+            ("etcd index", str(replica.store.index)),
+            ("members", ", ".join(map(format_id, replica.members)) or "none"),
+            *_census_rows(census_of(replica.store)),
+        ]
+    )
+    for remark in found.remarks:
+        _say(f"note: {remark}")
+    if state.left_out:
+        _say(f"note: not counted are {_not_certain(state)}")
+    if not found.problems:
+        _say("whole and readable")
+        return 0
+    for problem in found.problems:
+        _complain(f"damaged: {problem}")
+    return _failed(
+        "the member can start, but has lost a reserve. Make a backup of the running cluster now;"
+        f" then kvraftctl member remove {member}, empty {path}, and add the member again"
+    )
+
+
+def _census_rows(census: Census) -> list[tuple[str, str]]:
+    return [
+        ("keys", str(census.keys)),
+        ("directories", str(census.directories)),
+        ("with a TTL", str(census.with_ttl)),
+        ("digest", census.digest.hex()),
+    ]
+
+
+def _ids(info: BackupInfo) -> str:
+    voters, learners = info.meta.membership
+    return ", ".join([*map(format_id, voters), *(f"{format_id(i)} (learner)" for i in learners)])
+
+
+# --- restore --------------------------------------------------------------------------------
+
+
+def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
+    files = PosixFiles()
+    if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
+        return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
+    with building(files, flags.data_dir):
+        proved = newcluster.prove(files, flags.file)
+        founding = newcluster.restored_cluster(
+            proved, settings.initial_cluster, settings.initial_cluster_token, settings.name
+        )
+        remarks = newcluster.restore(
+            files, flags.file, proved, founding, flags.data_dir, flags.wal_dir
+        )
+    for remark in remarks:
+        _complain(f"note: {remark}")
+    member, cluster = (format_id(number) for number in founding.identity)
+    _say(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
+    _table(
+        [
+            ("keys", f"{proved.census.keys}, etcd index {proved.etcd_index}"),
+            ("before", f"cluster {format_id(proved.info.cluster_id)}"),
+            *(
+                ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
+                for info in founding.members
+            ),
+        ]
+    )
+    others = [info.name for info in founding.members if info.name != settings.name]
+    if others:
+        _say(f"restore the same file with the same --initial-cluster as {', '.join(others)}, too")
+    elif "initial-cluster" not in settings.given:
+        _complain("note: this is a cluster of one; for several members give --initial-cluster")
+    return 0
+
+
+# --- saying things --------------------------------------------------------------------------
+
+
+def _guarded(run: Callable[[], int]) -> int:
+    """Run a command; an error of files or network becomes one line and exit code 1."""
+    if not sys.stdout:
+        return _failed("standard output is closed; redirect it to /dev/null instead")
+    try:
+        code = run()
+        sys.stdout.flush()
+        return code
+    except (KvraftError, CorruptSnapshot) as error:
+        return _failed(str(error))
+    except OSError as error:
+        return _failed(f"{error.filename or ''}: {error.strerror or error}".lstrip(": "))
+    except KeyboardInterrupt:
+        return _failed("interrupted")
+    finally:
+        try:
+            sys.stdout.flush()
+        except OSError:  # reported above; Python would report it again when it exits
+            with suppress(OSError):
+                sys.stdout.close()
+
+
+def _parser(command: str, text: str) -> argparse.ArgumentParser:
+    summary, _, examples = text.partition("\n\n")
+    return _Parser(
+        prog=f"kvraft {command}",
+        description=summary,
+        epilog=examples,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+
+
+class _Parser(argparse.ArgumentParser):
+    """Refuses with what to run for help."""
+
+    def error(self, message: str) -> NoReturn:
+        self.exit(2, f"{self.prog}: {without_credentials(message)}; see {self.prog} --help\n")
+
+
+def _table(rows: Sequence[tuple[str, str]]) -> None:
+    for name, value in rows:
+        _say(f"  {name:<15} {value}")
+
+
+def _say(text: str) -> None:
+    sys.stdout.write(text + "\n")
+
+
+def _complain(text: str) -> None:
+    sys.stderr.write(without_credentials(text) + "\n")
+
+
+def _failed(text: str) -> int:
+    _complain(f"kvraft: {text}")
+    return 1

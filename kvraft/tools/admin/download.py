@@ -1,0 +1,143 @@
+"""Downloads a backup from a running member, for `kvraft backup`. Blocks.
+
+The backup is verified while it is written, so success means a complete backup even in a pipe.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+import ssl
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from kvraft.core.storage.backups import BackupInfo, open_state
+from kvraft.errors import KvraftError
+from kvraft.lib.http.answer import Broken, Unreachable
+from kvraft.lib.http.blocking import Connection, get
+from kvraft.lib.http.fields import value_of
+from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.net.addresses import path_prefix
+from kvraft.tools.admin.limits import BACKUP_READ_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from kvraft.lib.outputfile import OutputFile, Write
+
+Progress = Callable[[int, float], None]
+"""Receives the bytes downloaded so far and the seconds that took."""
+
+NO_QUORUM: Final = "no quorum"
+
+
+class DownloadFailed(KvraftError):
+    """No member sent a backup; the text says why."""
+
+
+class BackupSource(NamedTuple):
+    """The members to download from, and how to connect to them."""
+
+    endpoints: Sequence[str]
+    user: str = ""  # name:password
+    context: ssl.SSLContext | None = None
+    local: bool = False  # the state of this member, even if there is no leader
+    timeout_s: float = BACKUP_READ_TIMEOUT_S  # until a response begins
+    deadline_s: float = math.inf  # for everything, on the monotonic clock
+
+    def limited(self, timeout_s: float) -> float:
+        """The timeout, shortened to meet the deadline. Raises DownloadFailed after it."""
+        if (left_s := self.deadline_s - time.monotonic()) <= 0:
+            raise DownloadFailed("--total-timeout exceeded")
+        return min(timeout_s, left_s)
+
+
+def download(
+    source: BackupSource, output: OutputFile, progress: Progress
+) -> tuple[BackupInfo, str]:
+    """Copy a backup from the first member that sends one; also returns what the member left out.
+
+    Raises DownloadFailed, OutputError, or Corrupt or ForeignData if the response is not a backup.
+    """
+    reasons = []
+    for endpoint in source.endpoints:
+        written = False
+        try:
+            with closing(_open(endpoint, source)) as connection, output.open() as write:
+                written = not output.is_atomic
+                state = open_state(_Copier(source, connection, write, progress), endpoint)
+                for _ in state.chunks():
+                    pass
+        except (Unreachable, Broken, DownloadFailed) as error:
+            reasons.append(f"{endpoint}: {error}")
+            if written:  # a second backup would be appended to the beginning of the first
+                break
+        else:
+            left_out = value_of(connection.answer.fields, b"x-kvraft-left-out") or b""
+            return state.info, left_out.decode("latin-1")
+    raise DownloadFailed("; ".join(reasons))
+
+
+def _open(endpoint: str, source: BackupSource) -> Connection:
+    headers = []
+    if user := source.user or unquote(urlsplit(endpoint).netloc.rpartition("@")[0]):
+        word = base64.b64encode(user.encode("utf-8", "surrogateescape")).decode()
+        headers.append(f"Authorization: Basic {word}")
+    target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
+    connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
+    if (status := connection.answer.status) != 200:
+        with closing(connection):
+            said = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_REFUSAL_BYTES)
+        raise DownloadFailed(_explain(status, said, user))
+    return connection
+
+
+class _Copier:
+    """A `FileReader` of a response body that writes what it receives. Offsets must not decrease."""
+
+    def __init__(
+        self, source: BackupSource, connection: Connection, write: Write, progress: Progress
+    ) -> None:
+        self._source = source
+        self._connection = connection
+        self._write = write
+        self._progress = progress
+        self._began_s = time.monotonic()
+        self._buffer = bytearray()
+        self._offset = 0  # of the buffer
+
+    def open_read(self, path: str) -> int:
+        return 0
+
+    def read_at(self, handle: int, size: int, offset: int) -> bytes:
+        del self._buffer[: offset - self._offset]
+        self._offset = offset
+        while len(self._buffer) < size:
+            piece = self._connection.read(self._source.limited(BACKUP_READ_TIMEOUT_S))
+            if not piece:
+                break
+            self._write(piece)
+            self._buffer += piece
+            self._progress(offset + len(self._buffer), time.monotonic() - self._began_s)
+        return bytes(self._buffer[:size])
+
+    def close(self, handle: int) -> None:
+        """The caller closes the connection."""
+
+
+def _explain(status: int, body: bytes, user: str) -> str:
+    try:
+        text = str(json.loads(body)["message"])
+    except (ValueError, LookupError, TypeError):
+        text = body.decode("utf-8", "replace").strip()[:200]
+    if status == 401 and user:
+        return f"{text}; the name or password is wrong, or the user lacks the role root"
+    if status == 401:
+        return f"{text}; auth is on: give --user root"
+    if status == 404:
+        return "this server makes no backups (is it the client URL of a kvraft member?)"
+    if "timed out" in text or "leader" in text:
+        return f"{NO_QUORUM}: {text}"
+    return f"{status}: {text}"

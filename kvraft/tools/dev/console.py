@@ -1,0 +1,261 @@
+"""The commands of `kvraft dev`: they break a cluster, mend it, and use it.
+
+A command never ends the cluster, whatever goes wrong with it: the answer says so.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.client.errors import ClientError
+from kvraft.lib.go.durations import parse_seconds, parse_whole
+from kvraft.testing.control import OBSERVER, ControlError
+from kvraft.tools.dev.keys import Answer, Keys, Tell
+
+if TYPE_CHECKING:
+    from kvraft.testing.control import AsyncCluster
+
+QUIT: Final = ("quit", "exit", "q")
+_NOBODY: Final = "Nobody leads: there is no majority, or the election is not over yet."
+_TTL: Final = "--ttl"
+
+
+class Command(NamedTuple):
+    """A command, with a text that names its arguments."""
+
+    arguments: str
+    summary: str
+    run: Callable[[Console, Sequence[str]], Awaitable[Answer]]
+
+
+class UsageError(Exception):
+    """A command was not understood; the text is for the user."""
+
+
+class Console:
+    """A cluster that takes commands, one at a time."""
+
+    def __init__(self, cluster: AsyncCluster, tell: Tell | None = None) -> None:
+        """`tell`: see `Keys`."""
+        self.cluster = cluster
+        self.keys = Keys(cluster, tell)
+
+    async def execute(self, line: str) -> Answer:
+        """Carry out one line. The answer also tells of failures."""
+        try:
+            words = shlex.split(line)
+        except ValueError as error:
+            return Answer(f"{error}: {line}")
+        if not words:
+            return Answer("", {})
+        name, *arguments = words
+        command = COMMANDS.get(name)
+        if command is None:
+            return Answer(f'There is no command "{name}"; "help" lists them.')
+        try:
+            return await command.run(self, arguments)
+        except UsageError as error:
+            return Answer(f"{error} Usage: {name} {command.arguments}".rstrip())
+        except (ControlError, ClientError) as error:
+            return Answer(str(error))
+        except Exception as error:  # the disk of a member, or a defect: the others go on
+            return Answer(f"{line.strip()}: {str(error) or type(error).__name__}")
+
+    def complete(self, text: str) -> Sequence[str]:
+        """Complete the last word of a line to a command, a member, or a key seen before."""
+        *before, word = text.lstrip().split(" ")
+        if not before:
+            return [name for name in (*COMMANDS, QUIT[0]) if name.startswith(word)]
+        command = COMMANDS.get(before[0])
+        if command is None:
+            return []
+        if "KEY" in command.arguments and len(before) == 1:
+            return [key for key in sorted(self.keys.seen) if key.startswith(word)]
+        if "MEMBER" in command.arguments or "GROUP" in command.arguments:
+            last = word.rpartition(",")[2]
+            names = (*self.cluster.members, *self.cluster.observers)
+            return [name for name in names if name.startswith(last)]
+        return []
+
+    async def close(self) -> None:
+        """End what belongs to the console; the cluster goes on."""
+        await self.keys.close()
+
+
+# --- the cluster -------------------------------------------------------------------------------
+
+
+async def _status(console: Console, arguments: Sequence[str]) -> Answer:
+    _no_argument(arguments)
+    return status(console.cluster)
+
+
+def status(cluster: AsyncCluster) -> Answer:
+    """The status of all members and observers; the text has a line for each."""
+    members = [_facts(cluster, name) for name in cluster.members]
+    observers = [
+        {**_facts(cluster, name), "source": cluster.source(name)} for name in cluster.observers
+    ]
+    rows = [_row(facts) for facts in (*members, *observers)]
+    if cluster.leader is None:
+        rows.append(f"  {_NOBODY}")
+    facts = {"leader": cluster.leader, "members": members, "observers": observers}
+    return Answer("\n".join(rows), facts)
+
+
+def _facts(cluster: AsyncCluster, name: str) -> dict[str, object]:
+    one = cluster.status(name)
+    index = cluster.index(name) if one.running else 0
+    return {"name": name, "url": one.url, "state": one.state, "term": one.term, "index": index}
+
+
+def _row(facts: Mapping[str, object]) -> str:
+    row = f"  {facts['name']}  {facts['url']:<24}  {facts['state']:<10}"
+    if facts["term"]:
+        row += f" term {facts['term']}, index {facts['index']}"
+    if facts["state"] == OBSERVER:
+        row += f", follows {facts['source'] or 'nobody'}"
+    return row.rstrip()
+
+
+async def _stop(console: Console, arguments: Sequence[str]) -> Answer:
+    name = _one_argument(arguments)
+    await console.cluster.stop(name)
+    return Answer(f'{name} has stopped; "start {name}" brings it back.', {"member": name})
+
+
+async def _kill(console: Console, arguments: Sequence[str]) -> Answer:
+    name = await console.cluster.kill(_optional_argument(arguments))
+    return Answer(
+        f'{name} is dead, as after kill -9; "start {name}" brings it back.', {"member": name}
+    )
+
+
+async def _start(console: Console, arguments: Sequence[str]) -> Answer:
+    name = _one_argument(arguments)
+    if console.cluster.status(name).running:
+        return Answer(f"{name} runs already", {"member": name})
+    await console.cluster.restart(name)
+    return Answer(f"{name} is back at {console.cluster.url(name)}.", {"member": name})
+
+
+async def _pause(console: Console, arguments: Sequence[str]) -> Answer:
+    name = await console.cluster.pause(_optional_argument(arguments))
+    return Answer(
+        f'{name} stands still, as after SIGSTOP; "resume {name}" lets it go on.', {"member": name}
+    )
+
+
+async def _resume(console: Console, arguments: Sequence[str]) -> Answer:
+    resumed = await console.cluster.resume(_optional_argument(arguments))
+    text = f"{', '.join(resumed)} {'goes' if len(resumed) == 1 else 'go'} on."
+    return Answer(text if resumed else "Nobody was paused.", {"members": resumed})
+
+
+async def _partition(console: Console, arguments: Sequence[str]) -> Answer:
+    groups = await console.cluster.partition(*(word.split(",") for word in arguments))
+    sides = " | ".join(" ".join(group) for group in groups)
+    return Answer(
+        f'Cut: {sides}; clients still reach every member. "heal" joins them again.',
+        {"groups": groups},
+    )
+
+
+async def _heal(console: Console, arguments: Sequence[str]) -> Answer:
+    _no_argument(arguments)
+    await console.cluster.heal()
+    return Answer("All members reach each other.", {})
+
+
+async def _advance(console: Console, arguments: Sequence[str]) -> Answer:
+    word = _one_argument(arguments)
+    try:
+        seconds = parse_seconds(word)
+    except ValueError as error:
+        raise UsageError(f"Invalid time {word!r}: {error}.") from None
+    await console.cluster.advance(seconds)
+    return Answer(f"{seconds:.15g} seconds have passed for keys with a TTL.", {})
+
+
+async def _wait(console: Console, arguments: Sequence[str]) -> Answer:
+    _no_argument(arguments)
+    leader = await console.cluster.wait_leader()
+    await console.cluster.wait_observers()
+    return Answer(f"{leader} leads.", {"leader": leader})
+
+
+# --- keys --------------------------------------------------------------------------------------
+
+
+async def _get(console: Console, arguments: Sequence[str]) -> Answer:
+    return await console.keys.get(_one_argument(arguments))
+
+
+async def _set(console: Console, arguments: Sequence[str]) -> Answer:
+    ttl = None
+    if _TTL in arguments[-2:-1]:
+        *arguments, _, number = arguments
+        try:
+            ttl = parse_whole(number)
+        except ValueError as error:
+            raise UsageError(f"Invalid TTL {number!r}: {error}.") from None
+    if len(arguments) != 2:
+        raise UsageError("It takes a key and a value; quote a value with spaces.")
+    return await console.keys.set(arguments[0], arguments[1], ttl)
+
+
+async def _ls(console: Console, arguments: Sequence[str]) -> Answer:
+    return await console.keys.ls(_optional_argument(arguments) or "/")
+
+
+async def _watch(console: Console, arguments: Sequence[str]) -> Answer:
+    return await console.keys.watch(_optional_argument(arguments))
+
+
+async def _help(_console: Console, arguments: Sequence[str]) -> Answer:
+    _no_argument(arguments)
+    rows = [
+        (f"{name} {command.arguments}".rstrip(), command.summary)
+        for name, command in COMMANDS.items()
+    ]
+    rows.append((QUIT[0], "stop the cluster; so does Ctrl-C"))
+    width = max(len(usage) for usage, _ in rows)
+    text = "\n".join(f"  {usage:<{width}}  {summary}" for usage, summary in rows)
+    return Answer(text, {"commands": dict(rows)})
+
+
+COMMANDS: Final[Mapping[str, Command]] = {
+    "status": Command("", "who is there, and who leads", _status),
+    "get": Command("KEY", "the value of a key", _get),
+    "set": Command("KEY VALUE [--ttl SECONDS]", "write a key", _set),
+    "ls": Command("[KEY]", "all keys, or those below one", _ls),
+    "watch": Command("[KEY]", "tell of changes at it and below; alone: stop", _watch),
+    "stop": Command("MEMBER", "stop it in order; a leader hands over first", _stop),
+    "kill": Command("[MEMBER]", "end it like kill -9; alone: the leader", _kill),
+    "start": Command("MEMBER", "bring back one that was stopped or killed", _start),
+    "pause": Command("[MEMBER]", "freeze it like SIGSTOP; alone: the leader", _pause),
+    "resume": Command("[MEMBER]", "let it go on; alone: all", _resume),
+    "partition": Command("[GROUP ...]", "cut: m1 m2,m3; alone: the leader off", _partition),
+    "heal": Command("", "connect all members again", _heal),
+    "wait": Command("", "until one leads and observers are up to date", _wait),
+    "advance": Command("SECONDS", "let time pass for keys with a TTL", _advance),
+    "help": Command("", "this list", _help),
+}
+
+
+def _no_argument(arguments: Sequence[str]) -> None:
+    if arguments:
+        raise UsageError(f"{arguments[0]!r} is one word too many.")
+
+
+def _one_argument(arguments: Sequence[str]) -> str:
+    if not arguments:
+        raise UsageError("A word is missing.")
+    _no_argument(arguments[1:])
+    return arguments[0]
+
+
+def _optional_argument(arguments: Sequence[str]) -> str | None:
+    return _one_argument(arguments) if arguments else None

@@ -1,0 +1,201 @@
+"""Takes commands from a user at a terminal, or from a program at the other end of a pipe.
+
+A front serves until its user wants the cluster to end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, Protocol, TextIO
+
+from kvraft.tools.dev import limits
+from kvraft.tools.dev.console import QUIT, Console
+from kvraft.tools.dev.editor import Editor
+from kvraft.tools.dev.keyboard import Keyboard
+from kvraft.tools.dev.keys import Answer
+
+if TYPE_CHECKING:
+    from kvraft.testing.control import AsyncCluster
+    from kvraft.tools.dev.screen import Screen
+
+WATCH_S: Final = 0.1
+"""Until a new leader is reported."""
+PATIENCE_S: Final = 2.0
+"""A user who waits longer is told why, again and again."""
+_STDIN: Final = 0
+
+
+class Front(Protocol):
+    """Takes commands from one source."""
+
+    async def run(self) -> None:
+        """Take commands until there are no more."""
+
+    async def close(self) -> None:
+        """Give back the terminal as it was."""
+
+
+class TerminalFront:
+    """Takes typed commands, and reports what happens to the members."""
+
+    def __init__(self, cluster: AsyncCluster, screen: Screen, stdin: TextIO | None) -> None:
+        self._cluster = cluster
+        self._screen = screen
+        self._console = Console(cluster, self._tell)
+        self._lines: asyncio.Queue[str] = asyncio.Queue()
+        self._output_lock = asyncio.Lock()
+        """Held until a command has its answer, so that news come after it."""
+        self._invited = False
+        self._editor = Editor(
+            complete=self._console.complete,
+            on_line=self._lines.put_nowait,
+            on_choices=self._show_choices,
+            on_end=self._quit,
+        )
+        self._keyboard = Keyboard(
+            stdin,
+            on_ready=self._show_prompt,
+            on_line=self._lines.put_nowait,
+            on_end=self._quit,
+            on_keys=self._type if screen.terminal else None,
+        )
+
+    async def run(self) -> None:
+        self._keyboard.start()
+        async with asyncio.TaskGroup() as tasks:
+            news = tasks.create_task(self._tell_news())
+            await self._run_commands()
+            news.cancel()
+
+    async def close(self) -> None:
+        self._keyboard.stop()
+        self._screen.leave_prompt()
+        await self._console.close()
+
+    def _show_prompt(self) -> None:
+        if not self._invited:
+            self._invited = True
+            self._screen.line('Type "help" for commands that break and mend it.')
+        self._screen.prompt()
+        self._screen.typed(self._editor.text, self._editor.cursor)
+
+    def _type(self, keys: str) -> None:
+        self._editor.feed(keys)
+        self._screen.typed(self._editor.text, self._editor.cursor)
+
+    def _show_choices(self, choices: Sequence[str]) -> None:
+        self._screen.line("  ".join(choices))
+
+    def _quit(self) -> None:
+        self._lines.put_nowait(QUIT[0])
+
+    async def _run_commands(self) -> None:
+        """Carry out what is typed, until that is to quit."""
+        while True:
+            line = await self._lines.get()
+            self._screen.entered(line)
+            if line.strip() in QUIT:
+                return
+            async with self._output_lock:
+                explaining = asyncio.create_task(self._explain_wait(line))
+                try:
+                    answer = await self._console.execute(line)
+                finally:
+                    explaining.cancel()
+                if answer.text:
+                    self._screen.line(answer.text)
+            if self._lines.empty():
+                self._screen.prompt()
+
+    async def _explain_wait(self, line: str) -> None:
+        while True:
+            await asyncio.sleep(PATIENCE_S)
+            why = "" if self._cluster.leader else ": nobody leads a majority"
+            self._screen.note(f'still at "{line.strip()}"{why}')
+
+    async def _tell(self, text: str) -> None:
+        async with self._output_lock:
+            self._screen.line(text)
+
+    async def _tell_news(self) -> None:
+        """Poll: the members announce no changes, and a look ten times a second costs nothing."""
+        cluster = self._cluster
+        leader = cluster.leader
+        everybody = (*cluster.members, *cluster.observers)
+        failures = {name: cluster.failure(name) for name in everybody}
+        sources = {name: cluster.source(name) for name in cluster.observers}
+        while True:
+            await asyncio.sleep(WATCH_S)
+            async with self._output_lock:
+                for name, known in failures.items():
+                    failures[name] = now = cluster.failure(name)
+                    if now and now != known:
+                        self._screen.line(self._screen.red(f"{name} has ended: {now}"))
+                for name, followed in sources.items():
+                    source = cluster.source(name)
+                    if source not in (followed, None):  # it may have looked around meanwhile
+                        sources[name] = source
+                        self._screen.line(f"{name} follows {source}")
+                if cluster.leader == leader:
+                    continue
+                leader = cluster.leader
+                if leader is None:
+                    self._screen.line(self._screen.red("nobody leads"))
+                else:
+                    self._screen.line(f"{leader} leads in term {cluster.status(leader).term}")
+
+
+class PipeFront:
+    """Says how the cluster is, then takes a command a line and answers each with a line of JSON."""
+
+    def __init__(self, cluster: AsyncCluster, screen: Screen, stdin: int = _STDIN) -> None:
+        """`stdin`: the descriptor that commands are read from."""
+        self._console = Console(cluster)
+        self._screen = screen
+        self._stdin = stdin
+        self._lines: asyncio.Queue[bytes] = asyncio.Queue()
+        self._answered = threading.Semaphore()
+        self._over = False
+
+    async def run(self) -> None:
+        self._say(await self._console.execute("status"))
+        loop = asyncio.get_running_loop()
+        # Only a thread can wait for a file; as a daemon it does not delay the end.
+        threading.Thread(target=self._read, args=(loop,), name="kvraft-dev", daemon=True).start()
+        while line := await self._lines.get():
+            command = line.decode("utf-8", "replace").strip()
+            if len(line) >= limits.LINE_MAX_BYTES:
+                self._say(Answer(f"a line has {limits.LINE_MAX_BYTES} bytes or more"))
+                return
+            if command in QUIT:
+                self._say(Answer("", {}))
+                return
+            self._say(await self._console.execute(command))
+            self._answered.release()
+
+    async def close(self) -> None:
+        self._over = True
+        self._answered.release()
+        await self._console.close()
+
+    def _say(self, answer: Answer) -> None:
+        facts = answer.facts
+        told = {"ok": False, "error": answer.text} if facts is None else {"ok": True, **facts}
+        self._screen.line(json.dumps(told))
+
+    def _read(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Hand over one line after the other, each when the one before has its answer."""
+        with open(self._stdin, "rb", closefd=False) as stdin:
+            line = b"\n"
+            while line:
+                self._answered.acquire()
+                if self._over:
+                    return
+                line = stdin.readline(limits.LINE_MAX_BYTES)
+                try:
+                    loop.call_soon_threadsafe(self._lines.put_nowait, line)
+                except RuntimeError:  # the cluster has ended meanwhile
+                    return

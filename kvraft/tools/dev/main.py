@@ -1,0 +1,179 @@
+"""`kvraft dev`: from its command line (`settings.py`) to a running cluster, and to its end.
+
+The members are embedded ones with client ports. A signal ends the process by that signal once all
+members have stopped, as it does with the server; SIGHUP, which tells that the terminal is gone,
+ends it on the spot, so that the next start finds the ports free. The command `quit`, and the end of
+a pipe that gives the commands, end it with 0.
+Exit codes: 2 for unreadable arguments, 1 for a cluster that cannot be started.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import logging
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, TextIO
+
+from kvraft.errors import KvraftError
+from kvraft.lib.program import daemon, logs, process
+from kvraft.lib.program.daemon import SHUTDOWN_SIGNALS, Server, Shutdown
+from kvraft.lib.program.refusal import StartRefused
+from kvraft.testing.control import AsyncCluster
+from kvraft.tools.dev.console import status
+from kvraft.tools.dev.fronts import PATIENCE_S, Front, PipeFront, TerminalFront
+from kvraft.tools.dev.ports import listener_at, port_is_free, usual_ports
+from kvraft.tools.dev.screen import Screen
+from kvraft.tools.dev.settings import USUAL_NODES, DevSettings, parse
+
+TICK_MS: Final = 50
+"""Elections within a second, and hardly any work while the cluster is idle."""
+
+
+def main(argv: Sequence[str]) -> None:
+    """The command; ends the process."""
+    settings = parse(argv)
+    process.prepare()
+    logs.configure(logging.ERROR)
+    screen = Screen(sys.stdout or io.StringIO(), os.environ)
+    # With nohup, or in the background, Ctrl-C is ignored, and must stay so.
+    signals = [one for one in SHUTDOWN_SIGNALS if signal.getsignal(one) is not signal.SIG_IGN]
+    process.run_to_end(daemon.run(partial(_start, settings, screen, sys.stdin), signals))
+
+
+async def _start(
+    settings: DevSettings, screen: Screen, stdin: TextIO | None, shutdown: Shutdown
+) -> DevServer:
+    slow = asyncio.get_running_loop().call_later(PATIENCE_S, screen.note, "The members start ...")
+    try:
+        cluster = await start_cluster(settings)
+    except (KvraftError, OSError) as error:
+        why = error.strerror if isinstance(error, OSError) else None
+        file = f"{error.filename}: " if isinstance(error, OSError) and error.filename else ""
+        print(f"kvraft dev: {file}{why or error}", file=sys.stderr)
+        raise StartRefused(code=1) from error
+    finally:
+        slow.cancel()
+    front: Front
+    if settings.json:
+        front = PipeFront(cluster, screen)
+    else:
+        show(cluster, settings, screen)
+        front = TerminalFront(cluster, screen, stdin)
+    server = DevServer(cluster, front, shutdown)
+    server.start()
+    return server
+
+
+async def start_cluster(settings: DevSettings) -> AsyncCluster:
+    """Start at the chosen ports. Raises KvraftError or OSError."""
+    count = _member_count(settings)
+    ports = usual_ports(settings.client_port, count + settings.observers)
+    for port in filter(None, ports):
+        if not port_is_free(port):
+            raise KvraftError(
+                f"port {port} is taken by {listener_at(port)}: stop it, or start with "
+                "--client-port 0, which takes free ports"
+            )
+    cluster = AsyncCluster(
+        count, ports=ports[:count], data_dir=settings.data_dir, tick_ms=TICK_MS, ui="edit"
+    )
+    await cluster.start()
+    try:
+        for port in ports[count:]:
+            await cluster.add_observer(port)
+    except BaseException:
+        await cluster.close()
+        raise
+    return cluster
+
+
+def _member_count(settings: DevSettings) -> int:
+    """The number of members: that of the data directory, if it has any.
+
+    Raises KvraftError if the user wants another number.
+    """
+    found = 0
+    if settings.data_dir is not None:
+        while os.path.isdir(os.path.join(settings.data_dir, f"m{found + 1}")):
+            found += 1
+    wanted = settings.nodes or found or USUAL_NODES
+    if found and wanted != found:
+        raise KvraftError(
+            f"{settings.data_dir} holds a cluster of {found}: leave --nodes out, or name another "
+            "directory in --data-dir"
+        )
+    return wanted
+
+
+def show(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -> None:
+    """Print the URLs of members and observers, and the first commands to try."""
+    count = len(cluster.members)
+    members = _counted(count, "member")
+    if cluster.observers:
+        members += f" and {_counted(len(cluster.observers), 'observer')}"
+    whose = "its" if count == 1 else "their"
+    kept = "in memory" if settings.data_dir is None else f"with {whose} data in {settings.data_dir}"
+    screen.line(f"{screen.bold(f'kvraft dev: {members} {kept}')} (not for production)")
+    screen.line()
+    urls = cluster.urls
+    screen.line(f"  {screen.bold(urls[0])}  in a browser: the cluster, its keys, and what changes")
+    screen.line()
+    screen.line(status(cluster).text)
+    key = "/v2/keys/greeting"
+    last = cluster.url([*cluster.members, *cluster.observers][-1])
+    examples = (
+        ("set", f"curl {urls[0]}{key} -XPUT -d value=hello"),
+        ("get", f"kvraftctl --endpoints {urls[1 % count]} get /greeting"),
+        ("watch", f"curl -N '{last}{key}?wait=true&stream=true'"),
+    )
+    screen.line()
+    for what, words in examples:
+        screen.line(f"  {screen.dim(f'{what:<6}')} {screen.bold(words)}")
+    screen.line()
+    screen.line("Ctrl-C stops the cluster.")
+
+
+def _counted(count: int, what: str) -> str:
+    return f"{count} {what}" if count == 1 else f"{count} {what}s"
+
+
+class DevServer(Server):
+    """The cluster and its front."""
+
+    def __init__(self, cluster: AsyncCluster, front: Front, shutdown: Shutdown) -> None:
+        self._cluster = cluster
+        self._front = front
+        self._shutdown = shutdown
+        self._serving: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Begin to take commands; the cluster ends when its user wants no more of it."""
+        self._serving = asyncio.create_task(self._front.run())
+        self._serving.add_done_callback(self._served)
+
+    def _served(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled():
+            return
+        error = task.exception()
+        if error is None:
+            self._shutdown.begin(0)
+        else:  # a defect
+            self._shutdown.fatal(error)
+
+    def ready(self) -> bool:
+        return self._cluster.leader is not None
+
+    def status(self) -> str:
+        return f"a cluster of {len(self._cluster.members)} to try things out"
+
+    async def stop(self) -> None:
+        if self._serving is not None:
+            self._serving.cancel()
+            await asyncio.wait((self._serving,))
+        await self._front.close()
+        await self._cluster.close()

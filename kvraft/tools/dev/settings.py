@@ -1,0 +1,108 @@
+"""The command line of `kvraft dev`."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from kvraft.lib.go.urls import MAX_PORT
+
+MAX_NODES: Final = 9  # more make every write slower and no experiment better
+MAX_OBSERVERS: Final = 9  # more show nothing new, and slow down all that is in this process
+USUAL_NODES: Final = 3
+USUAL_PORT: Final = 2379
+
+_DESCRIPTION: Final = """\
+Start a cluster on this machine, all of it in this one process.
+Everything is kept in memory and gone at the end. Not for production.
+"""
+_EXAMPLES: Final = """\
+examples:
+  kvraft dev                        three members, the first one at port 2379
+  kvraft dev --nodes 1              a single member
+  kvraft dev --observers 2          with two observers, which answer reads
+  kvraft dev --client-port 0        at ports that are free
+  kvraft dev --data-dir ./cluster   keep the data, and go on with them next time
+  kvraft dev > dev.log < /dev/null &
+  kvraft dev --json                 for a program that gives commands by a pipe
+
+On a terminal it takes commands that use the cluster and show what failures do:
+set, get, watch, kill, start, pause, partition, heal, advance 30, status;
+"help" explains them.
+Ctrl-C stops the cluster.
+"""
+
+
+class DevSettings(NamedTuple):
+    """What the user wishes. `client_port` 0: free ports for all."""
+
+    nodes: int | None
+    client_port: int
+    data_dir: str | None
+    json: bool = False
+    observers: int = 0
+
+
+def parse(argv: Sequence[str]) -> DevSettings:
+    """Read the arguments; ends the process as argparse does: 0 after help, 2 for what is wrong."""
+    parser = argparse.ArgumentParser(
+        prog="kvraft dev",
+        description=_DESCRIPTION,
+        epilog=_EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    parser.add_argument(
+        "--nodes",
+        type=_number_from(1, MAX_NODES),
+        metavar="N",
+        help=f"how many members, from 1 to {MAX_NODES} (default: {USUAL_NODES})",
+    )
+    parser.add_argument(
+        "--observers",
+        type=_number_from(0, MAX_OBSERVERS),
+        default=0,
+        metavar="N",
+        help="how many observers, which answer reads and watches from copies of the keys, "
+        f"up to {MAX_OBSERVERS} (default: 0)",
+    )
+    parser.add_argument(
+        "--client-port",
+        type=_number_from(0, MAX_PORT),
+        default=USUAL_PORT,
+        metavar="PORT",
+        help="where the first member serves clients; the others and then the observers add "
+        "20000, 30000, ...; "
+        f"0: free ports for all (default: {USUAL_PORT})",
+    )
+    parser.add_argument(
+        "--data-dir",
+        metavar="DIR",
+        help="keep the data in this directory (default: in memory)",
+    )
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="for programs: say in JSON where the members are, take commands from standard input, "
+        "answer each with a line of JSON, and end with the input",
+    )
+    found = parser.parse_args(argv)
+    if found.data_dir == "":
+        parser.error("argument --data-dir: name a directory, or leave it out")
+    return DevSettings(**vars(found))
+
+
+def _number_from(least: int, most: int) -> Callable[[str], int]:
+    """Reads a number within these bounds."""
+
+    def read(text: str) -> int:
+        try:
+            number = int(text)
+        except ValueError:
+            raise argparse.ArgumentTypeError(f"{text!r} is not a number") from None
+        if not least <= number <= most:
+            raise argparse.ArgumentTypeError(f"{number} is not from {least} to {most}")
+        return number
+
+    return read

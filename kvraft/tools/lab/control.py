@@ -1,0 +1,80 @@
+"""Sends commands to the supervisor of a lab, through an abstract socket, which ends with the lab.
+
+A command and its answer are one line of JSON each. The lab obeys only the user who has started it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import struct
+import time
+from typing import Any, Final
+
+from kvraft.errors import CallerError
+from kvraft.tools.lab.limits import POLL_S
+
+DOWN: Final = "down"
+_PEER: Final = struct.Struct("3i")  # pid, uid, gid; see unix(7)
+
+
+class NoLab(CallerError):
+    """There is no lab of this name."""
+
+
+def listener(name: str) -> socket.socket:
+    """Bind the socket of a new lab. Raises OSError if another lab has its name."""
+    listening = socket.socket(socket.AF_UNIX)
+    try:
+        listening.bind(_address(name))
+    except OSError:
+        listening.close()
+        raise
+    return listening
+
+
+def ask(name: str, command: str, host: str = "") -> dict[str, Any]:
+    """Send a command; returns the answer. Raises NoLab or CallerError.
+
+    Any user may take the name, but another user's answer is not read: with `enter` we would run
+    that user's programs.
+    """
+    with socket.socket(socket.AF_UNIX) as connection:
+        try:
+            connection.connect(_address(name))
+            supervisor, user = peer(connection)
+            if user != os.getuid():
+                raise CallerError(f"user {user} has taken the name {name}: give another --name")
+            connection.sendall(json.dumps([command, host]).encode() + b"\n")
+            line = connection.makefile().readline()
+        except OSError:
+            line = ""
+        if not line:
+            raise NoLab(f"no lab of the name {name} runs; `kvraft lab up` starts one")
+        answer: dict[str, Any] = json.loads(line)
+        answer["supervisor"] = supervisor
+    if answer.get("refused"):
+        raise CallerError(answer["refused"])
+    return answer
+
+
+def end(name: str) -> None:
+    """End a lab; returns when all its processes have ended. Raises NoLab."""
+    supervisor = ask(name, "status")["supervisor"]
+    with open(f"/proc/{supervisor}/stat", encoding="utf-8") as file:
+        parent = file.read().rpartition(")")[2].split()[1]  # which ends last
+    ask(name, DOWN)
+    while any(os.path.exists(f"/proc/{pid}") for pid in (supervisor, parent)):
+        time.sleep(POLL_S / 4)
+
+
+def peer(connection: socket.socket) -> tuple[int, int]:
+    """The ids of the process and the user at the other end."""
+    packed = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
+    pid, uid, _ = _PEER.unpack(packed)
+    return pid, uid
+
+
+def _address(name: str) -> str:
+    return f"\0kvraft-lab/{os.getuid()}/{name}"

@@ -1,0 +1,137 @@
+"""Makes the disk of a lab's host: the real machine's files, below layers with the host's own.
+
+If root has started the lab, one layer covers everything. For ordinary users the kernel allows none
+above a directory with other mounts in it, so the directories below get one each. An ordinary user
+may also not write to directories of other users, so the layers begin with directories of their own.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from typing import Final
+from urllib.parse import quote
+
+import kvraft
+from kvraft.tools.lab import programs
+
+_DEVICES: Final = "null zero full random urandom tty net/tun".split()
+_NOT_SHOWN: Final = ("/dev", "/proc", "/run", "/sys")  # a host has its own
+_UNITS: Final = "/etc/systemd/system"
+# Where users and cloud-configs write. All of /usr would be ten thousand directories.
+_WRITTEN: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
+
+
+def enter(folder: str) -> None:
+    """Make a disk in `folder`, and change the root to it. Raises ProgramFailed."""
+    root = f"{folder}/root"
+    is_new = not os.path.exists(root)
+    os.makedirs(root, exist_ok=True)
+    programs.run("mount", "--bind", root, root)
+    if os.stat("/").st_uid == os.geteuid():
+        for source in ("/", *_program_mounts()):
+            _cover(source, folder)
+    else:
+        _cover_each("/", folder, _mounts())
+    os.makedirs(f"{folder}/units", exist_ok=True)  # the real machine's are not this host's
+    os.makedirs(root + _UNITS, exist_ok=True)
+    programs.run("mount", "--bind", f"{folder}/units", root + _UNITS)
+    if is_new:
+        programs.install(root, {programs.ROOT_VARIABLE: ""})
+    _add_own(root)
+    _add_lab(f"{root}{programs.LAB}", f"{folder}/../../ssh")
+    os.chdir(root)
+    programs.run("pivot_root", ".", ".")
+    programs.run("umount", "-l", ".")
+    os.chdir("/")
+
+
+def _add_lab(directory: str, supervisor: str) -> None:
+    """Add the socket of the supervisor, and the usual path of fleetd's socket."""
+    os.mkdir(directory)
+    with open(f"{directory}/ssh", "w", encoding="ascii") as socket:
+        programs.run("mount", "--bind", supervisor, socket.name)
+    os.symlink(f"{programs.LAB}/fleet.sock", f"{directory}/../fleet.sock")
+
+
+def _program_mounts() -> list[str]:
+    """The other file systems with parts of this program, as a layer shows one file system only."""
+    found = set()
+    for path in (sys.prefix, sys.base_prefix, kvraft.__file__):
+        mount = os.path.realpath(path)
+        while not os.path.ismount(mount):
+            mount = os.path.dirname(mount)
+        found.add(mount)
+    return sorted(found - {"/"})
+
+
+def _cover(source: str, folder: str, option: str = "") -> None:
+    """Mount a directory with a layer above it; without one where the file system allows none."""
+    root = f"{folder}/root{source}"
+    layer = f"{folder}/layers/{quote(source, safe='')}"
+    upper, work = f"{layer}/upper", f"{layer}/work"
+    for path in (root, upper, work):
+        os.makedirs(path, exist_ok=True)
+    if option:
+        _make_writable(upper, source)
+    layers = f"lowerdir={source},upperdir={upper},workdir={work}{option}"
+    covered = subprocess.run(
+        ("mount", "-t", "overlay", "-o", layers, "overlay", root), capture_output=True, check=False
+    )
+    if covered.returncode:
+        programs.run("mount", "--rbind", source, root)
+
+
+def _cover_each(directory: str, folder: str, mounts: list[str]) -> None:
+    """Cover the entries of a directory one by one, as far as this user may read them."""
+    for entry in os.scandir(directory):
+        shown = f"{folder}/root{entry.path}"
+        if entry.is_symlink():
+            if not os.path.lexists(shown):
+                os.symlink(os.readlink(entry), shown)
+        elif entry.is_dir():
+            os.makedirs(shown, exist_ok=True)
+            if entry.path in _NOT_SHOWN or not os.access(entry, os.R_OK | os.X_OK):
+                continue
+            if any(mount.startswith(f"{entry.path}/") for mount in mounts):
+                _cover_each(entry.path, folder, mounts)
+            else:
+                _cover(entry.path, folder, ",userxattr")
+
+
+def _mounts() -> list[str]:
+    with open("/proc/self/mountinfo", "rb") as file:
+        return [
+            os.fsdecode(line.split()[4].decode("unicode_escape").encode("latin-1")) for line in file
+        ]
+
+
+def _make_writable(upper: str, source: str) -> None:
+    """Make the directories of a layer to which hosts write."""
+    for top in _WRITTEN:
+        if os.path.commonpath((top, source)) in (top, source):
+            inner = max(top, source, key=len)
+            for directory in (inner, *(found for found, _, _ in os.walk(inner))):
+                os.makedirs(upper + directory.removeprefix(source), exist_ok=True)
+
+
+def _add_own(root: str) -> None:
+    """Mount /proc, /dev, /sys and /run."""
+    for directory in _NOT_SHOWN:
+        os.makedirs(root + directory, exist_ok=True)
+    programs.run("mount", "-t", "proc", "proc", f"{root}/proc")
+    programs.run("mount", "-t", "tmpfs", "-o", "mode=755", "dev", f"{root}/dev")
+    for device in filter(lambda name: os.path.exists(f"/dev/{name}"), _DEVICES):
+        path = f"{root}/dev/{device}"
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        with open(path, "w", encoding="ascii"):
+            programs.run("mount", "--bind", f"/dev/{device}", path)
+    os.symlink("/proc/self/fd", f"{root}/dev/fd")
+    os.mkdir(f"{root}/dev/pts")
+    programs.run(
+        "mount", "-t", "devpts", "-o", "newinstance,ptmxmode=666", "pts", f"{root}/dev/pts"
+    )
+    os.symlink("pts/ptmx", f"{root}/dev/ptmx")
+    programs.run("mount", "-t", "sysfs", "sysfs", f"{root}/sys")
+    programs.run("mount", "-t", "tmpfs", "-o", "mode=755", "run", f"{root}/run")

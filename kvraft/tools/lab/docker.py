@@ -1,0 +1,253 @@
+"""`docker` on a lab's host: a stand-in without images, sufficient for the unit files of guides.
+
+A container runs its command if the real machine has the program. Otherwise `image.py` answers over
+HTTP at the container's ports, with the name of the image.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import getopt
+import json
+import os
+import re
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from kvraft.errors import CallerError
+from kvraft.tools.lab import containers, programs
+from kvraft.tools.lab.cables import inside
+from kvraft.tools.lab.containers import Container
+from kvraft.tools.lab.portforward import forward
+
+_TAG: Final = "latest"
+_WEB_PORT: Final = 80
+_STOP_S: Final = 10
+_HEAD: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
+_FIELD: Final = re.compile(r"{{\s*\.?([\w.]+)\s*}}")
+# Further flags of `docker run` in guides: with a value, and without.
+_IGNORED: Final = """
+    -a --attach --add-host --cap-add --cap-drop --cgroup-parent --cidfile -c --cpu-shares
+    --cpuset-cpus --device --dns --dns-search --entrypoint --env-file --expose --group-add
+    -h --hostname --ipc -l --label --link --log-driver --log-opt --mac-address -m --memory
+    --memory-swap --net --network --pid --restart --security-opt --shm-size --stop-signal --ulimit
+    -u --user --uts -v --volume --volume-driver --volumes-from -w --workdir""".split()
+_IGNORED_SWITCHES: Final = """
+    --init -i --interactive --oom-kill-disable --privileged -P --publish-all --read-only
+    -t --tty""".split()
+
+
+def run(words: Sequence[str]) -> int:
+    """`docker run`: returns when the container has ended, or with `-d` at once."""
+    parser = argparse.ArgumentParser(prog="docker run", add_help=False, allow_abbrev=False)
+    parser.add_argument("--name", default="")
+    parser.add_argument("-p", "--publish", action="append", default=[])
+    parser.add_argument("-e", "--env", action="append", default=[])
+    parser.add_argument("-d", "--detach", action="store_true")
+    for flag in ("--rm", *_IGNORED_SWITCHES):
+        parser.add_argument(flag, action="store_true")
+    for flag in _IGNORED:
+        parser.add_argument(flag, dest="ignored", action="append")
+    parser.add_argument("image")
+    parser.add_argument("command", nargs=argparse.REMAINDER)
+    given = parser.parse_args(words)
+    own_id = secrets.token_hex(32)
+    ports = tuple(_published(text) for text in given.publish)
+    container = containers.connect(
+        Container(
+            given.name or f"container_{own_id[:6]}",
+            own_id,
+            given.image,
+            given.command,
+            time.time(),
+            ports=ports,
+            pid=os.getpid(),
+        )
+    )
+    if given.detach:
+        print(own_id, flush=True)
+        if os.fork():
+            return 0
+        os.setsid()
+    environ = dict(each.partition("=")[::2] for each in given.env)
+    code = asyncio.run(_look_after(container, environ))
+    if given.rm:
+        containers.remove(container)
+    return code
+
+
+def _published(text: str) -> tuple[int, int]:
+    *_, outside, own = (text if ":" in text else f"{text}:{text}").split(":")
+    return int(outside), int(own.partition("/")[0])
+
+
+async def _look_after(container: Container, environ: dict[str, str]) -> int:
+    command = container.command
+    if not command or shutil.which(command[0]) is None:
+        inner = {str(own) for _, own in container.ports} or {str(_WEB_PORT)}
+        command = [
+            *programs.python("kvraft.tools.lab.image"),
+            container.image,
+            container.name,
+            *inner,
+        ]
+    process = await asyncio.create_subprocess_exec(
+        *inside(container.name), *command, env={**os.environ, **environ}
+    )
+    container = container._replace(pid=process.pid)
+    containers.save(container)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, process.send_signal, number)
+    for outside, own in container.ports:
+        listening = socket.create_server(("", outside))
+        await forward(listening, container.address, (own,))
+    code = await process.wait()
+    code = code if code >= 0 else 128 - code
+    containers.save(container._replace(exit_code=code))
+    return code
+
+
+def pull(words: Sequence[str]) -> int:
+    """Do nothing: containers need no image."""
+    image = words[-1]
+    if ":" not in image:
+        print(f"Using default tag: {_TAG}")
+        image = f"{image}:{_TAG}"
+    print(f"Status: Image is up to date for {image}")
+    return 0
+
+
+def ps(words: Sequence[str]) -> int:
+    rows = [_HEAD]
+    for each in containers.every():
+        if each.is_running() or "-a" in words:
+            ports = ", ".join(f"0.0.0.0:{outside}->{own}/tcp" for outside, own in each.ports)
+            state = "Up" if each.is_running() else f"Exited ({each.exit_code or 0})"
+            rows.append((each.id[:12], each.image, _quoted(each.command), state, ports, each.name))
+    programs.print_table(rows, 3)
+    return 0
+
+
+def _quoted(command: Sequence[str]) -> str:
+    text = " ".join(command)
+    return f'"{text[:19]}…"' if len(text) > 20 else f'"{text}"'
+
+
+def _named(words: Sequence[str], verb: str) -> list[Container]:
+    """The containers that are named. Raises CallerError."""
+    found = []
+    for word in words:
+        container = containers.find(word)
+        if container is None:
+            raise CallerError(f"{verb}: No such container: {word}")
+        found.append(container)
+    return found
+
+
+def kill(words: Sequence[str]) -> int:
+    for container in _named(words, "Cannot kill container"):
+        _end(container, signal.SIGKILL)
+        print(container.name)
+    return 0
+
+
+def stop(words: Sequence[str]) -> int:
+    if words[:1] == ["-t"]:
+        words = words[2:]
+    for container in _named(words, "Cannot stop container"):
+        _end(container, signal.SIGTERM)
+        print(container.name)
+    return 0
+
+
+def _end(container: Container, number: int) -> None:
+    """Send a signal, and SIGKILL after a while; returns when the container has ended."""
+    kill_at_s = time.monotonic() + _STOP_S
+    while container.is_running():
+        os.kill(container.pid, signal.SIGKILL if time.monotonic() > kill_at_s else number)
+        time.sleep(0.05)
+
+
+def rm(words: Sequence[str]) -> int:
+    """Remove containers that have ended, with `-f` also running ones."""
+    for container in _named([word for word in words if word != "-f"], "Cannot remove container"):
+        if container.is_running():
+            if "-f" not in words:
+                raise CallerError(f"Cannot remove {container.name}: it runs; stop it before")
+            _end(container, signal.SIGKILL)
+        containers.remove(container)
+        print(container.name)
+    return 0
+
+
+def inspect(words: Sequence[str]) -> int:
+    """Print containers as JSON, or the fields in `--format`."""
+    parser = argparse.ArgumentParser(prog="docker inspect", add_help=False)
+    parser.add_argument("-f", "--format", default="")
+    parser.add_argument("names", nargs="+")
+    given = parser.parse_args(words)
+    found = [_about(container) for container in _named(given.names, "Error")]
+    if given.format:
+        for about in found:
+            print(_FIELD.sub(partial(_value, about), given.format))
+    else:
+        print(json.dumps(found, indent=4))
+    return 0
+
+
+def _about(container: Container) -> dict[str, Any]:
+    return {
+        "Id": container.id,
+        "Name": f"/{container.name}",
+        "Config": {"Image": container.image, "Cmd": container.command},
+        "State": {
+            "Running": container.is_running(),
+            "Pid": container.pid if container.is_running() else 0,
+            "ExitCode": container.exit_code or 0,
+        },
+        "NetworkSettings": {"IPAddress": container.address},
+    }
+
+
+def _value(about: Any, field: re.Match[str]) -> str:
+    for name in field[1].split("."):
+        about = about.get(name, "<no value>") if isinstance(about, dict) else "<no value>"
+    return str(about).lower() if isinstance(about, bool) else str(about)
+
+
+def execute(words: Sequence[str]) -> int:
+    _, (name, *command) = getopt.getopt(words, "dite:u:w:")
+    (container,) = _named([name], "Error")
+    if not container.is_running():
+        raise CallerError(f"Container {container.name} is not running")
+    return subprocess.run((*inside(container.name), *command), check=False).returncode
+
+
+_COMMANDS: Final = {each.__name__: each for each in (run, pull, ps, kill, stop, rm, inspect)} | {
+    "exec": execute
+}
+
+
+def main() -> None:
+    verb, words = sys.argv[1:2], sys.argv[2:]
+    command = _COMMANDS.get(verb[0]) if verb else None
+    if command is None:
+        sys.exit(f"docker: this one knows {', '.join(sorted(_COMMANDS))}")
+    try:
+        sys.exit(command(words))
+    except CallerError as error:
+        print(f"Error response from daemon: {error}", file=sys.stderr)
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,34 @@
+"""Stands in for the program of an image: answers over HTTP with the image's name.
+
+python -m kvraft.tools.lab.image IMAGE CONTAINER PORT...
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from functools import partial
+
+
+async def _answer(text: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    try:
+        await reader.readuntil(b"\r\n\r\n")
+        head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n"
+        writer.write(b"%bContent-Length: %d\r\n\r\n%b" % (head, len(text), text))
+        await writer.drain()
+    except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        pass  # the client does not speak HTTP
+    finally:
+        writer.close()
+
+
+async def _serve(image: str, container: str, ports: list[str]) -> None:
+    text = f"{image} ({container}) on {socket.gethostname()}\n".encode()
+    for port in ports:
+        await asyncio.start_server(partial(_answer, text), port=int(port))
+    await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    asyncio.run(_serve(sys.argv[1], sys.argv[2], sys.argv[3:]))

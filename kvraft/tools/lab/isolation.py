@@ -1,0 +1,128 @@
+"""How hosts of a lab are isolated: by namespaces, or where those are not allowed, not at all.
+
+With namespaces a host has a network, a disk and processes of its own, and the kernel ends them.
+Without, it has an address, a folder and a search path. Its processes are found by the folder, which
+stands in their environment. Such hosts have no network between containers, and no cable to pull.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from typing import Final
+
+from kvraft.errors import CallerError
+from kvraft.layers.fleet.process.processes import kill_by_environment
+from kvraft.tools.lab.cables import Bridge, inside, ip
+from kvraft.tools.lab.limits import MAX_SHARED_LABS
+from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
+
+_OWN_NAMESPACES: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
+_AS_ROOT: Final = "--user --map-root-user".split()
+_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
+
+
+class Isolation(ABC):
+    """One kind of isolation."""
+
+    network: str  # the beginning of all addresses
+    folder: str  # for everything that the lab writes
+    is_shared: bool  # whether hosts see each other's files and processes
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Called once, by the supervisor."""
+
+    @abstractmethod
+    def connect(self, host: Host) -> list[str]:
+        """Make a host's network; returns the words that start its first process there."""
+
+    @abstractmethod
+    def clear(self, host: Host) -> None:
+        """Remove a host's network, and the rest of its processes once the first one is killed."""
+
+    @abstractmethod
+    def set_cable(self, host: Host, *, connected: bool) -> None:
+        """Pull the cable, or put it back. Raises CallerError."""
+
+
+class Namespaces(Isolation):
+    """The usual isolation, which most systems allow to all users."""
+
+    network = "172.17.8"  # as in the guides; it exists inside the lab only
+    is_shared = False
+
+    def __init__(self) -> None:
+        self.folder = "/run"  # in the supervisor's own view: a file system in memory
+        self._bridge = Bridge("lab", f"{self.network}.1", 24)
+
+    def prepare(self) -> None:
+        subprocess.run(("mount", "-t", "tmpfs", "lab", self.folder), check=True)
+        ip("link set lo up")
+        self._bridge.make()
+
+    def connect(self, host: Host) -> list[str]:
+        self._bridge.connect(host.name, host.name, host.address)
+        return [*inside(host.name), *_OWN_NAMESPACES]
+
+    def clear(self, host: Host) -> None:
+        ip(f"link del {host.name}", f"netns del {host.name}")
+
+    def set_cable(self, host: Host, *, connected: bool) -> None:
+        ip(f"link set {host.name} {'up' if connected else 'down'}")
+
+
+class Loopback(Isolation):
+    """Without namespaces: hosts share the machine's network and disk."""
+
+    is_shared = True
+
+    def __init__(self, folder: str, network: str) -> None:
+        self.folder = folder
+        self.network = network
+
+    def prepare(self) -> None:
+        """The folder exists already."""
+
+    def connect(self, host: Host) -> list[str]:
+        return []
+
+    def clear(self, host: Host) -> None:
+        sweep(f"{self.folder}/hosts/{host.name}/")
+
+    def set_cable(self, host: Host, *, connected: bool) -> None:
+        raise CallerError("without namespaces there is no cable to pull; `kill` works")
+
+
+def supervisor_command() -> list[str]:
+    """The words that start the supervisor in new namespaces; [] where those are not allowed."""
+    words = [*_SUPERVISOR, *(_AS_ROOT if os.geteuid() else ())]
+    try:
+        tried = subprocess.run((*words, "ip", "link"), capture_output=True, check=False)
+    except OSError:
+        return []
+    return [] if tried.returncode else words
+
+
+def free_network() -> str:
+    """A network of loopback addresses that no other lab uses. Raises CallerError."""
+    for number in range(MAX_SHARED_LABS):
+        network = f"127.17.{number}"
+        with suppress(OSError), socket.create_server((f"{network}.1", DISCOVERY_PORT)):
+            return network
+    raise CallerError(f"port {DISCOVERY_PORT} is taken at all addresses that a lab may have")
+
+
+def sweep(mark: str) -> None:
+    """Kill all processes with this text in their environment."""
+    kill_by_environment(lambda environ: mark.encode() in environ)
+
+
+def remove(folder: str) -> None:
+    """Remove a lab without namespaces: its processes and its files."""
+    sweep(f"{folder}/")
+    shutil.rmtree(folder, ignore_errors=True)

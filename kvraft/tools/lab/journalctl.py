@@ -1,0 +1,83 @@
+"""`journalctl [-u UNIT]... [-n LINES] [-f] [-o OUTPUT]` on a lab's host."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process.journal import JournalEntry, JournalReader
+from kvraft.layers.fleet.process.limits import FOLLOW_S
+from kvraft.layers.fleet.process.statustext import NO_ENTRIES, Source, formatter
+from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
+from kvraft.tools.lab.systemctl import FLEET_UNITS, UNITS, directory_of
+
+_ALL: int = 10**9
+_IGNORED = ("-a", "--all", "-b", "--boot", "-e", "--pager-end", "-l", "--full", "-x", "--catalog")
+
+
+class Journals:
+    """The journals of some units, merged."""
+
+    def __init__(self, units: Iterable[str], output: str) -> None:
+        """Raises BackendError for an unknown output."""
+        host = os.uname().nodename
+        self._journals = [
+            (
+                JournalReader(UnitDirectory(directory_of(unit), unit).journal),
+                formatter(output, Source(host, unit)),
+            )
+            for unit in units
+        ]
+
+    def lines(self, read: Callable[[JournalReader], list[JournalEntry]]) -> list[str]:
+        """The entries that `read` gives for each journal, in the order of their times."""
+        found = [(entry, write) for reader, write in self._journals for entry in read(reader)]
+        found.sort(key=lambda each: each[0].time_us)
+        return [write(entry) for entry, write in found]
+
+
+def _known() -> list[str]:
+    return [path.name for directory in (UNITS, FLEET_UNITS) for path in Path(directory).glob("*")]
+
+
+def _show(given: argparse.Namespace) -> None:
+    count = given.lines or (10 if given.follow else _ALL)
+    journals = Journals(map(names.complete, given.unit) if given.unit else _known(), given.output)
+    lines = journals.lines(lambda reader: reader.last(count))[-count:]
+    if not lines and not given.follow and given.output.startswith("short"):
+        lines = [NO_ENTRIES]
+    while True:
+        for line in lines:
+            print(line, flush=True)
+        if not given.follow:
+            return
+        time.sleep(FOLLOW_S)
+        lines = journals.lines(JournalReader.new)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="journalctl", description=__doc__)
+    parser.add_argument("-u", "--unit", action="append")
+    parser.add_argument("-n", "--lines", type=int)
+    parser.add_argument("-f", "--follow", action="store_true")
+    parser.add_argument("-o", "--output", default="short")
+    parser.add_argument("--no-pager", action="store_true")
+    parser.add_argument(*_IGNORED, dest="ignored", action="store_true", help="changes nothing here")
+    given = parser.parse_args()
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
+    try:
+        with suppress(KeyboardInterrupt):
+            _show(given)
+    except BackendError as error:
+        parser.error(str(error))
+
+
+if __name__ == "__main__":
+    main()

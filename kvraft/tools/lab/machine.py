@@ -1,0 +1,170 @@
+"""Boots a host of a lab: disk, programs, cloud-config, units.
+
+    python -m kvraft.tools.lab.machine < host.json
+
+`supervisor.py` starts it, usually as the first process in new namespaces. It sees the disk of the
+real machine, but writes to its own layer above it. Without namespaces all files of the host lie
+below `programs.ROOT`. Once all units answer, or one does not, the process prints a line of JSON.
+Then it only collects orphans.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import shlex
+import socket
+import subprocess
+import sys
+import time
+from typing import Final
+
+from kvraft.layers.fleet.backend import NOT_FOUND, RunState
+from kvraft.lib.http.usergate import ONLY_USER
+from kvraft.tools.lab import containers, disk, programs, systemctl
+from kvraft.tools.lab.limits import BOOT_S, LOG_LINES, POLL_S, SETTLE_S
+from kvraft.tools.lab.plan import CLIENT_PORT, Host
+from kvraft.tools.lab.programs import ROOT, ProgramFailed
+
+_DOCUMENT: Final = "/usr/share/oem/cloud-config.yml"
+# Commands that succeed once the service of a unit answers; other units only have to run.
+_ANSWERS: Final = {
+    **dict.fromkeys(("etcd.service", "etcd2.service"), "etcdctl ls /"),
+    "fleet.service": "fleetctl list-machines --full --no-legend"
+    ' | grep "$(cat $KVRAFT_LAB_ROOT/etc/machine-id)"',
+    "flanneld.service": '[ "$KVRAFT_LAB_ROOT" ] || test -s /run/flannel/subnet.env',
+}
+
+
+def write_first_files(host: Host) -> None:
+    """Write the files that a host has at its first boot."""
+    files = {
+        "/etc/hostname": f"{host.name}\n",
+        "/etc/machine-id": f"{_id(host)}\n",
+        "/etc/hosts": f"127.0.0.1 localhost\n{host.address} {host.name}\n",
+        _DOCUMENT: host.document,
+    }
+    for path, text in files.items():
+        programs.write(ROOT + path, text)
+
+
+def set_up_network() -> None:
+    """Set the host's name from its disk, and connect containers."""
+    with open("/etc/hostname", encoding="utf-8") as file:
+        socket.sethostname(file.read().strip())
+    with open("/proc/sys/net/ipv4/ip_forward", "w", encoding="ascii") as file:
+        file.write("1")
+    containers.make_bridge()
+
+
+def _id(host: Host) -> str:
+    return hashlib.md5(host.name.encode(), usedforsecurity=False).hexdigest()
+
+
+def environment_of(host: Host) -> dict[str, str]:
+    """The variables of programs that share the real machine's disk and network."""
+    store = f"http://{host.address}:{CLIENT_PORT}"
+    return {
+        programs.ROOT_VARIABLE: ROOT,
+        ONLY_USER: str(os.getuid()),
+        "ETCDCTL_ENDPOINT": store,
+        "FLEET_ETCD_SERVERS": store,
+        "FLEET_MACHINE_ID": _id(host),
+        "FLEET_UNITS_DIRECTORY": f"{ROOT}/run/fleet/units",
+        "FLEETCTL_ENDPOINT": f"unix://{ROOT}/run/fleet.sock",
+    }
+
+
+def start_units() -> None:
+    """Carry out the document, and start enabled units. Raises ProgramFailed."""
+    read = ("coreos-cloudinit", "--from-file", ROOT + _DOCUMENT)
+    programs.run("systemctl", "daemon-reload")
+    if ROOT:  # with --root no commands are run, since they are meant for the real machine
+        programs.run(*read, "--root", ROOT)
+        for line in programs.run(*read, "--dry-run").splitlines():
+            if line.startswith("run "):
+                subprocess.run(shlex.split(line)[1:], stdout=sys.stderr, check=False)
+    else:
+        programs.run(*read)
+    if os.path.isdir(systemctl.WANTED):
+        words = ("systemctl", "start", *sorted(os.listdir(systemctl.WANTED)))
+        subprocess.run(words, stdout=sys.stderr, check=False)  # failures are noticed later
+
+
+def wait_for_units() -> list[str]:
+    """Wait until all started units answer; returns those of the user that do not run.
+
+    Raises ProgramFailed if it is one of CoreOS's own.
+    """
+    states = asyncio.run(_states())
+    started = sorted(name for name, state in states.items() if state.active != "inactive")
+    deadline_s = time.monotonic() + BOOT_S
+    for name in filter(_ANSWERS.__contains__, started):
+        while not _answers(name):
+            if time.monotonic() > deadline_s:
+                raise ProgramFailed(f"{name} does not answer\n{asyncio.run(_last_lines(name))}")
+            time.sleep(POLL_S)
+    deadline_s = time.monotonic() + SETTLE_S
+    while True:
+        states = asyncio.run(_states())
+        # A unit that has done its work is inactive.
+        broken = [name for name in started if states[name].active not in ("active", "inactive")]
+        if all(states[name].active == "failed" for name in broken) or time.monotonic() > deadline_s:
+            return broken
+        time.sleep(POLL_S)
+
+
+def _answers(name: str) -> bool:
+    state = asyncio.run(_states()).get(name, NOT_FOUND)
+    question = _ANSWERS.get(name, "true")
+    return (
+        state.active == "active"
+        and not subprocess.run(question, shell=True, capture_output=True, check=False).returncode
+    )
+
+
+async def _states() -> dict[str, RunState]:
+    backend = systemctl.open_backend()
+    return await backend.states(await backend.units())
+
+
+async def _last_lines(name: str) -> str:
+    journal = systemctl.open_backend().journal(name, LOG_LINES)
+    return "\n".join([line async for line in journal])
+
+
+def main() -> None:
+    given = json.load(sys.stdin)
+    host = Host(*given["host"])
+    is_new = not os.listdir(given["disk"])
+    try:
+        if ROOT:
+            programs.install(ROOT, environment_of(host))
+        else:
+            disk.enter(given["disk"])
+        if is_new:  # later changes of these files count from the next boot on
+            write_first_files(host)
+        if not ROOT:
+            set_up_network()
+        os.environ |= {
+            "PATH": f"{ROOT}{programs.FOLDER}:{programs.PATH}",
+            "HOME": ROOT or "/root",
+            "COREOS_PRIVATE_IPV4": host.address,
+            "COREOS_PUBLIC_IPV4": host.address,
+        }
+        start_units()
+        broken, problem = wait_for_units(), ""
+    except (ProgramFailed, OSError) as failed:
+        broken, problem = [], str(failed)
+    print(json.dumps({"problem": problem, "broken": broken}), flush=True)
+    while True:
+        try:
+            os.wait()
+        except ChildProcessError:
+            time.sleep(1)
+
+
+if __name__ == "__main__":
+    main()

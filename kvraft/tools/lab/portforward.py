@@ -1,0 +1,133 @@
+"""Forwards ports of the real machine to those of a host.
+
+`main.py` opens the port outside of the lab, and a socket stays in the network where it was opened;
+the supervisor connects to the host from the lab's network. Clients connect to the addresses that
+members report; outside, these may belong to other machines, so forwarded ports replace them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+import httptools
+
+from kvraft.lib.http.usergate import UserGate
+from kvraft.tools.lab.limits import PIPE_BYTES
+
+_REFUSAL: Final = (
+    b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
+    b"This lab belongs to another user; `kvraft lab up` starts one of your own.\n"
+)
+_ADDRESSES: Final = frozenset((b"/v2/members", b"/v2/machines"))  # with URLs of members
+_HEAD_END: Final = b"\r\n\r\n"
+_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
+
+
+class Outside(NamedTuple):
+    """The users that may connect, and the URLs that replace those of members."""
+
+    gate: UserGate
+    urls: Mapping[bytes, bytes]
+
+
+async def forward(
+    listening: socket.socket, host: str, ports: Sequence[int], outside: Outside | None = None
+) -> asyncio.Server:
+    """Begin to forward, to the first of the host's ports that is open."""
+    return await asyncio.start_server(partial(_serve, host, ports, outside), sock=listening)
+
+
+async def _serve(
+    host: str,
+    ports: Sequence[int],
+    outside: Outside | None,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    if outside and not outside.gate.admits(writer.get_extra_info("socket")):
+        writer.write(_REFUSAL)
+        writer.close()
+        return
+    requests = _Requests(outside.urls if outside else {})
+    with suppress(OSError):
+        from_host, to_host = await _connect(host, ports)
+        await asyncio.gather(
+            _copy(reader, to_host, requests.notice), _copy(from_host, writer, requests.answer)
+        )
+        to_host.close()
+    writer.close()
+
+
+async def _connect(
+    host: str, ports: Sequence[int]
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    for port in ports[:-1]:
+        with suppress(ConnectionRefusedError):
+            return await asyncio.open_connection(host, port)
+    return await asyncio.open_connection(host, ports[-1])
+
+
+class _Requests:
+    """Finds requests for addresses in a connection, and changes their answers."""
+
+    def __init__(self, urls: Mapping[bytes, bytes]) -> None:
+        self._urls = urls
+        self._parser = httptools.HttpRequestParser(self) if urls else None
+        self._url = b""
+        self._answer: bytes | None = None  # the received part of an answer that has to be changed
+
+    def on_url(self, url: bytes) -> None:
+        """Called by the parser."""
+        self._url += url
+
+    def on_message_complete(self) -> None:
+        """Called by the parser. A client waits for the answer before it sends more."""
+        assert self._parser is not None
+        if self._url.partition(b"?")[0] in _ADDRESSES and self._parser.get_method() == b"GET":
+            self._answer = b""
+        self._url = b""
+
+    def notice(self, data: bytes) -> bytes:
+        """Parse a part of a request, and pass it on unchanged."""
+        if self._parser is not None:
+            try:
+                self._parser.feed_data(data)
+            except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+                self._parser = None  # the member will refuse the request
+        return data
+
+    def answer(self, data: bytes) -> bytes:
+        """The part of the answers that can be passed on now."""
+        if self._answer is None:
+            return data
+        self._answer += data
+        head, end, body = self._answer.partition(_HEAD_END)
+        length = _LENGTH.search(head)
+        if not end or (length and len(body) < int(length[1])):
+            return b""
+        self._answer = None
+        if length is None:
+            return head + end + body
+        for inside, outside in self._urls.items():
+            body = body.replace(inside, outside)
+        return b"%b%d%b" % (head[: length.start(1)], len(body), head[length.end(1) :]) + end + body
+
+
+async def _copy(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, change: Callable[[bytes], bytes]
+) -> None:
+    """Copy until the end of the input, and end the output as well."""
+    try:
+        while data := await reader.read(PIPE_BYTES):
+            writer.write(change(data))
+            await writer.drain()
+        if writer.can_write_eof():
+            writer.write_eof()
+    except OSError:
+        writer.close()

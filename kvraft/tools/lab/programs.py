@@ -1,0 +1,125 @@
+"""The programs that guides expect on a host, and how they are run.
+
+All files of a host without a disk of its own lie below `ROOT`, which a variable tells to programs.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import kvraft
+from kvraft.errors import CallerError
+from kvraft.layers.fleet import model
+
+ROOT_VARIABLE: Final = model.LAB_VARIABLE
+ROOT: Final = os.environ.get(ROOT_VARIABLE, "")
+FOLDER: Final = "/usr/bin"
+LAB: Final = f"/run{model.LAB_MARK}"  # of a host with a disk of its own
+PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
+_PROGRAMS: Final = {
+    **dict.fromkeys(("etcd", "etcd2"), "kvraft"),
+    "etcdctl": "kvraft_cli.main",
+    "fleetd": "kvraft.layers.fleet",
+    "fleetctl": "kvraft.layers.fleet.ctl",
+    "flanneld": "kvraft.layers.flannel.main",
+    "confd": "kvraft.layers.confd",
+    "coreos-cloudinit": "kvraft.layers.cloudinit.main",
+    "systemctl": "kvraft.tools.lab.systemctl",
+    "journalctl": "kvraft.tools.lab.journalctl",
+    "docker": "kvraft.tools.lab.docker",
+    "ssh": "kvraft.tools.lab.ssh",
+}
+SHELL: Final = ("sh", "-c", "cd; exec bash --norc 2>/dev/null || exec sh")  # at a terminal
+_HOSTNAMECTL: Final = """\
+echo "$2" >"$KVRAFT_LAB_ROOT/etc/hostname"
+[ "$KVRAFT_LAB_ROOT" ] || hostname "$2"
+"""
+# On a host all users are root. Further users exist if the real machine has them.
+_SUDO: Final = """\
+user=root
+while [ $# -gt 0 ]; do
+    case "$1" in
+        -u | --user) user=$2; shift ;;
+        -[CghprtUT]) shift ;;
+        --) shift; break ;;
+        -*) ;;
+        *) break ;;
+    esac
+    shift
+done
+[ $# -gt 0 ] || set -- sh
+case $user in
+    root | core) exec env "$@" ;;
+    *) exec runuser -u "$user" -- env "$@" ;;
+esac
+"""
+
+
+class ProgramFailed(CallerError):
+    """A program has failed; the text has its name and its output."""
+
+
+def run(*words: str) -> str:
+    """Run a program; returns its output. Raises ProgramFailed."""
+    done = subprocess.run(words, capture_output=True, text=True, errors="replace", check=False)
+    sys.stderr.write(done.stdout + done.stderr)
+    if done.returncode:
+        said = (done.stderr or done.stdout).strip()
+        raise ProgramFailed(f"{words[0]}: {said or f'status {done.returncode}'}")
+    return done.stdout
+
+
+def write(path: str, text: str) -> None:
+    """Write a new file; the old one may be a link, or belong to another user."""
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    if os.path.lexists(path):
+        os.unlink(path)
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(text)
+
+
+def python(module: str) -> list[str]:
+    """The words that run a module of this kvraft, from any directory."""
+    directory = os.path.dirname(os.path.dirname(os.path.abspath(kvraft.__file__)))
+    return ["env", f"PYTHONPATH={directory}", sys.executable, "-P", "-m", module]
+
+
+def install(root: str, environ: Mapping[str, str]) -> None:
+    """Write all programs below a root; `environ` are defaults for their variables."""
+    exports = "".join(f': "${{{name}={text}}}"; export {name}\n' for name, text in environ.items())
+    scripts = {name: f'exec {shlex.join(python(of))} "$@"\n' for name, of in _PROGRAMS.items()}
+    for name, script in {**scripts, "hostnamectl": _HOSTNAMECTL, "sudo": _SUDO}.items():
+        path = f"{root}{FOLDER}/{name}"
+        write(path, f"#!/bin/sh\n{exports}{script}")
+        os.chmod(path, 0o755)
+
+
+def entrance(init: int, root: str) -> list[str]:
+    """The words that run a command in the namespaces of a host's first process.
+
+    `root` is that of a host without a disk of its own, which has no namespaces either.
+    """
+    spaces = "--mount --uts --ipc --pid --net --".split()
+    return [] if root else ["nsenter", f"--target={init}", *spaces]
+
+
+def environment(host: str, root: str, terminal: str) -> dict[str, str]:
+    return {
+        "TERM": terminal,
+        "LANG": "C.UTF-8",
+        "HOME": root or "/root",
+        "PATH": f"{root}{FOLDER}:{PATH}",
+        "PS1": f"core@{host} \\w $ ",
+        ROOT_VARIABLE: root,
+    }
+
+
+def print_table(rows: Sequence[Sequence[str]], gap: int) -> None:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        print((" " * gap).join(map(str.ljust, row, widths)).rstrip())

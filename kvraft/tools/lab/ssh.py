@@ -1,0 +1,66 @@
+"""`ssh` on a lab's host: a shell or a command on another host.
+
+The supervisor of the lab starts the command with our standard streams, which a socket can pass.
+"""
+
+from __future__ import annotations
+
+import getopt
+import json
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kvraft.tools.lab.limits import SSH_S
+from kvraft.tools.lab.programs import LAB, ROOT
+
+# The socket of the supervisor. Folders of hosts without a disk of their own lie beside it.
+SOCKET: Final = f"{ROOT}/../../ssh" if ROOT else f"{LAB}/ssh"
+_PORT: Final = 22
+_OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:p:Q:R:S:W:w:"
+_FAILED: Final = 255
+_STREAMS: Final = (0, 1, 2)
+
+
+def parse(words: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """The host and the command; the options of ssh(1) are ignored."""
+    _, named = getopt.getopt(words, _OPTIONS)
+    if not named:
+        raise getopt.GetoptError("usage: ssh [user@]host [command]")
+    _, command = getopt.getopt(named[1:], _OPTIONS)
+    return named[0].rpartition("@")[2], command
+
+
+def run(host: str, command: Sequence[str]) -> int:
+    """Returns the command's exit status. Raises OSError if the host cannot be reached."""
+    with suppress(ConnectionRefusedError):  # the refusal comes from the host, so there is a route
+        socket.create_connection((host, _PORT), SSH_S).close()
+    with socket.socket(socket.AF_UNIX) as supervisor:
+        supervisor.connect(SOCKET)
+        asked = [host, " ".join(command), os.environ.get("TERM", "dumb")]
+        socket.send_fds(supervisor, [json.dumps(asked).encode() + b"\n"], _STREAMS)
+        answer = supervisor.makefile().readline()
+    if not answer:
+        raise ConnectionRefusedError("Connection refused")
+    return int(answer)
+
+
+def main() -> None:
+    try:
+        host, command = parse(sys.argv[1:])
+        sys.exit(run(host, command))
+    except getopt.GetoptError as error:
+        print(error, file=sys.stderr)
+    except OSError as error:
+        reason = error.strerror or error
+        print(f"ssh: connect to host {host} port {_PORT}: {reason}", file=sys.stderr)
+    except KeyboardInterrupt:
+        pass
+    sys.exit(_FAILED)
+
+
+if __name__ == "__main__":
+    main()

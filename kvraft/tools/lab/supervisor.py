@@ -1,0 +1,308 @@
+"""The supervisor of a lab: a process that runs its network, its discovery service and its hosts.
+
+    python -m kvraft.tools.lab.supervisor <plan.json
+
+When it ends for any reason, the rest of the lab ends, too. In namespaces the kernel does that.
+Without them there are two processes, and each removes the lab when the other one ends. Until the
+lab is ready, the supervisor prints empty objects of JSON, and ends when their reader has gone. Then
+it takes the commands of `kvraft lab`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Any, Final
+
+from kvraft.errors import KvraftError
+from kvraft.layers.fleet.process.processes import descendants
+from kvraft.lib.http.answer import Broken, Unreachable
+from kvraft.lib.http.blocking import get
+from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.http.usergate import ONLY_USER, UserGate
+from kvraft.tools.lab import control, programs
+from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
+from kvraft.tools.lab.limits import BOOT_S, POLL_S
+from kvraft.tools.lab.plan import CLIENT_PORTS, DISCOVERY_PORT, Host, with_token
+from kvraft.tools.lab.portforward import Outside, forward
+from kvraft.tools.lab.programs import ROOT_VARIABLE
+from kvraft.tools.lab.sshd import RunningHost, SshServer
+
+_HOSTS_FOLDER: Final = "hosts"  # in the lab's folder, with their disks
+
+
+class Machine:
+    """One host, as the supervisor controls it."""
+
+    def __init__(self, host: Host, url: str, isolation: Isolation) -> None:
+        self.host = host
+        self.url = url  # of its store, for programs outside of the lab
+        self.disk = f"{isolation.folder}/{_HOSTS_FOLDER}/{host.name}"
+        self.root = self.disk if isolation.is_shared else ""
+        self._isolation = isolation
+        self._boot = "off"
+        self._is_cut = False
+        self.broken: list[str] = []  # units that should run and do not
+        self._process: asyncio.subprocess.Process | None = None
+
+    @property
+    def state(self) -> str:
+        """As `kvraft lab status` shows it: how far the boot has come, or that it is cut off."""
+        return "cut off" if self._is_cut else self._boot
+
+    def init(self) -> int:
+        """Its first process; 0 if it is off."""
+        process = self._process
+        if process is None or process.returncode is not None:
+            return 0
+        return next(iter(descendants(process.pid)), process.pid)
+
+    async def switch_on(self) -> str:
+        """Boot the host; returns "" once all units answer, or the problem."""
+        if self._boot != "off":
+            return f"{self.host.name} is on"
+        self._boot = "starting"
+        os.makedirs(self.disk, exist_ok=True)
+        self._process = process = await asyncio.create_subprocess_exec(
+            *self._isolation.connect(self.host),
+            *programs.python("kvraft.tools.lab.machine"),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env={**os.environ, ROOT_VARIABLE: self.root},
+        )
+        assert process.stdin is not None and process.stdout is not None
+        process.stdin.write(json.dumps({"host": self.host, "disk": self.disk}).encode())
+        process.stdin.close()
+        line = await process.stdout.readline()
+        if self._process is not process:
+            return f"{self.host.name}: it was switched off"
+        answer = json.loads(line or b'{"problem": "it has ended", "broken": []}')
+        problem: str = answer["problem"]
+        self.broken = answer["broken"]
+        self._boot = "failed" if problem else "ready"
+        return problem and f"{self.host.name}: {problem}"
+
+    def complaints(self) -> list[str]:
+        """Lines about units that do not run."""
+        log = f"kvraft lab enter {self.host.name} journalctl -u"
+        return [f"{self.host.name}: {name} does not run; see {log} {name}" for name in self.broken]
+
+    async def switch_off(self) -> None:
+        """Cut the power: no process of the host can react."""
+        if self._process is not None:
+            if self._process.returncode is None:
+                self._process.kill()
+            await self._process.wait()
+            self._isolation.clear(self.host)
+        self._process, self._boot, self._is_cut = None, "off", False
+
+    def set_cable(self, *, connected: bool) -> None:
+        """Pull the network cable, or put it back. Raises CallerError."""
+        self._isolation.set_cable(self.host, connected=connected)
+        self._is_cut = not connected
+
+
+class Supervisor:
+    """All hosts, and the commands for them."""
+
+    def __init__(self, machines: Sequence[Machine], token: str, isolation: Isolation) -> None:
+        """`token` is the discovery URL of the members."""
+        self._isolation = isolation
+        self._machines = {machine.host.name: machine for machine in machines}
+        self._token = token
+        self.ended = asyncio.Event()
+
+    async def boot(self) -> str:
+        """Switch on all hosts, those with the store first; returns "" or a problem."""
+        central = [each for each in self._machines.values() if each.host.is_central]
+        workers = [each for each in self._machines.values() if not each.host.is_central]
+        starting = [asyncio.create_task(each.switch_on()) for each in central]
+        await self._wait_for_members(len(central), starting)
+        starting += [asyncio.create_task(each.switch_on()) for each in workers]
+        while starting:
+            done, _ = await asyncio.wait(starting, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                if problem := task.result():
+                    return problem
+                starting.remove(task)
+        return ""
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Carry out one command, if it comes from the lab's user."""
+        command = ""
+        if control.peer(writer.get_extra_info("socket"))[1] == os.getuid():
+            command, name = json.loads(await reader.readline())
+            try:
+                answer = await self._execute(command, name)
+            except KvraftError as error:
+                answer = {"refused": str(error)}
+            writer.write(json.dumps(answer).encode() + b"\n")
+        writer.close()
+        await writer.wait_closed()
+        if command == control.DOWN:
+            self.ended.set()
+
+    async def _execute(self, command: str, name: str) -> dict[str, Any]:
+        machine, shared = self._machines.get(name), self._isolation.is_shared
+        if machine is None and name:
+            return {"refused": f"{name} is none of {', '.join(self._machines)}"}
+        if machine is not None:
+            if command == "kill":
+                await machine.switch_off()
+            elif command == "start":
+                return {"refused": await machine.switch_on(), "broken": machine.complaints()}
+            elif command in ("cut", "heal"):
+                if machine.state == "off":
+                    return {"refused": f"{name} is off"}
+                machine.set_cable(connected=command == "heal")
+            return {"init": machine.init(), "root": machine.root, "shared": shared}
+        return {"hosts": self.host_rows(), "log": _log_path(self._isolation), "shared": shared}
+
+    def find(self, name: str) -> RunningHost | None:
+        """The host with this name or address, if it is on."""
+        for machine in self._machines.values():
+            if name in machine.host[:2] and (init := machine.init()):
+                return RunningHost(machine.host.name, init, machine.root)
+        return None
+
+    def complaints(self) -> list[str]:
+        return [text for machine in self._machines.values() for text in machine.complaints()]
+
+    def host_rows(self) -> list[list[str]]:
+        return [[*each.host[:2], each.state, each.url] for each in self._machines.values()]
+
+    async def _wait_for_members(self, count: int, starting: Sequence[asyncio.Task[str]]) -> None:
+        """Wait until so many members have registered, or a host has finished its boot."""
+        while not any(task.done() for task in starting):
+            known = json.loads(await asyncio.to_thread(_get, self._token))["node"]
+            if len(known.get("nodes", ())) >= count:
+                return
+            await asyncio.sleep(POLL_S)
+
+
+class ProgressPrinter:
+    """Prints lines for the process that starts the lab, and ends the lab without that process."""
+
+    def __init__(self) -> None:
+        self._task = asyncio.create_task(self._repeat())
+
+    def say(self, **what: object) -> None:
+        """Print a line; without a reader the lab ends."""
+        try:
+            print(json.dumps(what), flush=True)
+        except BrokenPipeError:
+            os._exit(1)
+
+    async def _repeat(self) -> None:
+        while True:
+            self.say()
+            await asyncio.sleep(POLL_S)
+
+    async def close(self) -> None:
+        self._task.cancel()
+        await asyncio.wait((self._task,))
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+async def run(given: dict[str, Any], isolation: Isolation) -> None:
+    progress = ProgressPrinter()
+    isolation.prepare()
+    _log_to(_log_path(isolation))
+    discovery = f"{isolation.network}.1:{DISCOVERY_PORT}"
+    words = ("--embedded", f"{isolation.folder}/discovery", "--addr", discovery)
+    await asyncio.create_subprocess_exec(
+        *programs.python("kvraft.server.discovery"),
+        *(*words, "--host", f"http://{discovery}"),
+        stdout=subprocess.DEVNULL,
+    )
+    hosts = [Host(*each) for each in given["hosts"]]
+    size = sum(host.is_central for host in hosts)
+    token = await asyncio.to_thread(_get, f"http://{discovery}/new?size={size}")
+    outside = Outside(
+        UserGate(given["user"], socket.socket(fileno=given["kernel"])),
+        {
+            f"http://{host.address}:{port}".encode(): url.encode()
+            for host, (_, url) in zip(hosts, given["ports"], strict=True)
+            for port in CLIENT_PORTS
+        },
+    )
+    machines = []
+    for host, (descriptor, url) in zip(hosts, given["ports"], strict=True):
+        document = with_token(host.document, token.strip())
+        if isolation.is_shared:  # all hosts share the ports of one machine
+            document = document.replace("0.0.0.0", host.address)
+        machines.append(Machine(host._replace(document=document), url, isolation))
+        await forward(socket.socket(fileno=descriptor), host.address, CLIENT_PORTS, outside)
+    supervisor = Supervisor(machines, token.strip(), isolation)
+    ssh = asyncio.create_task(SshServer(f"{isolation.folder}/ssh", supervisor.find).run())
+    problem = await supervisor.boot()
+    progress.say(problem=problem, hosts=supervisor.host_rows(), broken=supervisor.complaints())
+    await progress.close()
+    if not problem:
+        listening = socket.socket(fileno=given["control"])
+        async with await asyncio.start_unix_server(supervisor.serve, sock=listening):
+            await supervisor.ended.wait()
+    ssh.cancel()
+
+
+def _log_path(isolation: Isolation) -> str:
+    return f"{isolation.folder}/log"
+
+
+def _log_to(path: str) -> None:
+    """Log to a file, as the reader of standard error may have gone."""
+    with open(path, "ab") as log:
+        os.dup2(log.fileno(), sys.stderr.fileno())
+
+
+def _get(url: str) -> str:
+    """Read a URL of a service that may still be starting. Raises Unreachable or Broken."""
+    deadline_s = time.monotonic() + BOOT_S
+    while True:
+        try:
+            with closing(get(url, url[url.index("/", len("http://")) :], BOOT_S)) as connection:
+                if connection.answer.status >= 300:
+                    raise Broken(f"{url} answers with status {connection.answer.status}")
+                return connection.read_all(BOOT_S, MAX_REFUSAL_BYTES).decode()
+        except (Unreachable, Broken):
+            if time.monotonic() > deadline_s:
+                raise
+            time.sleep(POLL_S)
+
+
+def main() -> None:
+    given = json.load(sys.stdin)
+    folder = given["folder"]
+    if not folder:
+        asyncio.run(run(given, Namespaces()))
+        os._exit(0)  # the kernel ends the rest
+    os.environ[ROOT_VARIABLE] = f"{folder}/"  # marks all processes of the lab
+    os.environ[ONLY_USER] = str(os.getuid())  # other users of the machine share its network
+    guard = os.getpid()
+    if child := os.fork():
+        os.waitpid(child, 0)
+    else:
+        threading.Thread(target=_watch, args=(guard, folder), daemon=True).start()
+        asyncio.run(run(given, Loopback(folder, given["network"])))
+    remove(folder)
+    os._exit(0)
+
+
+def _watch(guard: int, folder: str) -> None:
+    """Remove the lab when the parent has ended."""
+    while os.getppid() == guard:
+        time.sleep(POLL_S)
+    remove(folder)
+    os._exit(1)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,233 @@
+"""`systemctl` on a lab's host, with the commands of guides and cloud-configs.
+
+Units run like those of a fleet without systemd. Their files have the same paths as with systemd.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from kvraft.errors import CallerError, KvraftError
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet.backend import RunState
+from kvraft.layers.fleet.process.backend import ProcessBackend
+from kvraft.layers.fleet.process.dependencies import Dependencies
+from kvraft.layers.fleet.process.lifecycle import AT_REST, State
+from kvraft.layers.fleet.process.unitdirectory import UNIT, UnitDirectory, relations
+from kvraft.tools.lab import units
+from kvraft.tools.lab.limits import POLL_S, UNIT_START_S
+from kvraft.tools.lab.programs import ROOT, print_table
+
+UNITS: Final = f"{ROOT}/run/units"
+FLEET_UNITS: Final = f"{ROOT}/run/fleet/units"
+WANTED: Final = f"{units.FOLDERS[0]}/multi-user.target.wants"
+_USAGE: Final = """\
+usage: systemctl start|stop|restart|status|is-active|enable|disable|cat UNIT...
+       systemctl list-units|daemon-reload"""
+_SERVICE: Final = ".service"
+_FAILED: Final = 1
+_INACTIVE: Final = 3
+_UNKNOWN: Final = 5
+
+
+class SystemctlError(CallerError):
+    """A command cannot be carried out; `code` is the exit status."""
+
+    def __init__(self, text: str, code: int = _FAILED) -> None:
+        super().__init__(text)
+        self.code = code
+
+
+def open_backend(directory: str = UNITS) -> ProcessBackend:
+    """The backend of the host's own units, or of the fleet's."""
+    with open(f"{ROOT}/etc/machine-id", encoding="ascii") as file:
+        return ProcessBackend(directory, file.read().strip())
+
+
+def directory_of(unit: str) -> str:
+    """The directory with the state of a unit."""
+    return FLEET_UNITS if UnitDirectory(FLEET_UNITS, unit).is_loaded() else UNITS
+
+
+class Manager:
+    """The commands; each takes the name of a unit and returns an exit status.
+
+    `directory` is that of the backend's units.
+    """
+
+    def __init__(self, backend: ProcessBackend, directory: str) -> None:
+        self._backend = backend
+        self._directory = directory
+        self.commands: Final[dict[str, Callable[[str], Awaitable[int]]]] = {
+            "start": self.start,
+            "stop": self.stop,
+            **dict.fromkeys(("restart", "reload", "reload-or-restart"), self.restart),
+            **dict.fromkeys(("try-restart", "try-reload-or-restart"), self.restart_if_active),
+            "status": self.status,
+            "is-active": self.is_active,
+            "enable": self.enable,
+            "disable": self.disable,
+            "cat": self.cat,
+        }
+
+    async def reload(self) -> None:
+        """Read all unit files again; running units go on unchanged."""
+        for name in sorted(units.known()):
+            with suppress(KvraftError):  # starting the unit reports the error
+                await self._load(name)
+
+    async def start(self, name: str) -> int:
+        """Returns when the unit runs, or has failed."""
+        if not name.endswith(_SERVICE):  # guides have other units, but nothing in a lab needs them
+            self._text(name)
+            print(f"{name}: has no effect: a lab runs services only", file=sys.stderr)
+            return 0
+        if self._directory == UNITS:  # the fleet has loaded its own
+            await self._load(name)
+        await self._backend.start(name)
+        async with asyncio.timeout(UNIT_START_S):
+            state = await self._wait_for(name, State.RUNNING, State.EXITED, State.AUTO_RESTART)
+        if state in (State.FAILED, State.AUTO_RESTART):
+            raise SystemctlError(f"Job for {name} failed. See 'journalctl -u {name}' for details.")
+        return 0
+
+    async def stop(self, name: str) -> int:
+        """Returns when the unit has ended, with all units that need it."""
+        concerned = self._stopped_with(name)
+        await self._backend.stop(name)
+        for each in concerned:
+            await self._wait_for(each)  # within the time that the unit's own settings allow
+        return 0
+
+    async def restart(self, name: str) -> int:
+        """Also starts a unit that does not run, and again the units that were stopped with it."""
+        others = [each for each in self._stopped_with(name) if each != name]
+        await self.stop(name)
+        code = await self.start(name)
+        for other in others:
+            await self.start(other)
+        return code
+
+    def _stopped_with(self, name: str) -> list[str]:
+        """The unit, and the running units that stop with it."""
+        stopped = Dependencies(relations(self._directory)).stopped_with(name)
+        return [
+            each
+            for each in stopped
+            if each == name or UnitDirectory(self._directory, each).status().state not in AT_REST
+        ]
+
+    async def restart_if_active(self, name: str) -> int:
+        return await self.restart(name) if (await self._state(name)).active == "active" else 0
+
+    async def status(self, name: str) -> int:
+        text, code = await self._backend.status(name)
+        print(text, end="")
+        return code
+
+    async def is_active(self, name: str) -> int:
+        state = await self._state(name)
+        print(state.active)
+        return 0 if state.active == "active" else _INACTIVE
+
+    async def enable(self, name: str) -> int:
+        """Have the unit started at each boot."""
+        os.makedirs(WANTED, exist_ok=True)
+        with suppress(FileExistsError):
+            os.symlink(f"{units.FOLDERS[0]}/{name}", f"{WANTED}/{name}")
+        return 0
+
+    async def disable(self, name: str) -> int:
+        with suppress(FileNotFoundError):
+            os.unlink(f"{WANTED}/{name}")
+        return 0
+
+    async def cat(self, name: str) -> int:
+        print(self._text(name))
+        return 0
+
+    def _text(self, name: str) -> str:
+        text = (
+            units.text_of(name)
+            if self._directory == UNITS
+            else UnitDirectory(self._directory, name).read(UNIT)
+        )
+        if text is None:
+            raise SystemctlError(f"Unit {name} not found.", _UNKNOWN)
+        return text
+
+    async def _load(self, name: str) -> None:
+        if not self._text(name):
+            raise SystemctlError(f"Unit {name} is masked.")
+        file = units.find(name)
+        assert file is not None
+        await self._backend.load(name, file)
+
+    async def _state(self, name: str) -> RunState:
+        return (await self._backend.states((name,)))[name]
+
+    async def _wait_for(self, name: str, *states: State) -> State:
+        """Wait until the unit is in one of these states, or at rest."""
+        home = UnitDirectory(self._directory, name)
+        while True:
+            state = home.status().state
+            # As long as it has a runner, a unit at rest may start again.
+            if state in states or (state in AT_REST and not home.has_runner()):
+                return state
+            await asyncio.sleep(POLL_S / 4)
+
+
+async def list_units() -> None:
+    """Print running and failed units, the host's own and the fleet's."""
+    rows = [("UNIT", "LOAD", "ACTIVE", "SUB")]
+    for directory in (UNITS, FLEET_UNITS):
+        backend = open_backend(directory)
+        states = await backend.states(await backend.units())
+        rows += [(name, *state) for name, state in states.items() if state.active != "inactive"]
+    print_table(rows, 1)
+
+
+async def run(words: list[str]) -> int:
+    """Carry out a command line without its options; returns the exit status."""
+    manager = Manager(open_backend(), UNITS)
+    if words == ["daemon-reload"]:
+        await manager.reload()
+        return 0
+    if words in ([], ["list-units"]):
+        await list_units()
+        return 0
+    if len(words) < 2 or words[0] not in manager.commands:
+        raise SystemctlError(_USAGE)
+    codes = []
+    for name in map(names.complete, words[1:]):
+        directory = directory_of(name)
+        manager = Manager(open_backend(directory), directory)
+        try:
+            codes.append(await manager.commands[words[0]](name))
+        except SystemctlError as error:
+            print(error, file=sys.stderr)
+            codes.append(error.code)
+        except (KvraftError, OSError, TimeoutError) as error:
+            print(f"{name}: {str(error) or 'it takes too long'}", file=sys.stderr)
+            codes.append(_FAILED)
+    return max(codes)
+
+
+def main() -> None:
+    """The command; ends the process. Options are ignored, as scripts give some."""
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
+    try:
+        sys.exit(asyncio.run(run([word for word in sys.argv[1:] if not word.startswith("-")])))
+    except SystemctlError as error:
+        print(error, file=sys.stderr)
+        sys.exit(error.code)
+
+
+if __name__ == "__main__":
+    main()

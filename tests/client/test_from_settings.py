@@ -1,0 +1,55 @@
+"""kvraft/client/from_settings.py: what can be seen without a store."""
+
+import base64
+
+import pytest
+
+from kvraft.client.from_settings import BadAccess, StoreAccess
+from tests.support.scripted import Scripted, says
+
+pytestmark = pytest.mark.asyncio
+
+
+async def _refusal(access):
+    with pytest.raises(BadAccess) as caught:
+        access.client()
+    return str(caught.value)
+
+
+async def test_unusable_store_settings_are_named(tmp_path):
+    urls = ["http://127.0.0.1:2379"]
+    both = "KeyFile and CertFile must both be present[key: k, cert: ]"
+    assert await _refusal(StoreAccess(urls, key_file="k")) == both
+    missing = str(tmp_path / "none.pem")
+    assert missing in await _refusal(StoreAccess(["https://127.0.0.1:2379"], ca_file=missing))
+    assert "two:1" in await _refusal(StoreAccess(["ftp://two:1"]))
+    assert "no endpoint" in await _refusal(StoreAccess([]))
+    users = ["http://me:a@one:1", "http://you:b@two:1"]
+    assert await _refusal(StoreAccess(users)) == (
+        "the store's URLs have several users: me and you; give one"
+    )
+
+
+async def test_a_user_in_the_endpoints_logs_in():
+    wanted = "Basic " + base64.b64encode(b"me:p@ss:word").decode()
+    async with Scripted(says(200, {})) as server:
+        place = server.url.removeprefix("http://")
+        for access in (
+            StoreAccess([f"http://me:p%40ss%3Aword@{place}/"]),
+            StoreAccess([f"http://you:other@{place}"], username="me", password="p@ss:word"),
+        ):
+            async with access.client() as client:
+                await client.version()
+            assert server.seen[-1].headers["Authorization"] == wanted
+
+
+async def test_a_password_in_an_https_url_does_not_go_to_an_http_one():
+    text = "the password in an https URL would go to http://b:1 in clear text"
+    assert await _refusal(StoreAccess(["https://al:pw@a:1", "http://b:1"])) == text
+    for endpoints in (["https://al:pw@a:1", "https://b:1"], ["http://al:pw@a:1", "https://b:1"]):
+        await StoreAccess(endpoints).client().close()
+
+
+async def test_empty_store_settings_are_left_out():
+    async with StoreAccess(["http://127.0.0.1:2379", "http://127.0.0.1:4001"]).client() as client:
+        assert sorted(client.endpoints) == ["http://127.0.0.1:2379", "http://127.0.0.1:4001"]

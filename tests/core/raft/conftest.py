@@ -1,0 +1,28 @@
+"""Fixtures. Tests that catch planted bugs do without them, as they also run without pytest."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.core.raft.core import RaftCore
+from tests.core.raft.cluster import Cluster
+from tests.core.raft.test_paper import leading, member
+
+
+@pytest.fixture
+def core() -> RaftCore:
+    """A follower."""
+    return member()
+
+
+@pytest.fixture
+def leader() -> RaftCore:
+    return leading()
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    """Three members, of which the first one leads."""
+    cluster = Cluster((1, 2, 3))
+    cluster.elect(1)
+    return cluster

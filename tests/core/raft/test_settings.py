@@ -1,0 +1,29 @@
+"""Settings that cannot work are refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.core.raft.settings import RaftSettings
+
+
+def test_the_defaults_work() -> None:
+    RaftSettings(1).validate()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        RaftSettings(0),
+        RaftSettings(1 << 64),
+        RaftSettings(1, heartbeat_ticks=0),
+        RaftSettings(1, election_ticks=1),
+        RaftSettings(1, max_append_bytes=0),
+        RaftSettings(1, max_inflight_appends=0),
+        RaftSettings(1, max_inflight_bytes=0),
+        RaftSettings(1, max_uncommitted_bytes=0),
+    ],
+)
+def test_impossible_settings(settings: RaftSettings) -> None:
+    with pytest.raises(ValueError, match="must be"):
+        settings.validate()

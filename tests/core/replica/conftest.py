@@ -1,0 +1,13 @@
+"""Fixtures. Tests that catch planted bugs do without them, as they also run without pytest."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.core.replica.replicas import Cluster, led_by_one
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    """Three members, of which the first one leads."""
+    return led_by_one()

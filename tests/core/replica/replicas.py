@@ -1,0 +1,241 @@
+"""Replicas in one thread: the test decides what is delivered, written, and when time passes."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.entry import NO_STATE, HardState, SnapshotMeta
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.raft.ready import Persist
+from kvraft.core.replica.outcomes import (
+    ChangeKind,
+    ChangeOutcome,
+    MemberChange,
+    MemberInfo,
+    Unavailable,
+)
+from kvraft.core.replica.proposals import Outcome
+from kvraft.core.replica.replica import Frame, Replica, ReplicaSettings, Work
+from kvraft.core.storage import Recovered
+from kvraft.core.storage.wal import Identity
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.machine import Machine
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
+from kvraft.lib.clock import ManualClock
+from kvraft.server.bootstrap import bootstrap
+
+TICK_MS = 100
+ELECTION_TICKS = 10
+TIMEOUT_MS = 7000
+MS = 10**6
+
+
+def infos(count: int) -> tuple[MemberInfo, ...]:
+    urls = [(f"http://127.0.0.1:{2380 + number}",) for number in range(1, count + 1)]
+    return tuple(MemberInfo(n, f"m{n}", url, ()) for n, url in enumerate(urls, 1))
+
+
+def settings(number: int, **changes: Any) -> ReplicaSettings:
+    plain = ReplicaSettings(
+        name=f"m{number}",
+        client_urls=(f"http://127.0.0.1:{4000 + number}",),
+        tick_ms=TICK_MS,
+        election_ticks=ELECTION_TICKS,
+        request_timeout_ms=TIMEOUT_MS,
+        snapshot_count=1000,
+        snapshot_keep_entries=0,
+        cluster_version="2.3.0",
+    )
+    return plain._replace(**changes)
+
+
+class Told:
+    """Takes the outcome of `propose` or `read_barrier`; a second one is an error."""
+
+    def __init__(self) -> None:
+        self.outcomes: list[Any] = []
+
+    def __call__(self, outcome: Outcome | ChangeOutcome) -> None:
+        self.outcomes.append(outcome)
+        assert len(self.outcomes) == 1, self.outcomes
+
+    @property
+    def outcome(self) -> Any:
+        assert self.outcomes, "no answer yet"
+        return self.outcomes[0]
+
+    @property
+    def refusal(self) -> Unavailable:
+        assert isinstance(self.outcome, Unavailable), self.outcome
+        return self.outcome
+
+
+class Cluster:
+    """All founders, with a disk that is instant unless `slow` names the member.
+
+    `machines`: the state machine of each member that has one.
+    """
+
+    def __init__(
+        self, count: int, machines: Mapping[int, Machine] | None = None, **changes: Any
+    ) -> None:
+        self.machines = dict(machines or {})
+        self.clock = ManualClock()
+        entries, hard_state = bootstrap.initial_entries(infos(count))
+        recovered = Recovered(Identity(0, 9), hard_state, None, entries, [])
+        self.replicas = {
+            number: self._build(number, settings(number, **changes), recovered, Store())
+            for number in range(1, count + 1)
+        }
+        self.drop: Callable[[Frame], bool] = lambda _: False
+        self.lost: list[Frame] = []
+        self.slow: set[int] = set()
+        self.unwritten: dict[int, Persist] = {}
+        self.snapshots: dict[int, Store] = {}
+        self.settle()
+
+    def __getitem__(self, number: int) -> Replica:
+        return self.replicas[number]
+
+    def settle(self) -> None:
+        """Do all work there is, without letting time pass."""
+        moved = True
+        while moved:
+            moved = False
+            for number, replica in self.replicas.items():
+                while (work := replica.take_work()) is not None:
+                    moved = True
+                    self._do(work, number, replica)
+
+    def _do(self, work: Work, number: int, replica: Replica) -> None:
+        self._deliver(work.send)
+        if work.persist is not None:
+            assert number not in self.unwritten
+            if number in self.slow:
+                self.unwritten[number] = work.persist
+            else:
+                self._deliver(replica.persisted(work.persist))
+        if work.committed:
+            replica.apply(work.committed)
+
+    def write(self, number: int) -> None:
+        """The disk of a slow member has done its work."""
+        self._deliver(self[number].persisted(self.unwritten.pop(number)))
+        self.settle()
+
+    def _deliver(self, frames: list[Any]) -> None:
+        for frame in frames:
+            if self.drop(frame) or frame.to not in self.replicas:
+                self.lost.append(frame)
+            elif type(frame) is InstallSnapshot:
+                store = self.snapshots[frame.meta.index]
+                self[frame.to].receive_snapshot(frame, store)
+            else:
+                self[frame.to].receive(frame)
+
+    def tick(self, count: int = 1, only: set[int] | None = None) -> None:
+        """Heartbeat intervals pass, after all work that there is."""
+        self.settle()
+        for _ in range(count):
+            self.clock.advance(TICK_MS * MS)
+            for number, replica in self.replicas.items():
+                if only is None or number in only:
+                    replica.tick()
+            self.settle()
+
+    def elect(self, number: int) -> Replica:
+        """Make this member the leader."""
+        self[number].core.campaign()
+        self.settle()
+        assert self[number].core.role is Role.LEADER
+        self.tick()
+        return self[number]
+
+    def isolate(self, *numbers: int) -> None:
+        """Cut these members off from all others."""
+        self.drop = lambda frame: (frame[0] in numbers) != (frame[1] in numbers)
+
+    def lose(self, rng: random.Random, share: float) -> None:
+        """From now on this share of the frames is lost."""
+        self.drop = lambda _: rng.random() < share
+
+    def heal(self) -> None:
+        self.drop = lambda _: False
+
+    def put(self, number: int, path: bytes, value: bytes = b"v", ttl: int | None = None) -> Told:
+        """Propose a write at this member; nothing is done yet."""
+        told = Told()
+        self[number].propose(Request(Op.SET, path, value, ttl_seconds=ttl), told)
+        return told
+
+    def change(self, number: int, change: MemberChange) -> Told:
+        """Ask this member for a change of the membership; nothing is done yet."""
+        told = Told()
+        self[number].change_membership(change, told)
+        return told
+
+    def add(self, number: int, url: str) -> Told:
+        return self.change(number, MemberChange(ChangeKind.ADD, 0, (url,)))
+
+    def remove(self, number: int, member: int) -> Told:
+        return self.change(number, MemberChange(ChangeKind.REMOVE, member))
+
+    def join(self, member: int, name: str, **changes: Any) -> Replica:
+        """Start a member that was added: its log is empty."""
+        plain = settings(9, name=name, **changes)
+        recovered = Recovered(Identity(0, 9), NO_STATE, None, [], [])
+        self.replicas[member] = self._build(member, plain, recovered, Store())
+        self.settle()
+        return self.replicas[member]
+
+    def restart(self, number: int) -> Replica:
+        """Start a member anew from a snapshot of what it has applied: its log is empty."""
+        old = self[number]
+        core = old.core
+        meta = SnapshotMeta(core.applied, old.applied_term, core.membership)
+        state = HardState(core.term, core.vote, core.commit)
+        recovered = Recovered(Identity(0, 9), state, meta, [], [])
+        self.replicas[number] = self._build(number, old.settings, recovered, old.store)
+        return self.replicas[number]
+
+    def _build(
+        self, number: int, settings: ReplicaSettings, recovered: Recovered, store: Store
+    ) -> Replica:
+        return bootstrap.build_replica(
+            settings,
+            bootstrap.raft_settings(number, ELECTION_TICKS),
+            random.Random(number),
+            self.clock,
+            100,
+            recovered,
+            store,
+            self.machines.get(number),
+        )
+
+    def read(self, number: int) -> Told:
+        told = Told()
+        self[number].read_barrier(told)
+        return told
+
+    def value(self, number: int, path: bytes) -> bytes | None:
+        """The value at `path` in this member's store."""
+        try:
+            node: Any = self[number].store.get(path)
+        except StoreError:
+            return None
+        value: bytes = node.value
+        return value
+
+
+def led_by_one(
+    count: int = 3, machines: Mapping[int, Machine] | None = None, **changes: Any
+) -> Cluster:
+    """Member 1 leads, and all addresses are known."""
+    cluster = Cluster(count, machines, **changes)
+    cluster.elect(1)
+    cluster.tick(2)
+    return cluster

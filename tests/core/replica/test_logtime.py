@@ -1,0 +1,234 @@
+"""Log time is never early, even if the wall clock jumps."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.core.replica.logtime import LogTime
+from kvraft.lib.clock import ManualClock
+
+SECOND = 10**9
+HOUR = 3600 * SECOND
+BOOT = 1_800_000_000 * SECOND
+
+
+def test_a_fresh_cluster_starts_from_the_wall_clock() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    assert log_time.now_ns() == BOOT
+    clock.advance(SECOND)
+    assert log_time.now_ns() == BOOT + SECOND
+
+
+def test_wall_clock_jumps_have_no_effect_while_running() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    for jump in (HOUR, -2 * HOUR):
+        clock.jump(jump)
+        clock.advance(SECOND)
+    assert log_time.now_ns() == BOOT + 2 * SECOND
+    assert log_time.lead(1) == BOOT + 2 * SECOND
+
+
+def test_downtime_of_the_whole_cluster_counts() -> None:
+    assert LogTime(ManualClock(BOOT + HOUR), BOOT).now_ns() == BOOT + HOUR
+
+
+def test_a_wall_clock_behind_the_log_does_not_turn_it_back() -> None:
+    assert LogTime(ManualClock(BOOT - HOUR), BOOT).now_ns() == BOOT
+
+
+def test_a_lag_that_is_known_is_no_reason_to_jump() -> None:
+    clock = ManualClock(BOOT + 10 * SECOND)
+    behind = LogTime(ManualClock(BOOT), 0)
+    behind.follow(BOOT - 5 * SECOND, 1)
+    assert behind.lag_ns() == 5 * SECOND
+    after = LogTime(clock, BOOT - 5 * SECOND, behind.lag_ns())
+    assert after.now_ns() == BOOT + 5 * SECOND
+
+
+def test_a_lag_stays_known_while_the_wall_clock_is_hours_off() -> None:
+    clock = ManualClock(BOOT)
+    behind = LogTime(clock, 0)
+    behind.follow(BOOT - 5 * SECOND, 1)
+    for jump_ns in (HOUR, -HOUR, 3 * HOUR, -4 * HOUR):
+        clock.jump(jump_ns)
+        clock.advance(SECOND)
+        behind.tick()
+        assert behind.lag_ns() == 5 * SECOND
+
+
+@pytest.mark.parametrize(("set_ns", "lag_ns"), [(-SECOND, 5 * SECOND), (SECOND, 6 * SECOND)])
+def test_a_wall_clock_that_was_set_may_be_right_or_wrong(set_ns: int, lag_ns: int) -> None:
+    clock = ManualClock(BOOT)
+    behind = LogTime(clock, 0)
+    behind.follow(BOOT - 5 * SECOND, 1)
+    clock.jump(set_ns)
+    assert behind.lag_ns() == lag_ns
+
+
+@pytest.mark.parametrize("lag_ns", [SECOND // 20, HOUR])
+def test_clocks_that_differ_a_little_or_by_hours_say_nothing_of_a_lag(lag_ns: int) -> None:
+    assert LogTime(ManualClock(BOOT + SECOND), BOOT, lag_ns).now_ns() == BOOT + SECOND
+
+
+def test_a_small_lag_does_not_add_to_the_clock_error_of_a_restart() -> None:
+    assert LogTime(ManualClock(BOOT + SECOND), BOOT, SECOND // 5).now_ns() == BOOT + SECOND * 4 // 5
+
+
+def test_the_first_word_of_a_leader_replaces_the_wall_clock() -> None:
+    clock = ManualClock(BOOT + HOUR)
+    log_time = LogTime(clock, 0)
+    log_time.follow(BOOT, 1)
+    assert log_time.now_ns() == BOOT
+    clock.advance(SECOND)
+    assert log_time.now_ns() == BOOT + SECOND
+
+
+def test_a_wall_clock_ahead_by_no_more_than_a_message_may_be_late_is_believed() -> None:
+    clock = ManualClock(BOOT + SECOND // 4)
+    log_time = LogTime(clock, 0)
+    log_time.follow(BOOT, 1)
+    assert log_time.now_ns() == BOOT + SECOND // 4
+    clock.advance(SECOND)
+    log_time.follow(BOOT, 1)
+    assert log_time.now_ns() == BOOT + SECOND * 5 // 4, "only the first one could set it back"
+
+
+@pytest.mark.parametrize("ahead_ns", [SECOND // 4 + 1, HOUR])
+def test_a_clock_that_was_set_forward_ends_no_ttl_early(ahead_ns: int) -> None:
+    """Neither where it belongs to a member that returns, nor where all members start anew."""
+    returned = LogTime(ManualClock(BOOT + ahead_ns), 0)
+    returned.follow(BOOT, 1)
+    assert returned.known_ns() == BOOT, "the leader would follow it"
+    if ahead_ns < 30 * SECOND:
+        anew = LogTime(ManualClock(BOOT + ahead_ns + SECOND), BOOT, ahead_ns)
+        assert anew.now_ns() == BOOT + SECOND
+
+
+def test_later_ones_only_move_it_forward() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    log_time.follow(BOOT, 1)
+    clock.advance(10 * SECOND)
+    log_time.follow(BOOT + 9 * SECOND, 1)
+    assert log_time.now_ns() == BOOT + 10 * SECOND, "a message is always a little old"
+    log_time.follow(BOOT + 11 * SECOND, 1)
+    assert log_time.now_ns() == BOOT + 11 * SECOND
+    clock.advance(SECOND)
+    assert log_time.now_ns() == BOOT + 12 * SECOND
+
+
+def test_a_leader_is_not_set_back_by_its_own_term() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    stamp = log_time.lead(2)
+    clock.advance(SECOND)
+    log_time.observe(stamp)
+    log_time.follow(stamp, 2)
+    log_time.follow(stamp - SECOND, 1)
+    assert log_time.now_ns() == BOOT + SECOND
+
+
+def test_the_time_of_a_later_leader_replaces_that_of_an_earlier_one() -> None:
+    """It would end the TTLs early that the later one has counted."""
+    log_time = LogTime(ManualClock(BOOT), 0)
+    log_time.follow(BOOT, 1)
+    log_time.follow(BOOT - 2 * SECOND, 2)
+    assert log_time.now_ns() == BOOT - 2 * SECOND
+    log_time.follow(BOOT, 1)
+    assert log_time.now_ns() == BOOT - 2 * SECOND
+
+
+def test_a_later_leader_that_is_behind_by_no_more_than_a_message_is_late_changes_nothing() -> None:
+    log_time = LogTime(ManualClock(BOOT), 0)
+    log_time.follow(BOOT, 1)
+    log_time.follow(BOOT - SECOND // 5, 2)
+    assert log_time.now_ns() == BOOT
+
+
+def test_a_stamp_moves_it_forward_only() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    log_time.observe(BOOT - 4 * SECOND)
+    assert log_time.now_ns() == BOOT
+    log_time.observe(BOOT + SECOND)
+    assert log_time.now_ns() == BOOT + SECOND
+    log_time.follow(BOOT + SECOND // 2, 1)
+    assert log_time.now_ns() == BOOT + SECOND, "never below a stamp that was applied"
+
+
+def test_a_stamp_from_a_backlog_leaves_the_first_word_of_a_leader_its_weight() -> None:
+    log_time = LogTime(ManualClock(BOOT + HOUR), BOOT - 4 * SECOND)
+    log_time.observe(BOOT - 3 * SECOND)
+    log_time.follow(BOOT, 1)
+    assert log_time.now_ns() == BOOT
+
+
+@pytest.mark.parametrize("ahead_ns", [-HOUR, HOUR])
+def test_the_first_word_of_a_leader_does_not_undercut_a_stamp(ahead_ns: int) -> None:
+    log_time = LogTime(ManualClock(BOOT + ahead_ns), BOOT)
+    log_time.follow(BOOT - SECOND, 1)
+    assert log_time.now_ns() == BOOT
+
+
+def test_a_member_tells_the_time_only_after_it_has_been_told() -> None:
+    log_time = LogTime(ManualClock(BOOT + HOUR), 0)
+    assert log_time.known_ns() == 0, "its wall clock may be wrong"
+    log_time.follow(BOOT, 3)
+    assert log_time.known_ns() == log_time.known_ns(3) == BOOT
+    assert log_time.known_ns(4) == 0, "the leader of term 4 may have counted from an earlier time"
+
+
+def test_a_leader_with_a_slow_clock_keeps_up_with_the_others() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    log_time.lead(1)
+    for tick in range(1, 101):
+        clock.advance(SECOND)
+        log_time.hurry(BOOT + tick * SECOND * 101 // 100)
+        log_time.tick()
+        assert log_time.now_ns() == BOOT + tick * SECOND * 101 // 100
+
+
+def test_a_leader_does_not_jump_to_another_time() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    log_time.lead(1)
+    for tick in range(1, 11):
+        log_time.hurry(BOOT + HOUR)
+        log_time.hurry(BOOT)
+        clock.advance(SECOND)
+        log_time.tick()
+        assert log_time.now_ns() == BOOT + tick * SECOND * 51 // 50
+    clock.advance(SECOND)
+    log_time.tick()
+    assert log_time.now_ns() == BOOT + SECOND * 56 // 5, "nobody was ahead in this tick"
+
+
+def test_a_surplus_from_a_clock_that_was_wrong_wears_off() -> None:
+    """The whole cluster has begun with clocks two hours ahead, which then were set right."""
+    clock = ManualClock(BOOT + 2 * HOUR)
+    log_time = LogTime(clock, BOOT)
+    last_ns = log_time.lead(1)
+    clock.jump(-2 * HOUR)
+    assert log_time.ahead_ns() == 2 * HOUR
+    for _ in range(101 * 360):
+        clock.advance(10 * SECOND)
+        log_time.tick()
+        now_ns = log_time.now_ns()
+        assert 9.8 * SECOND <= now_ns - last_ns <= 10 * SECOND, "never back, and hardly slower"
+        last_ns = now_ns
+    assert 0 <= log_time.ahead_ns() <= SECOND
+
+
+def test_a_clock_ahead_of_the_log_does_not_hurry_it() -> None:
+    clock = ManualClock(BOOT)
+    log_time = LogTime(clock, 0)
+    log_time.lead(1)
+    clock.jump(HOUR)
+    for _ in range(100):
+        clock.advance(SECOND)
+        log_time.tick()
+    assert log_time.now_ns() == BOOT + 100 * SECOND
+    assert log_time.ahead_ns() == -HOUR

@@ -1,0 +1,82 @@
+"""Every damage and every power cut on a small log, in the size for every day."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+
+import pytest
+
+from jepsen_like.sim.disk import DiskFiles
+from jepsen_like.sim.storage import command, cuts, damage
+from jepsen_like.sim.storage.history import LIVES
+from jepsen_like.sim.storage.judge import StartOutcome
+from kvraft.core.storage import record
+from kvraft.core.storage.record import Tail
+
+DAMAGES = {"untouched", "bit flipped", "file cut off", "file gone"}
+POWER_CUTS = {
+    "power cut, blocks of 512",
+    "power cut, of 4096",
+    "full disk, then power cut",
+    "kill, then power cut",
+}
+
+
+def _tally(cases: Iterable[command.FuzzCase]) -> command.Tally:
+    tally = command.Tally()
+    for case in cases:
+        tally.add(case)
+    return tally
+
+
+def test_damage_cuts_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
+    tally = _tally(command.damages(bits=1, seed=1))
+    assert tally.wrong == []
+    assert {kind for kind, _ in tally.counts} == DAMAGES
+    found = {outcome for _, outcome in tally.counts}
+    assert found == {StartOutcome.WHOLE, StartOutcome.SHORTER, StartOutcome.REFUSED}
+
+
+def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
+    tally = _tally(command.power_cuts(most=4, seed=1))
+    assert tally.wrong == []
+    assert {kind for kind, _ in tally.counts} == POWER_CUTS
+    found = {outcome for _, outcome in tally.counts}
+    assert found == {StartOutcome.WHOLE, StartOutcome.SHORTER, StartOutcome.NONE}
+
+
+def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
+    life = cuts.Life("whole", LIVES["whole"], cuts.SEGMENT_BYTES)
+    for cut in cuts.after_a_full_disk(life, most=4, rng=random.Random(1)):
+        outcome, reason = cuts.verdict(cut)
+        assert outcome is not StartOutcome.WRONG, f"{cut.name}: {reason}"
+
+
+def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
+    for stored in damage.lives():
+        for case in damage.cases(stored, 0, random.Random(1)):
+            if case.spared:
+                outcome, reason = damage.verdict(stored, case)
+                assert outcome is StartOutcome.WHOLE, f"{stored.life}, {case.name}: {reason}"
+
+
+def _cut_at_the_first_bad_record(*_: object) -> tuple[Tail, str, None]:
+    return Tail.TORN, "bad record", None
+
+
+def _no_sync(files: DiskFiles, what: int | str) -> None:
+    files._disk.call()
+
+
+def test_cutting_at_the_first_bad_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record, "_judge", _cut_at_the_first_bad_record)
+    found = (case.verdict.outcome for case in command.damages(bits=1, seed=1))
+    assert StartOutcome.WRONG in found  # and looks no further
+
+
+@pytest.mark.parametrize("name", ["sync", "sync_dir"])
+def test_a_missing_sync_is_found(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr(DiskFiles, name, _no_sync)
+    found = (case.verdict.outcome for case in command.power_cuts(most=12, seed=1))
+    assert StartOutcome.WRONG in found

@@ -1,0 +1,332 @@
+"""Recovery: damage is refused, tears are cut, a bad snapshot is replaced only if the log allows."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from jepsen_like.sim.storage.history import (
+    MEMBERS,
+    SNAP,
+    WAL,
+    Model,
+    Purge,
+    Save,
+    Snapshot,
+    Step,
+    create,
+    reopen,
+    run,
+)
+from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
+from kvraft.core.storage import Recovered
+from kvraft.core.storage.record import Framer, scan
+from kvraft.core.storage.recover import needed_from
+from kvraft.core.storage.snapshots import snapshot_name
+from kvraft.core.storage.wal import RecordKind, SegmentName
+from kvraft.errors import Corrupt, StorageError
+from tests.core.storage.fakedisk import FakeDisk
+
+TWO_SNAPSHOTS: list[Step] = [
+    Save((9, 900), advance=1),
+    Snapshot(),
+    Save((900, 9, 9), advance=2),
+    Snapshot(),
+    Save((9, 9), advance=1),
+]
+
+MANY_SEGMENTS: list[Step] = [Save((900, 900), advance=2), Snapshot()] * 4
+
+
+def stopped(steps: list[Step]) -> tuple[FakeDisk, Model]:
+    disk = FakeDisk()
+    storage, model = run(disk, steps)
+    storage.close()
+    return disk.copy(), model
+
+
+def segments(disk: FakeDisk) -> list[str]:
+    return disk.paths(WAL, ".wal")
+
+
+def served(disk: FakeDisk) -> Recovered | None:
+    """The state that a start finds; None if it refuses, which must not have changed anything."""
+    before = disk.state()
+    try:
+        storage, found = reopen(disk)
+    except StorageError:
+        assert disk.state() == before
+        return None
+    if found.snapshot is not None:
+        list(storage.read_snapshot(found.snapshot))
+    storage.close()
+    return found
+
+
+def test_every_truncation_of_the_last_segment_gives_a_beginning_of_the_log() -> None:
+    steps: list[Step] = [Save((20, 20)), Save((30,), back=1), Save((5,), advance=2), Save((600,))]
+    clean, _ = stopped(steps)
+    (path,) = segments(clean)
+    whole = clean.contents(path)
+    models = [Model()]
+    for step in steps:
+        models.append(step.after(models[-1]))
+    starts = [record.offset for record in scan(whole, 1 << 20).records[2:]] + [len(whole)]
+    for size in range(len(whole)):
+        disk = clean.copy()
+        disk.put(path, whole[:size])
+        found = served(disk)
+        if size < starts[0]:
+            assert found is None or found.hard_state == HardState(0, 0, 0)
+            continue
+        assert found is not None
+        model = models[sum(start <= size for start in starts) - 1]
+        assert model.admits(found), size
+        assert bool(found.repaired) == (size not in starts)
+        assert disk.exists(path + ".broken") == (size not in starts)
+
+
+@pytest.mark.parametrize("count", [1, 28, 511, 512, 513, 70_000])
+def test_a_tail_of_zeros_starts(count: int) -> None:
+    disk, model = stopped([Save((20, 20), advance=1)])
+    (path,) = segments(disk)
+    whole = disk.contents(path)
+    disk.put(path, whole + bytes(count))
+    found = served(disk)
+    assert found is not None
+    assert model.admits(found)
+    assert disk.contents(path) == whole
+
+
+def test_a_repeated_tail_starts_and_a_copy_is_kept() -> None:
+    disk, model = stopped([Save((20, 20), advance=1)])
+    (path,) = segments(disk)
+    whole = disk.contents(path)
+    disk.put(path, whole + whole[-60:])
+    found = served(disk)
+    assert found is not None
+    assert model.admits(found)
+    assert disk.contents(path) == whole
+    assert disk.contents(path + ".broken") == whole + whole[-60:]
+    assert found.repaired == [f"repaired {path}: not a whole record, cut at byte {len(whole)}"]
+
+
+def append(
+    disk: FakeDisk, kind: RecordKind, position: int, payload: bytes, missing: int = 0
+) -> None:
+    """Write one more record, without its last bytes if some are to be missing."""
+    (path,) = segments(disk)
+    whole = disk.contents(path)
+    found = scan(whole, 1 << 20)
+    record = Framer(found.seed, found.chain, found.end).frame(kind, position, payload)
+    disk.put(path, whole + record[: len(record) - missing])
+
+
+def _with_torn_record(position: int, commit: int) -> FakeDisk:
+    disk = FakeDisk()
+    storage = create(disk)
+    storage.save(HardState(1, 0, commit), [Entry(1, i, 0, b"x") for i in (2, 3, 4)], True)
+    storage.close()
+    disk = disk.copy()
+    append(disk, RecordKind.ENTRIES, position, b"z" * 50, missing=9)
+    return disk
+
+
+def test_a_torn_record_is_cut_only_above_the_commit() -> None:
+    found = served(_with_torn_record(4, 3))
+    assert found is not None
+    assert [entry.index for entry in found.entries] == [1, 2, 3, 4]
+    with pytest.raises(Corrupt, match="below the commit 3"):
+        reopen(_with_torn_record(3, 3))
+
+
+def test_a_refusal_names_path_offset_and_advice() -> None:
+    disk, _ = stopped([Save((20, 20)), Save((9,))])
+    (path,) = segments(disk)
+    whole = disk.contents(path)
+    disk.put(path, whole[:100] + b"\xee" + whole[101:])
+    with pytest.raises(Corrupt) as caught:
+        reopen(disk)
+    assert caught.value.path == path
+    assert 0 < caught.value.offset <= 100
+    assert "add it again" in caught.value.advice
+    assert path in str(caught.value)
+
+
+def test_a_missing_segment_is_refused() -> None:
+    clean, model = stopped([Save((700, 900)), Save((700, 900)), Save((700, 900)), Save((5,))])
+    paths = segments(clean)
+    assert len(paths) == 4
+    for path in paths[:-1]:
+        disk = clean.copy()
+        disk.remove(path)
+        with pytest.raises(Corrupt):
+            reopen(disk)
+    found = served(clean)
+    assert found is not None
+    assert model.admits(found)
+
+
+@pytest.mark.parametrize("kept", [1, 2, 3])
+def test_a_log_set_back_behind_its_snapshots_is_refused(kept: int) -> None:
+    disk, _ = stopped(MANY_SEGMENTS)
+    for path in segments(disk)[kept:]:
+        disk.remove(path)
+    with pytest.raises(Corrupt, match="it was set back|that a member was here"):
+        reopen(disk)
+
+
+def test_a_log_set_back_behind_its_only_snapshot_is_refused() -> None:
+    disk, _ = stopped([Save((900, 900)), Save((9,), advance=3), Snapshot()])
+    disk.remove(segments(disk)[-1])
+    with pytest.raises(Corrupt, match="snapshot of entry 4, but the log ends at 3"):
+        reopen(disk)
+
+
+@pytest.mark.parametrize("place", [0, 5, 30, 60, 200, -30, -1])
+def test_a_bad_newest_snapshot_falls_back_to_the_one_before(place: int) -> None:
+    disk, model = stopped([*TWO_SNAPSHOTS, Purge()])
+    older, newest = sorted(disk.names(SNAP))
+    disk.flip(f"{SNAP}/{newest}", place, 0x20)
+    found = served(disk)
+    assert found is not None
+    assert found.snapshot is not None
+    assert snapshot_name(found.snapshot) == older
+    assert found.snapshot.index + len(found.entries) == model.last
+    assert found.hard_state == model.state
+    assert disk.names(SNAP) == [older, newest + ".broken"]
+    assert any("set aside" in line for line in found.repaired)
+    again = served(disk)
+    assert again is not None
+    assert again[:4] == found[:4]
+
+
+def test_a_snapshot_set_aside_does_not_count_among_those_that_free_the_log() -> None:
+    disk, model = stopped(MANY_SEGMENTS)
+    *_, older, newest = sorted(disk.names(SNAP))
+    disk.put(f"{SNAP}/{newest}", b"garbage")
+    storage, _ = reopen(disk)
+    storage.purge(1, 1)
+    storage.close()
+    disk.put(f"{SNAP}/{older}", b"garbage")
+    found = served(disk)
+    assert found is not None, "the log no longer reaches back to any good snapshot"
+    base = found.snapshot.index if found.snapshot is not None else 0
+    assert base + len(found.entries) == model.last
+
+
+def test_a_missing_newest_snapshot_falls_back_too() -> None:
+    disk, model = stopped(TWO_SNAPSHOTS)
+    newest = sorted(disk.names(SNAP))[-1]
+    disk.remove(f"{SNAP}/{newest}")
+    found = served(disk)
+    assert found is not None
+    assert found.snapshot is not None
+    assert found.snapshot.index + len(found.entries) == model.last
+    assert f"snapshot {newest} is missing" in found.repaired
+
+
+def test_without_any_good_snapshot_the_whole_log_serves() -> None:
+    disk, model = stopped(TWO_SNAPSHOTS)
+    for name in disk.names(SNAP):
+        disk.put(f"{SNAP}/{name}", b"garbage")
+    found = served(disk)
+    assert found is not None
+    assert found.snapshot is None
+    assert len(found.entries) == model.last
+    assert found.hard_state == model.state
+
+
+def test_a_bad_snapshot_is_refused_if_the_log_does_not_reach_back() -> None:
+    disk, _ = stopped([*MANY_SEGMENTS, Purge(2, 1)])
+    first, second = sorted(disk.names(SNAP))
+    for name in (first, second):
+        disk.put(f"{SNAP}/{name}", b"garbage")
+    with pytest.raises(Corrupt, match="the log begins at entry"):
+        reopen(disk)
+    assert disk.names(SNAP) == [first, second]
+
+
+def test_a_bad_received_snapshot_is_refused_as_the_log_before_it_is_another_one() -> None:
+    disk = FakeDisk()
+    storage, model = run(disk, TWO_SNAPSHOTS)
+    meta = SnapshotMeta(500, 2, MEMBERS)
+    writer = storage.snapshot_writer(meta)
+    writer.write(b"state")
+    writer.seal()
+    storage.adopt_received(meta)
+    storage.save(HardState(2, 0, 500), [Entry(2, 501, 0, b"x")], True)
+    storage.close()
+    disk = disk.copy()
+    disk.put(f"{SNAP}/{snapshot_name(meta)}", b"")
+    assert served(disk) is None
+    assert model.last < 500
+
+
+def test_a_snapshot_the_log_never_recorded_does_not_count() -> None:
+    disk, model = stopped([Save((9,), advance=1)])
+    other, _ = stopped([Save((9,), advance=1), Snapshot()])
+    (name,) = other.names(SNAP)
+    disk.put(f"{SNAP}/{name}", other.contents(f"{SNAP}/{name}"))
+    found = served(disk)
+    assert found is not None
+    assert model.admits(found)
+    assert disk.names(SNAP) == []
+
+
+@pytest.mark.parametrize(
+    ("entries", "state", "reason"),
+    [
+        ([Entry(1, 3, 0, b"")], HardState(1, 0, 1), "entry 3 follows 1"),
+        ([Entry(1, 1, 0, b"")], HardState(1, 0, 1), "replaces a committed one"),
+        ([Entry(1, 2, 0, b""), Entry(1, 4, 0, b"")], HardState(1, 0, 1), "where 3 was due"),
+        ([Entry(2, 2, 0, b""), Entry(1, 3, 0, b"")], HardState(2, 0, 1), "where 3 was due"),
+        ([Entry(1, 2, 0, b"")], HardState(1, 0, 0), "after HardState"),
+        ([Entry(1, 2, 0, b"")], HardState(1, 0, 9), "up to 9 were committed"),
+        ([], HardState(1, 0, 1), "another index"),
+    ],
+)
+def test_records_that_contradict_each_other_are_refused(
+    entries: list[Entry], state: HardState, reason: str
+) -> None:
+    disk, _ = stopped([])
+    index = entries[0].index if entries else 2
+    append(disk, RecordKind.ENTRIES, index, msgpack.packb((*state, entries)))
+    with pytest.raises(Corrupt, match=reason):
+        reopen(disk)
+
+
+@pytest.mark.parametrize("payload", [b"", b"\xc1", b"\x01", b"\x93\x01\x02\xa1x", b"\x91\x01"])
+def test_a_record_of_unknown_form_is_refused(payload: bytes) -> None:
+    disk, _ = stopped([])
+    append(disk, RecordKind.STATE, 2, payload)
+    with pytest.raises(Corrupt, match="unknown form"):
+        reopen(disk)
+
+
+def test_reading_begins_at_the_last_segment_that_can_hold_the_next_entry() -> None:
+    names = [SegmentName(0, 0), SegmentName(1, 100), SegmentName(2, 93)]
+    assert [needed_from(names, index) for index in (0, 91, 92, 95, 200)] == [0, 0, 2, 2, 2]
+    assert needed_from(names[1:], 50) == -1
+
+
+def test_adoption_drops_a_tail_that_would_fit_the_snapshot(disk: FakeDisk) -> None:
+    storage, model = run(disk, [Save((9, 9, 9))])
+    meta = SnapshotMeta(2, 1, MEMBERS)
+    writer = storage.snapshot_writer(meta)
+    writer.seal()
+    storage.adopt_received(meta)
+    storage.close()
+    found = served(disk.copy())
+    assert found is not None
+    assert (found.snapshot, found.entries) == (meta, [])
+    assert model.last == 4
+
+
+def test_an_exchanged_earlier_segment_is_refused() -> None:
+    disk, _ = stopped([Save((700, 900)), Save((5,))])
+    other, _ = stopped([Save((800, 800)), Save((5,))])
+    first, _ = segments(disk)
+    disk.put(first, other.contents(first))
+    with pytest.raises(Corrupt, match="missing before the next segment"):
+        reopen(disk)

@@ -1,0 +1,94 @@
+"""The page of a campaign: sound, complete, and nothing in it but what belongs there."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from jepsen_like.campaign.report.page import render
+from jepsen_like.campaign.report.plot import COLUMNS, merged, stage_plot
+from jepsen_like.campaign.report.result import FAILED, Campaign, Slice, StageVerdict, Strike
+from jepsen_like.faults.matrix import ROWS
+from tests.harness.campaign.report.campaigns import ALL, NASTY, campaign, skipped, stage
+from tests.support.pages import check_page
+
+
+@pytest.mark.parametrize(
+    "one", [ALL, campaign(), campaign(skipped()), campaign(stage(verdict=FAILED))]
+)
+def test_the_page_is_sound(one: Campaign) -> None:
+    text = render(one)
+    assert check_page(text) == {}, "no script is needed"
+    for number in range(1, 29):
+        assert f"<td>{number}</td>" in text, "a row of the fault matrix"
+    assert one.command in text
+
+
+def test_everything_is_there() -> None:
+    text = render(ALL)
+    for words in (
+        "4,550", "91.2%", "1.25 s", "1,234", "somebody is wrong", "1234 changes explained",
+        "skipped: iptables is not there", "build/kept", "seed 7", "CPython 3.11", "5.4 min",
+        "--fault &#x27;pause one&#x27;", "kills m2, 2.0 to 3.1 s",
+    ):  # fmt: skip
+        assert words in text, words
+    assert text.count("<svg") == 4
+    links = set(re.findall(r'href="#([^"]+)"', text))
+    assert links == set(re.findall(r'id="(stage-\d+)"', text))
+
+
+def test_what_failed_is_open_and_what_passed_is_folded() -> None:
+    text = render(ALL)
+    found = re.findall(r'<details class="stage"( open)?>.*?<div id="(stage-\d)">', text, re.DOTALL)
+    assert [place for opened, place in found if opened] == ["stage-3", "stage-4"]
+
+
+def test_what_went_wrong_is_told_first_with_the_last_line_of_a_log() -> None:
+    one = stage(verdict=FAILED)
+    one.reason = "\n".join(["m3 ended:", *["m3| starts"] * 100, "m3| empty segment"])
+    one.recovered_s = 0.0
+    text = render(campaign(stage("pause one"), one))
+    assert "m3 ended: m3| empty segment" in text.partition("<h2>Stages</h2>")[0]
+    assert "<td>-</td>" in text, "a failed stage has not recovered in no time"
+    assert "What went wrong" not in render(campaign(stage()))
+
+
+def test_rows_without_a_stage_are_folded() -> None:
+    struck, folded = render(campaign(stage(row=14))).split(f"{len(ROWS) - 1} rows without a stage")
+    assert "<td>14</td>" in struck
+    assert "<td>15</td>" in folded
+
+
+def test_all_that_came_from_outside_is_escaped() -> None:
+    one = stage(NASTY, FAILED)
+    one.reason = one.kept = one.again = NASTY
+    one.strikes = [Strike(1.0, 2.0, NASTY)]
+    one.verdicts = [StageVerdict(NASTY, NASTY, NASTY)]
+    one.latencies_ms = {NASTY: [1.0, 2.0, 3.0, 4.0]}
+    one.counts[NASTY] = 1
+    whole = campaign(one, skipped(NASTY))
+    whole.command = whole.began = NASTY
+    whole.environment = {NASTY: NASTY}
+    text = render(whole)
+    check_page(text)
+    assert "<script" not in text
+    assert "<b>" not in text.replace("<li><b>", "").replace("<span><b>&lt;", "")
+
+
+def test_long_stages_are_merged() -> None:
+    slices = [Slice(n / 10, n % 3, 0, 0, 1, 1.0, 2.0, float(n)) for n in range(COLUMNS * 7 + 1)]
+    found = merged(slices)
+    assert len(found) <= COLUMNS
+    assert sum(one.ok for one in found) == sum(one.ok for one in slices)
+    assert max(one.longest_ms for one in found) == slices[-1].longest_ms
+
+
+def test_plots_of_little() -> None:
+    one = stage()
+    one.slices = []
+    assert stage_plot(one) == ""
+    one.slices = [Slice(0.0, 0, 0, 0, 0, 0.0, 0.0, 0.0)]
+    one.strikes = []
+    assert "NaN" not in stage_plot(one)
+    assert stage_plot(one).startswith("<svg")

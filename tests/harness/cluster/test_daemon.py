@@ -1,0 +1,83 @@
+"""Daemons beside the members: struck, brought back, and missed when they end by themselves."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.base import Violation
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.members import wait_until
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.faults.processes import restore
+
+SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")
+ORDERLY = """
+import os, signal, sys, time
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+print("ready", flush=True)
+time.sleep(600)
+"""
+
+
+@pytest.fixture
+def daemon(tmp_path: Path) -> Iterator[Daemon]:
+    made = Daemon("fleet", "d1", SLEEPER, tmp_path / "d1.log")
+    made.start()
+    yield made
+    made.kill()
+
+
+def test_a_struck_daemon_is_brought_back(daemon: Daemon, tmp_path: Path) -> None:
+    with ProcessCluster(1, tmp_path, kind=SLEEPER) as cluster:
+        cluster.daemons.append(daemon)
+        daemon.at_work = True
+        daemon.pause()
+        restore(cluster)
+        assert (daemon.running, daemon.paused) == (True, False)
+        daemon.kill()
+        cluster.check_alive()  # that was no end of its own
+        restore(cluster)
+        assert daemon.running
+        assert daemon.troubles == 2
+    assert not daemon.running
+
+
+def test_an_end_of_its_own_is_a_finding(daemon: Daemon) -> None:
+    os.kill(daemon.pid, signal.SIGUSR1)
+    with pytest.raises(Violation, match="d1 ended by itself, status -10"):
+        wait_until("it ends", daemon.check_alive)
+
+
+def test_who_is_asked_to_end_has_to_end_in_order(tmp_path: Path) -> None:
+    stop(tmp_path, ORDERLY)
+    with pytest.raises(Violation, match="d2 ended with -9 on SIGTERM"):
+        stop(tmp_path, ORDERLY.replace("sys.exit(0)", "os.kill(os.getpid(), signal.SIGKILL)"))
+
+
+def stop(directory: Path, program: str) -> None:
+    daemon = Daemon("fleet", "d2", (sys.executable, "-c", program), directory / "d2.log")
+    begun = daemon.log_file.stat().st_size if daemon.log_file.exists() else 0
+    daemon.start()
+    wait_until("it is ready", lambda: daemon.log_file.stat().st_size > begun)
+    asyncio.run(daemon.stop())
+
+
+def test_a_daemon_that_has_not_begun_may_end_of_the_signal(daemon: Daemon) -> None:
+    asyncio.run(daemon.stop())
+    assert not daemon.running
+
+
+def test_a_power_cut_takes_what_the_daemon_has_left(tmp_path: Path) -> None:
+    left = tmp_path / "left"
+    left.touch()
+    daemon = Daemon("fleet", "d3", SLEEPER, tmp_path / "d3.log", switch_off=left.unlink)
+    daemon.start()
+    daemon.power_off()
+    assert (daemon.running, left.exists()) == (False, False)

@@ -1,0 +1,116 @@
+"""Members of a fleet: lives, ends of their own, small disks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.base import Violation
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.faults.fault import Disk, Setting
+from jepsen_like.faults.processes import restore
+
+END_S = 30.0
+SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")
+LEAVER = (sys.executable, "-c", "import sys; print('so be it', flush=True); sys.exit(3)")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    """Three processes that are no servers: enough for what ends them."""
+    with ProcessCluster(3, tmp_path, kind=SLEEPER) as made:
+        made.start(made.numbers())
+        yield made
+
+
+def test_every_life_has_a_number_of_its_own(cluster: ProcessCluster) -> None:
+    before = [cluster.life(number) for number in cluster.numbers()]
+    asyncio.run(cluster.kill([1]))
+    assert cluster.running() == [0, 2]
+    cluster.check_alive()  # it was killed: that is no end of its own
+    cluster.start([1])
+    after = [cluster.life(number) for number in cluster.numbers()]
+    assert len({*before, *after}) == 4
+    assert before[0] == after[0]
+
+
+def test_an_end_of_its_own_is_a_finding_unless_it_was_announced(cluster: ProcessCluster) -> None:
+    process = cluster.member(0).process
+    assert process is not None
+    process.send_signal(signal.SIGTERM)
+    process.wait()
+    with pytest.raises(Violation, match="m1 ended by itself, status -15"):
+        cluster.check_alive()
+    cluster.may_end[0] = "the test ended it"
+    cluster.check_alive()
+    assert cluster.running() == [1, 2]
+    assert asyncio.run(cluster.ended(0, END_S)) == -signal.SIGTERM
+    cluster.start([0])
+    assert not cluster.may_end
+
+
+def test_the_end_of_a_member_can_be_waited_for(tmp_path: Path) -> None:
+    with ProcessCluster(1, tmp_path, kind=LEAVER) as cluster:
+        cluster.start([0])
+        cluster.may_end[0] = "it always does"
+        assert asyncio.run(cluster.ended(0, END_S)) == 3
+        assert cluster.member(0).log_file.read_text() == "so be it\n"
+
+
+def test_a_paused_member_can_be_killed(cluster: ProcessCluster) -> None:
+    cluster.pause(2)
+    assert cluster.paused == {2}
+    asyncio.run(cluster.kill([2]))
+    assert not cluster.paused
+
+
+def test_members_come_later(cluster: ProcessCluster) -> None:
+    number = cluster.add()
+    assert number == 3
+    assert cluster.size == 3
+    assert cluster.initial_cluster(number).count("=") == 4
+    assert "existing" in cluster.member(number).arguments()
+
+
+def test_observers_serve_clients_and_belong_to_no_cluster(tmp_path: Path) -> None:
+    with ProcessCluster(3, tmp_path, setting=Setting(observers=2), kind=SLEEPER) as cluster:
+        assert cluster.size == 3
+        assert cluster.numbers() == [0, 1, 2]
+        assert cluster.servers() == [0, 1, 2, 3, 4]
+        rng = random.Random(1)
+        assert {cluster.pick(rng) for _ in range(100)} == {0, 1, 2}
+        assert {cluster.pick_server(rng) for _ in range(100)} == {0, 1, 2, 3, 4}
+        observer = cluster.member(4)
+        assert "--proxy=observe" in observer.arguments()
+        assert "m5" not in observer.initial_cluster
+        cluster.start(cluster.servers())
+        asyncio.run(cluster.kill([1, 4]))
+        restore(cluster)
+        assert cluster.running() == cluster.servers()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
+def test_small_disks_are_full_soon_and_gone_in_the_end(tmp_path: Path) -> None:
+    try:
+        cluster = ProcessCluster(1, tmp_path, setting=Setting(disk=Disk.SMALL), kind=SLEEPER)
+    except subprocess.CalledProcessError as error:
+        pytest.skip(f"cannot mount here: {error.stderr!r}")
+    with cluster:
+        place = cluster.member(0).data_dir.parent
+        assert shutil.disk_usage(place).total < 64 << 20
+        assert cluster.member(0).log_file.parent == tmp_path
+    assert not os.path.ismount(place)
+
+
+def test_only_kvraft_runs_under_the_harness(tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match="only kvraft"):
+        ProcessCluster(1, tmp_path, setting=Setting(harnessed=True), kind=SLEEPER)

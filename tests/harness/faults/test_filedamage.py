@@ -1,0 +1,26 @@
+"""What is called damage to the log hits a record, not the room behind the last one."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.faults import filedamage
+from kvraft.core.storage.limits import WAL_RECORD_BYTES
+from kvraft.core.storage.record import Framer, Tail, scan
+
+
+@pytest.mark.parametrize("spoil", [filedamage.last_segment, filedamage.last_record])
+def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, spoil: filedamage.Spoil) -> None:
+    framer = Framer()
+    records = b"".join(framer.frame(1, number, b"a record") for number in range(5))
+    segment = tmp_path / "member" / "wal" / "0.wal"
+    segment.parent.mkdir(parents=True)
+    for seed in range(100):
+        segment.write_bytes(records + bytes(4096))
+        assert spoil(tmp_path, random.Random(seed)) == segment
+        judged = scan(segment.read_bytes(), WAL_RECORD_BYTES)
+        assert len(judged.records) < 5, seed
+        assert judged.tail is Tail.DAMAGED, seed

@@ -1,0 +1,61 @@
+"""Whom the faults of observers strike."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.faults import observers
+from jepsen_like.faults.fault import Setting
+from tests.harness.workloads.scripted import answer, server
+
+pytestmark = pytest.mark.asyncio
+
+MEMBERS = {0, 1, 2}
+OBSERVERS = {3, 4, 5, 6}
+TRIES = 200
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster(len(MEMBERS), tmp_path, setting=Setting(observers=len(OBSERVERS))) as made:
+        yield made
+
+
+def arena(cluster: ProcessCluster) -> Any:
+    return SimpleNamespace(cluster=cluster, rng=random.Random(1))
+
+
+async def test_some_observers_or_some_of_all(cluster: ProcessCluster) -> None:
+    struck = arena(cluster)
+    some = [await observers.some(struck) for _ in range(TRIES)]
+    assert {len(victims) for victims in some} == {1, 2}
+    assert set().union(*some) == OBSERVERS
+    mixed = [await observers.mixed(struck) for _ in range(TRIES)]
+    assert {len(victims) for victims in mixed} == {1, 2}
+    assert set().union(*mixed) == MEMBERS | OBSERVERS
+
+
+async def test_who_is_alone_hears_only_the_others_that_are(cluster: ProcessCluster) -> None:
+    async def two(_: Any) -> list[int]:
+        return [0, 3]
+
+    cuts = await observers.alone(two)(arena(cluster))
+    assert set(cuts.pairs) == {
+        pair for one in (0, 3) for other in (1, 2, 4, 5, 6) for pair in ((one, other), (other, one))
+    }
+
+
+async def test_an_observer_tells_its_source(cluster: ProcessCluster) -> None:
+    followed = cluster.member(5).peer_url
+    metric = f'kvraft_observer_following{{source="{followed}"}} 1.0\n'
+    async with server(lambda _: answer(200, b"# HELP something\n" + metric.encode())) as one:
+        cluster.member(3).ports = (one.port, 0)
+        assert await observers.source_of(cluster, 3) == 5
+    assert await observers.source_of(cluster, 3) == 0, "nobody answers any more"

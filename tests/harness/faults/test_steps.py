@@ -1,0 +1,72 @@
+"""Before a strike all members vote, and after it nothing of it is left."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from jepsen_like.faults.fault import HARNESSED
+from jepsen_like.faults.steps import heal, wait_until_all_vote
+from tests.support.scripted import Act, Scripted, answer, sends
+
+
+async def struck_after(told: dict[int, deque[str]], joining: set[int]) -> dict[int, deque[str]]:
+    """What members still had to tell when the harness would strike again."""
+
+    def tells(texts: deque[str]) -> Act:
+        return sends(lambda _: answer(200, texts.popleft() if len(texts) > 1 else texts[0]))
+
+    async with AsyncExitStack() as stack:
+        members = [Scripted(tells(texts)) for texts in told.values()]
+        ports = [(await stack.enter_async_context(member)).port for member in members]
+        cluster = SimpleNamespace(
+            joining=joining,
+            size=len(ports),
+            numbers=lambda: range(len(ports)),
+            address=lambda number: ("127.0.0.1", ports[number]),
+            check_alive=lambda: None,
+        )
+        await wait_until_all_vote(cluster)
+        assert not cluster.joining
+    return told
+
+
+@pytest.mark.asyncio
+async def test_nobody_is_struck_before_all_members_vote() -> None:
+    told = {
+        0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n")),
+        1: deque(("kvraft_voters 1\n", "kvraft_voters 1\n", "kvraft_voters 2\n")),
+    }
+    assert await struck_after(told, {1}) == {
+        0: deque(["kvraft_voters 2\n"]),
+        1: deque(["kvraft_voters 2\n"]),
+    }
+
+
+@pytest.mark.asyncio
+async def test_nobody_is_asked_while_nobody_joins() -> None:
+    told = {0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n"))}
+    assert len((await struck_after(told, set()))[0]) == 2
+
+
+@pytest.mark.asyncio
+async def test_a_program_without_this_figure_is_believed() -> None:
+    await struck_after({0: deque(["kvraft_term 7\n"])}, {0})
+
+
+@pytest.mark.asyncio
+async def test_whatever_a_cluster_lets_faults_break_is_healed() -> None:
+    control = AsyncMock()
+    cluster = Mock(setting=HARNESSED, running=lambda: [0], control=lambda number: control)
+    arena: Any = SimpleNamespace(cluster=cluster)
+    await heal(arena)
+    for broken in (cluster.wires, cluster.clocks, cluster.disks):
+        broken.heal.assert_called_once_with()
+    control.disarm.assert_awaited_once_with()
+    mended = {"sync_delay_s": 0.0, "failing_syncs": 0, "full": False, "short_writes": False}
+    control.disk.assert_awaited_once_with(**mended)

@@ -1,0 +1,73 @@
+"""Layers live through a few seeds; `make fates` has thousands."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Coroutine
+from typing import Any
+
+import pytest
+
+from jepsen_like.__main__ import main
+from jepsen_like.base import Violation
+from jepsen_like.sim.layers import layers
+from jepsen_like.sim.layers.layerrun import LayerRun
+from jepsen_like.sim.layers.layers import LAYERS, layer_of_seed, run_layer
+
+SHOWN = (
+    "from jepsen_like.sim.layers.layers import run_layer;"
+    " print(run_layer({layer!r}, 1).fingerprint)"
+)
+
+
+@pytest.mark.parametrize("layer", LAYERS)
+@pytest.mark.parametrize("seed", range(4))
+def test_a_seed_passes(layer: str, seed: int) -> None:
+    found = run_layer(layer, seed)
+    assert not found.failure, "\n".join([f"{layer}, seed {seed}", *found.story, found.failure])
+    assert found.requests > 30
+
+
+@pytest.mark.parametrize("layer", LAYERS)
+def test_a_seed_is_the_same_run_under_any_hash_seed(layer: str) -> None:
+    found = {
+        subprocess.run(
+            [sys.executable, "-c", SHOWN.format(layer=layer)],
+            env={**os.environ, "PYTHONHASHSEED": seed},
+            check=True,
+            capture_output=True,
+            text=True,
+        ).stdout
+        for seed in ("1", "2")
+    }
+    assert len(found) == 1
+
+
+def test_every_layer_is_drawn() -> None:
+    assert {layer_of_seed(seed) for seed in range(50)} == set(LAYERS)
+
+
+def test_a_failure_tells_its_story_and_how_to_see_it_again(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def broken(story: LayerRun) -> Coroutine[Any, Any, Any]:
+        async def end() -> None:
+            story.tell("the roof falls in")
+            raise Violation("it is wet")
+
+        return end()
+
+    monkeypatch.setitem(layers.LAYERS, "fleet", broken)
+    assert main(["fates", "--layer", "fleet", "--seed", "7", "--runs", "2", "--jobs", "1"]) == 1
+    said = capsys.readouterr().out
+    assert "0.0 s  the roof falls in" in said
+    assert "FAILED: Violation: it is wet" in said
+    assert "again: python -m jepsen_like fates --seed 8 --layer fleet" in said
+    assert "2 runs (2 fleet), 2 failed [7, 8]" in said
+
+
+def test_one_seed_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["fates", "--seed", "1", "--jobs", "1"]) == 0
+    assert "0.0 s  " in capsys.readouterr().out

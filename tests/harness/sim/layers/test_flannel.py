@@ -1,0 +1,55 @@
+"""Situations in which hosts of a network once lost their way to each other."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+
+from jepsen_like.sim.layers.flannel import COMPLETE_S, CONFIG, PREFIX, SHORT_S, FlannelTrial, Host
+from jepsen_like.sim.layers.layerrun import LayerRun
+from kvraft.layers.flannel import limits
+from kvraft.testing.fakekeys import Fault
+
+pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
+
+
+@pytest_asyncio.fixture
+async def trial(tmp_path: Path) -> AsyncIterator[FlannelTrial]:
+    trial = FlannelTrial(LayerRun("flannel", 1), tmp_path)
+    await trial.store.set(f"{PREFIX}/config", CONFIG % "host-gw")
+    trial.hosts = [Host(trial, number) for number in (1, 2, 3)]
+    await trial.complete(COMPLETE_S)
+    yield trial
+    for host in trial.hosts:
+        await host.kill()
+
+
+async def test_a_lost_lease_is_taken_back_soon_though_the_first_try_fails(
+    trial: FlannelTrial,
+) -> None:
+    first = len(trial.store.calls) + len(trial.hosts)
+    trial.store.faults = dict.fromkeys(range(first, first + 6), Fault.REFUSED)
+    await trial.lose_leases()
+    await asyncio.sleep(2 * limits.HOLD_S)
+    assert not trial.wrong
+
+
+async def test_a_new_daemon_waits_for_leases_that_are_being_taken_back(trial: FlannelTrial) -> None:
+    one, *others = trial.hosts
+    for key in trial.store.keys(f"{PREFIX}/subnets"):
+        await trial.store.refresh(key, SHORT_S)
+    await one.kill()
+    for host in others:
+        host.link.cut = True
+    await asyncio.sleep(2 * SHORT_S)
+    one.start()
+    await asyncio.sleep(limits.HOLD_S / 2)
+    for host in others:
+        host.link.cut = False
+    await asyncio.sleep(2 * limits.HOLD_S)
+    assert not trial.wrong
+    assert not await trial.incomplete()

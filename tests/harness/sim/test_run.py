@@ -1,0 +1,194 @@
+"""Whole runs: a few seeds pass, one seed is one run, and a failure says how to see it again."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from jepsen_like.__main__ import main
+from jepsen_like.base import MILLISECOND_NS, Violation
+from jepsen_like.check.agreed import AgreedLog
+from jepsen_like.mutants import situations
+from jepsen_like.sim.actor import Action
+from jepsen_like.sim.authority import RECORDS
+from jepsen_like.sim.run import SETTLE_NS, Run, run_seed
+from jepsen_like.sim.shape import FAULTS, OBSERVER_FAULTS, Shape, draw_shape
+from jepsen_like.sim.world import World
+from kvraft.core.replica.changes import LeaderChanges
+from kvraft.core.replica.reads import Barrier
+from kvraft.core.replica.replica import Replica
+
+SEEDS = (2, 3, 5, 6, 7, 8, 9, 11, 12)  # short runs; `make sim` has thousands
+FULL = Shape(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=4000)
+OBSERVED = FULL._replace(
+    faults=FAULTS + OBSERVER_FAULTS, observers=5, feeds_of_member=1, safety_ms=6000
+)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_seed_passes(seed: int) -> None:
+    verdict = run_seed(seed)
+    assert not verdict.failure, f"seed {seed}: {verdict.failure}"
+    assert verdict.counts["ok"] > 20
+
+
+def test_a_seed_passes_with_every_fault_at_once() -> None:
+    verdict = run_seed(5, Shape(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=8000))
+    assert not verdict.failure, verdict.failure
+    assert len(verdict.faults) > 15
+
+
+def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
+    shape = Shape(observers=4, feeds_of_member=1, safety_ms=1000, replacements=4)
+    verdict = Run(1, shape).execute()
+    assert not verdict.failure, verdict.failure
+    assert verdict.faults["observer exited after a replacement"] > 0
+    assert verdict.faults["disk of a source full until it is left"] > 0
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
+    run = Run(seed, OBSERVED)
+    verdict = run.execute()
+    assert not verdict.failure, verdict.failure
+    assert verdict.faults["observer sent elsewhere"] > 0
+    assert any(len(observer.feeds) for observer in run.cluster.observers.values())
+
+
+def test_nothing_is_under_way_in_the_end() -> None:
+    run = Run(5, Shape(members=3, auth_every_ms=50, safety_ms=2000))
+    verdict = run.execute()
+    assert not verdict.failure, verdict.failure
+    entries = run.cluster.agreed.entries
+    changes = [each.at_ns for each in entries if each.request and each.request.path in RECORDS]
+    assert len(changes) > 20
+    assert verdict.virtual_ns - changes[-1] > SETTLE_NS / 2
+
+
+def test_the_shapes_of_a_few_seeds_differ() -> None:
+    shapes = {draw_shape(World(seed).rng("shape")) for seed in range(20)}
+    assert len(shapes) == 20
+    assert {shape.members for shape in shapes} == {1, 3, 5}
+
+
+def test_the_same_seed_is_the_same_run_under_any_hash_seed() -> None:
+    script = (
+        "from jepsen_like.sim.run import run_seed\n"
+        "for seed in (2, 3): v = run_seed(seed); print(v.fingerprint, v.events, v.counts)"
+    )
+    outputs = set()
+    for hash_seed in ("0", "1", "4242"):
+        environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+        done = subprocess.run(
+            [sys.executable, "-c", script],
+            env=environment, capture_output=True, text=True, check=True,
+        )  # fmt: skip
+        outputs.add(done.stdout)
+    assert len(outputs) == 1
+
+
+def test_frames_that_stay_objects_make_the_same_run() -> None:
+    as_bytes = run_seed(5, FULL._replace(change_every_ms=400))
+    as_objects = run_seed(5, FULL._replace(change_every_ms=400, encoded=False))
+    assert as_bytes == as_objects._replace(shape=as_bytes.shape)
+
+
+def test_a_failure_prints_seed_reason_events_and_the_command(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def wrong_index(agreed: AgreedLog, member: int, applied: int, index: int) -> None:
+        if applied > 20:
+            raise Violation("planted")
+
+    monkeypatch.setattr(AgreedLog, "store_index", wrong_index)
+    status = main(["sim", "--seed", "3", "--safety-ms", "3000"])
+    output = capsys.readouterr().out
+    assert status == 1
+    assert "FAILED: Violation: planted" in output
+    assert "again: python -m jepsen_like sim --seed 3 --safety-ms 3000" in output
+    events = output.partition("last events:")[2].partition("shape:")[0].strip().splitlines()
+    assert len(events) == 100
+    assert output.endswith("1 run, 1 failed [3]\n")
+
+
+def test_the_summary_counts_the_faults(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["sim", "--seed", "8", "--runs", "2", "--jobs", "1"]) == 0
+    output = capsys.readouterr().out
+    assert "done to the clusters:" in output
+    assert "simulated hours" in output
+    assert "2 runs, 0 failed" in output
+
+
+def test_too_little_progress_is_a_failure() -> None:
+    run = Run(1, Shape(clients=1, think_ms=60_000, safety_ms=1000))
+    assert "writes succeeded" in run.execute().failure
+
+
+def test_a_member_that_serves_nobody_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    original = Replica.read_barrier
+
+    def read_barrier(replica: Replica, done: Barrier) -> None:
+        if replica.core.member_id != 2:
+            original(replica, done)
+
+    monkeypatch.setattr(Replica, "read_barrier", read_barrier)
+    failure = run_seed(1, Shape(safety_ms=1000)).failure
+    assert "members [2] did not serve, [] got no vote" in failure
+
+
+def test_a_new_member_that_never_gets_a_vote_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LeaderChanges, "_promote", lambda queue: None)
+    started = situations.at(2100, "start member", member=situations.NEWCOMER)
+    run = Run(1, Shape(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
+    assert f"[] did not serve, [{situations.NEWCOMER}] got no vote" in run.execute().failure
+
+
+def test_a_new_member_is_told_of_the_others_only() -> None:
+    started = situations.at(2100, "start member", member=situations.NEWCOMER)
+    run = Run(1, Shape(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
+    assert not run.execute().failure
+    assert run.cluster.members[situations.NEWCOMER].known == {1, 2, 3}
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_the_actions_of_a_run_repeat_it(seed: int) -> None:
+    drawn = Run(seed, OBSERVED._replace(change_every_ms=400 if seed % 2 else 0))
+    first = drawn.execute()
+    text = json.dumps(drawn.actions)
+    script = [Action(*fields) for fields in json.loads(text)]
+    repeated = Run(seed, drawn.shape, script)
+    again = repeated.execute()
+    assert len(drawn.actions) > 10
+    assert (again.failure, again.fingerprint, again.counts) == (
+        first.failure, first.fingerprint, first.counts,
+    )  # fmt: skip
+    assert repeated.actions == drawn.actions
+
+
+def test_a_script_may_leave_things_out() -> None:
+    drawn = Run(1, FULL)
+    drawn.execute()
+    half = Run(1, FULL, drawn.actions[::2])
+    assert not half.execute().failure
+    assert half.actions == drawn.actions[::2]
+    assert not Run(1, FULL, ()).execute().faults.keys() & set(FAULTS)
+
+
+def test_a_cluster_whose_members_were_all_removed_ends() -> None:
+    shape = Shape(members=3, strict_reconfig=False, safety_ms=4000, tick_ms=50, clients=2)
+    script = [
+        Action((2000 + ms) * MILLISECOND_NS, "remove member", {"ask": ask, "member": member})
+        for ms, ask, member in ((0, 1, 1), (0, 2, 2), (0, 3, 3), (1, 1, 2), (1, 2, 3), (1, 3, 1))
+    ]
+    for seed in range(1, 6):  # which of the six requests come through is a matter of luck
+        run = Run(seed, shape, script)
+        verdict = run.execute()
+        assert not verdict.failure, verdict.failure
+        if "everybody removed" in verdict.faults:
+            break
+    assert verdict.faults["removed member left"] == 3
+    assert not run.cluster.running()

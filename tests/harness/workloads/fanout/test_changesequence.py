@@ -1,0 +1,45 @@
+"""A watcher that is told something else than the others is found, however the bytes are cut."""
+
+from __future__ import annotations
+
+import pytest
+
+from jepsen_like.base import Violation
+from jepsen_like.workloads.fanout.holder import MAX_STEPS, ChangeSequence, ToldChanges
+from tests.harness.workloads.fanout.events import chunk
+
+
+def test_each_watcher_continues_where_it_is() -> None:
+    sequence = ChangeSequence(4)
+    assert sequence.tell(4, chunk(5)) == ToldChanges(5, 1)
+    assert sequence.tell(5, chunk(7) + chunk(9)) == ToldChanges(9, 2)
+    assert sequence.tell(4, b"a head\r\n\r\n" + chunk(5) + chunk(7)) == ToldChanges(7, 2)
+    assert sequence.tell(7, b"0\r\n\r\n") == ToldChanges(7, 0)
+    assert sequence.tell(7, chunk(9)) == ToldChanges(9, 1)
+    assert sequence.indexes() == [5, 7, 9]
+
+
+@pytest.mark.parametrize(
+    ("position", "lines", "why"),
+    [
+        (4, chunk(7), "after 4 one watcher was told 5, another 7"),
+        (5, chunk(5), "that knew 5 was told 5 again"),
+        (7, chunk(5), "that knew 7 was told 5 again"),
+        (5, chunk(6) + chunk(7), "after 5 one watcher was told 7, another 6"),
+        (5, chunk(7, "something else"), "index 7 was told as"),
+    ],
+)
+def test_a_difference_is_found(position: int, lines: bytes, why: str) -> None:
+    sequence = ChangeSequence(4)
+    sequence.tell(4, chunk(5) + chunk(7))
+    with pytest.raises(Violation, match=why):
+        sequence.tell(position, lines)
+
+
+def test_more_changes_than_are_remembered() -> None:
+    sequence = ChangeSequence(0)
+    for _ in range(2):
+        position = 0
+        for index in range(1, MAX_STEPS + 10):
+            position = sequence.tell(position, chunk(index)).position
+    assert sequence.indexes() == list(range(1, MAX_STEPS + 10))

@@ -1,0 +1,88 @@
+"""Watchers of a crowd: they continue by `waitIndex`, and note what is wrong."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+
+import pytest
+
+from jepsen_like.cluster.deadline import Deadline, end_tasks
+from jepsen_like.workloads.fanout import holder
+from jepsen_like.workloads.fanout.holder import Crowd, CrowdStatus, Directory, HolderSettings
+from tests.harness.workloads.fanout.events import document
+from tests.harness.workloads.scripted import Answering, answer, server, stream
+from tests.support import scripted
+
+pytestmark = pytest.mark.asyncio
+
+WATCHERS = 10
+LIMIT_S = 30.0
+CHANGES = (5, 7, 9)
+POLL_S = 0.001
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holder, "RETRY_S", (0.0, 0.0))
+    monkeypatch.setattr(holder, "AVOID_S", 0.0)
+
+
+def told_one_by_one(request: str) -> bytes:
+    """The first change from `waitIndex` on, then the end; a stream without end after the last."""
+    found = re.search(r"/v2/keys/c\?wait=true&recursive=true&stream=true&waitIndex=(\d+)", request)
+    assert found is not None, request
+    following = [index for index in CHANGES if index >= int(found[1])]
+    return stream(document(following[0])) if following else scripted.head(200)
+
+
+async def watched(answering: Answering, *, until_problem: bool = False) -> CrowdStatus:
+    """What is found when all watchers know the last change, or when something is wrong."""
+    last = CHANGES[-1]
+    async with server(answering) as one:
+        crowd = Crowd(HolderSettings([one.address(0)], [Directory("/c", WATCHERS)], 4, "seed"))
+        running = asyncio.create_task(crowd.run())
+        deadline = Deadline(LIMIT_S, POLL_S)
+        while crowd.status(last).behind and not (until_problem and crowd.status().problems):
+            await deadline.wait(lambda: f"{crowd.status(last)}")
+        findings = crowd.findings(last)
+        await end_tasks([running])
+        return findings
+
+
+async def test_they_continue_after_the_last_change() -> None:
+    findings = await watched(told_one_by_one)
+    assert findings.problems == []
+    assert findings.changes == {"/c": list(CHANGES)}
+    assert findings.events == WATCHERS * len(CHANGES)
+    assert findings.breaks >= WATCHERS * (len(CHANGES) - 1)
+
+
+async def test_a_change_that_comes_twice_is_noted() -> None:
+    findings = await watched(lambda _: stream(document(5), document(5)), until_problem=True)
+    assert findings.problems[0] == "/c: a watcher that knew 5 was told 5 again"
+
+
+async def test_a_history_that_was_forgotten_is_noted() -> None:
+    refusal = answer(400, {"errorCode": 401, "message": "The event in requested index is outdated"})
+    findings = await watched(lambda _: refusal, until_problem=True)
+    assert "HTTP/1.1 400" in findings.problems[0]
+    assert findings.behind == WATCHERS
+
+
+async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holder, "ANSWER_S", 0.2)
+    requests = itertools.count()
+    findings = await watched(
+        lambda request: b"" if next(requests) < WATCHERS else told_one_by_one(request)
+    )
+    assert findings.problems == []
+    assert findings.events == WATCHERS * len(CHANGES)
+
+
+async def test_a_server_that_cannot_answer_now_is_asked_again() -> None:
+    refusals = iter([answer(503, {"message": "later"})] * WATCHERS)
+    findings = await watched(lambda request: next(refusals, None) or told_one_by_one(request))
+    assert findings.problems == []
+    assert findings.changes == {"/c": list(CHANGES)}

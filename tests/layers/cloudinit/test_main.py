@@ -1,0 +1,489 @@
+"""The files that a document gives below a root, byte for byte."""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import hashlib
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from kvraft.layers.cloudinit.main import main
+
+GUIDE = Path(__file__).with_name("guide.yml")
+ETCD2 = """\
+[Service]
+Environment="ETCD_ADVERTISE_CLIENT_URLS=http://192.168.50.14:2379,http://192.168.50.14:4001"
+Environment="ETCD_DISCOVERY=https://discovery.etcd.io/ea524a83ed3f84e550417f0fb89e91c8"
+Environment="ETCD_INITIAL_ADVERTISE_PEER_URLS=http://192.168.50.14:2380"
+Environment="ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379,http://0.0.0.0:4001"
+Environment="ETCD_LISTEN_PEER_URLS=http://192.168.50.14:2380"
+"""
+FLEET = """\
+[Service]
+Environment="FLEET_ENGINE_RECONCILE_INTERVAL=2"
+Environment="FLEET_METADATA=platform=metal,provider=rackspace,region=east,disk=ssd"
+Environment="FLEET_PUBLIC_IP=203.0.113.29"
+"""
+
+
+@pytest.fixture(autouse=True)
+def addresses(monkeypatch):
+    monkeypatch.setenv("COREOS_PRIVATE_IPV4", "192.168.50.14")
+    monkeypatch.setenv("COREOS_PUBLIC_IPV4", "203.0.113.29")
+
+
+def run(*words):
+    with pytest.raises(SystemExit) as ended:
+        main([str(word) for word in words])
+    return int(ended.value.code or 0)
+
+
+def render(tmp_path, text, *words, status=0):
+    """Set up the system below `root`, which is returned; the program ends with this status."""
+    document, root = tmp_path / "document", tmp_path / "root"
+    document.write_bytes(text.encode() if isinstance(text, str) else text)
+    assert run("--from-file", document, "--root", root, *words) == status
+    return root
+
+
+def files(root):
+    return sorted(f"/{path.relative_to(root)}" for path in root.rglob("*") if not path.is_dir())
+
+
+def test_a_cloud_config_of_the_guides(tmp_path):
+    root = render(tmp_path, GUIDE.read_bytes())
+    assert (root / "run/systemd/system/etcd2.service.d/20-cloudinit.conf").read_text() == ETCD2
+    assert (root / "run/systemd/system/fleet.service.d/20-cloudinit.conf").read_text() == FLEET
+    assert (root / "run/flannel/options.env").read_text() == "FLANNELD_IFACE=203.0.113.29"
+    assert (root / "etc/hostname").read_text() == "node01\n"
+    assert os.readlink(root / "run/systemd/system/locksmithd.service") == "/dev/null"
+    assert (root / "etc/hello").stat().st_mode & 0o7777 == 0o600
+    assert (root / "etc/coreos/update.conf").read_text() == "REBOOT_STRATEGY=off\n"
+    assert files(root) == [
+        "/etc/coreos/update.conf",
+        "/etc/environment",
+        "/etc/hello",
+        "/etc/hostname",
+        "/etc/systemd/system/flanneld.service.d/50-network-config.conf",
+        "/etc/systemd/system/redis.service",
+        "/run/flannel/options.env",
+        "/run/systemd/system/etcd2.service.d/20-cloudinit.conf",
+        "/run/systemd/system/fleet.service.d/20-cloudinit.conf",
+        "/run/systemd/system/locksmithd.service",
+    ]
+
+
+HOST = """\
+#cloud-config
+hostname: "node01"
+write_files:
+  - path: "/etc/systemd/timesyncd.conf"
+    content: |
+      [Time]
+      NTP=0.ru.pool.ntp.org 1.ru.pool.ntp.org
+coreos:
+  units:
+    - name: "iface-eth0.network"
+      runtime: true
+      content: |
+        [Match]
+        Name=eth0
+    - name: "sshd.socket"
+      command: restart
+      runtime: true
+      content: |
+        [Socket]
+        ListenStream=2222
+        Accept=yes
+"""
+
+
+def test_a_host_with_an_address_and_a_port_of_its_own(tmp_path, capsys):
+    root = render(tmp_path, HOST)
+    assert {name: (root / name[1:]).read_text() for name in files(root)} == {
+        "/etc/environment": "COREOS_PRIVATE_IPV4=192.168.50.14\nCOREOS_PUBLIC_IPV4=203.0.113.29\n",
+        "/etc/hostname": "node01\n",
+        "/etc/systemd/timesyncd.conf": "[Time]\nNTP=0.ru.pool.ntp.org 1.ru.pool.ntp.org\n",
+        "/run/systemd/network/iface-eth0.network": "[Match]\nName=eth0\n",
+        "/run/systemd/system/sshd.socket": "[Socket]\nListenStream=2222\nAccept=yes\n",
+    }
+    capsys.readouterr()
+    assert run("--from-file", tmp_path / "document", "--dry-run") == 0
+    assert re.findall("run (.*)", capsys.readouterr().out) == [
+        "hostnamectl set-hostname node01",
+        "systemctl daemon-reload",
+        "systemctl restart systemd-networkd.service",
+        "systemctl restart sshd.socket",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("section", "path", "content"),
+    [
+        (
+            "coreos: {etcd: {addr: $private_ipv4:4001, verbose: true, snapshot: false}}",
+            "run/systemd/system/etcd.service.d/20-cloudinit.conf",
+            (
+                '[Service]\nEnvironment="ETCD_ADDR=192.168.50.14:4001"\n'
+                'Environment="ETCD_VERBOSE=true"\n'
+            ),
+        ),
+        (
+            "coreos: {locksmith: {window_length: 1h30m, group: a, window-start: Sun 1:00}}",
+            "run/systemd/system/locksmithd.service.d/20-cloudinit.conf",
+            (
+                '[Service]\nEnvironment="LOCKSMITHD_GROUP=a"\n'
+                'Environment="REBOOT_WINDOW_START=Sun 1:00"\n'
+                'Environment="REBOOT_WINDOW_LENGTH=1h30m"\n'
+            ),
+        ),
+        (
+            "coreos: {flannel: {public_ip: $public_ipv4, etcd-prefix: /net}}",
+            "run/flannel/options.env",
+            "FLANNELD_ETCD_PREFIX=/net\nFLANNELD_PUBLIC_IP=203.0.113.29",
+        ),
+        (
+            "coreos: {update: {server: http://update, group: beta, reboot-strategy: etcd-lock}}",
+            "etc/coreos/update.conf",
+            "# ours\nGROUP=beta\nREBOOT_STRATEGY=etcd-lock\nSERVER=http://update\n",
+        ),
+        ("{hostname: a, manage_etc_hosts: localhost}", "etc/hosts", "127.0.0.1 a\n"),
+    ],
+)
+def test_each_section_has_its_file(tmp_path, section, path, content):
+    before = tmp_path / "root/etc/coreos/update.conf"
+    before.parent.mkdir(parents=True)
+    before.write_text("# ours\nGROUP=stable")
+    root = render(tmp_path, f"#cloud-config\n{section}\n")
+    assert (root / path).read_text() == content
+
+
+def test_the_order_of_the_commands(capsys):
+    assert run("--from-file", GUIDE, "--dry-run") == 0
+    ran = re.findall("run (.*)", capsys.readouterr().out)
+    assert ran == [
+        "hostnamectl set-hostname node01",
+        "systemctl daemon-reload",
+        "systemctl start etcd2.service",
+        "systemctl start fleet.service",
+        "systemctl start flanneld.service",
+        "systemctl start redis.service",
+        "systemctl stop locksmithd.service",
+    ]
+
+
+def test_network_units_are_restarted_together(tmp_path, capsys):
+    text = """#cloud-config
+coreos:
+  units:
+  - {name: eth0.network, runtime: true, enable: true, command: start, content: "[Match]"}
+  - {name: b.service, runtime: true, enable: true, command: reload-or-try-restart}
+"""
+    root = render(tmp_path, text, "--dry-run")
+    assert not root.exists()
+    assert capsys.readouterr().out.splitlines()[1:] == [
+        "write /run/systemd/network/eth0.network",
+        "unmask /run/systemd/network/eth0.network",
+        "unmask /run/systemd/system/b.service",
+        "run systemctl enable --force --runtime b.service",
+        "run systemctl daemon-reload",
+        "run systemctl restart systemd-networkd.service",
+        "run systemctl try-reload-or-restart b.service",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("encoding", "content"),
+    [("b64", b"eAo="), ("gzip+base64", b"H4sIAAAAAAACA6vgAgAfCOpGAgAAAA=="), ("", b'"x\\n"')],
+)
+def test_encodings(tmp_path, encoding, content):
+    text = f"#cloud-config\nwrite_files:\n- path: /x\n  encoding: {encoding!r}\n  content: "
+    root = render(tmp_path, text.encode() + content)
+    assert (root / "x").read_bytes() == b"x\n"
+
+
+def test_documents_of_many_editors(tmp_path):
+    text = "#cloud-config  \nhostname: a \ncoreos:\n  etcd2:\n    name: é\t\n"
+    windows = text.replace("\n", "\r\n")
+    for name, data in {
+        "Windows": windows.encode(),
+        "Notepad": windows.encode("utf-8-sig"),
+        "PowerShell": windows.encode("utf-16"),
+        "UTF-16 without a mark": windows.encode("utf-16-le"),
+        "packed": gzip.compress(text.encode()),
+        "old Macintosh": text.replace("\n", "\r").encode(),
+    }.items():
+        root = render(tmp_path, data)
+        assert (root / "etc/hostname").read_text() == "a\n", name
+        drop_in = root / "run/systemd/system/etcd2.service.d/20-cloudinit.conf"
+        assert drop_in.read_text() == '[Service]\nEnvironment="ETCD_NAME=é"\n', name
+
+
+def test_binary_text(tmp_path):
+    """For packed files, as in the manual of coreos-cloudinit; the first one is no UTF-8."""
+    text = f"""#cloud-config
+hostname: !!binary bm9kZTAx
+write_files:
+- {{path: /plain, content: !!binary /wA=}}
+- path: /packed
+  encoding: gzip
+  content: !!binary |
+    {base64.b64encode(gzip.compress(b"hello")).decode()}
+coreos:
+  units:
+  - {{name: a.service, content: !!binary W1VuaXRd}}
+"""
+    root = render(tmp_path, text)
+    assert (root / "plain").read_bytes() == b"\xff\0"
+    assert (root / "packed").read_text() == "hello"
+    assert (root / "etc/hostname").read_text() == "node01\n"
+    assert (root / "etc/systemd/system/a.service").read_text() == "[Unit]"
+
+
+def test_repeated_sections_are_merged(tmp_path, capsys):
+    text = """#cloud-config
+hostname: a
+write_files: [{path: /a}]
+coreos: {etcd2: {name: a, debug: true}, units: [{name: a.service, command: start}]}
+hostname: b
+write-files: [{path: /b}]
+coreos: {etcd2: {name: b}, units: [{name: b.service, command: start}]}
+"""
+    root = render(tmp_path, text, "--dry-run")
+    steps = capsys.readouterr().out.splitlines()
+    assert [step for step in steps if re.match("write /.$|run .* start", step)] == [
+        "write /a",
+        "write /b",
+        "run systemctl start a.service",
+        "run systemctl start b.service",
+    ]
+    render(tmp_path, text)
+    drop_in = (root / "run/systemd/system/etcd2.service.d/20-cloudinit.conf").read_text()
+    assert drop_in == '[Service]\nEnvironment="ETCD_DEBUG=true"\nEnvironment="ETCD_NAME=b"\n'
+    assert (root / "etc/hostname").read_text() == "b\n"
+
+
+def test_an_address_without_a_value_is_reported(tmp_path, monkeypatch, capsys):
+    monkeypatch.delenv("COREOS_PRIVATE_IPV4")
+    text = "#cloud-config\n# not $private_ipv6\nhostname: a-$private_ipv4-$public_ipv4\n"
+    warning = "line 3: warning: $private_ipv4 has no value; set COREOS_PRIVATE_IPV4\n"
+    render(tmp_path, text, "--validate", status=0)
+    assert capsys.readouterr().err == warning
+    render(tmp_path, text)
+    assert capsys.readouterr().err == warning
+    render(tmp_path, "#!/bin/sh\n\necho $private_ipv4\n")
+    assert capsys.readouterr().err == warning
+
+
+def test_a_script(tmp_path, capsys):
+    root = render(tmp_path, b"#!/bin/sh\r\necho $private_ipv4\r\n")
+    environment, script, name = capsys.readouterr().out.splitlines()
+    assert environment == "write /etc/environment"
+    assert name == "write /var/lib/coreos-cloudinit/scripts/unit-name"
+    path = root / script.removeprefix("write /")
+    assert path.read_bytes() == b"#!/bin/sh\necho 192.168.50.14\n"
+    assert path.stat().st_mode & 0o777 == 0o744
+
+
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        ("coreos:\n  units:\n  - name: a\n    command: launch\n", "line 5: coreos.units.command: "),
+        (
+            "coreos:\n  etcd2:\n    proxy: maybe\n",
+            "line 4: coreos.etcd2.proxy: invalid value maybe",
+        ),
+        ("write_files:\n- path: /x\n  encoding: b64\n  content: '!'\n", "line 5: write_files"),
+        ("hostname: [a\nb: 1\n", "line 3: error: "),
+        (
+            "write_files:\n- path: /a\n- path: /etc\n- path: /etc/x\n  owner: nobody-here\n",
+            "/etc/x",
+        ),
+    ],
+)
+def test_a_mistake_changes_nothing(tmp_path, capsys, text, complaint):
+    root = render(tmp_path, f"#cloud-config\n{text}", status=1)
+    assert complaint in capsys.readouterr().err
+    assert not root.exists()
+
+
+def test_nothing_is_read_outside_the_root(tmp_path):
+    """The parts of an image may come from other people than its maker."""
+    etc, secret = tmp_path / "root/etc", tmp_path / "secret"
+    secret.write_text("SECRET=1\nnobody-here:x:12:12:\n")
+    (etc / "coreos").mkdir(parents=True)
+    text = "#cloud-config\nmanage_etc_hosts: localhost\ncoreos: {update: {group: beta}}\n"
+    for target in (str(secret), "../../secret", "/../secret", "link"):
+        (etc / "link").unlink(missing_ok=True)
+        (etc / "link").symlink_to(secret)
+        for name in ("environment", "coreos/update.conf", "hostname", "passwd"):
+            (etc / name).unlink(missing_ok=True)
+            (etc / name).symlink_to(target)
+        render(tmp_path, text)
+        assert (etc / "environment").read_text().startswith("COREOS_PRIVATE_IPV4="), target
+        assert (etc / "coreos/update.conf").read_text() == "GROUP=beta\n", target
+        assert (etc / "hosts").read_text() == "127.0.0.1 localhost\n", target
+        owned = "#cloud-config\nwrite_files: [{path: /x, owner: nobody-here}]\n"
+        render(tmp_path, owned, status=1)
+    left = etc / ".hosts01"  # looks like the stage file of a killed process, and leads outside
+    left.symlink_to(secret)
+    os.utime(secret, (0, 0))
+    render(tmp_path, text)
+    assert left.is_symlink()
+    os.mkfifo(etc / "pipe")
+    (etc / "environment").unlink()
+    (etc / "environment").symlink_to("pipe")
+    render(tmp_path, text)
+
+
+def test_links_within_the_root_are_followed(tmp_path):
+    etc = tmp_path / "root/etc"
+    (etc / "default").mkdir(parents=True)
+    (etc / "default/environment").write_text("A=1\n")
+    (etc / "environment").symlink_to("/etc/default/environment")
+    render(tmp_path, "#cloud-config\n")
+    assert (etc / "environment").read_text().startswith("A=1\nCOREOS_PRIVATE_IPV4=")
+
+
+def test_root_needs_no_table(tmp_path):
+    text = "#cloud-config\nwrite_files: [{path: /usr/local/bin/x, owner: 'root:root'}]\n"
+    root = render(tmp_path, text)
+    assert (root / "usr/local/bin/x").exists()
+    (root / "etc/passwd").write_text("odd:x:many:\n")
+    for owner in ("odd", "9" * 5000, str((1 << 32) - 1)):
+        render(tmp_path, text.replace("root:root", owner), status=1)
+
+
+def test_a_unit_that_cannot_be_masked_is_reported(tmp_path, capsys):
+    (tmp_path / "root/etc/systemd/system/a.service").mkdir(parents=True)
+    text = "#cloud-config\ncoreos: {units: [{name: a.service, mask: true}]}\n"
+    render(tmp_path, text, status=1)
+    assert "mask /etc/systemd/system/a.service: is a directory" in capsys.readouterr().err
+
+
+def test_nothing_is_written_outside_the_root(tmp_path):
+    outside, root = tmp_path / "outside", tmp_path / "root"
+    outside.mkdir()
+    root.mkdir()
+    (root / "var").symlink_to("/away")
+    (root / "up").symlink_to("../../outside")
+    files_ = "".join(f"- path: {path}\n" for path in ("/var/a", "/up/b", "/../../outside/c"))
+    render(tmp_path, f"#cloud-config\nwrite_files:\n{files_}")
+    assert os.listdir(outside) == []
+    assert (root / "away/a").exists()
+    assert (root / "outside/b").exists()
+    assert (root / "outside/c").exists()
+
+
+def test_an_ignition_configuration(tmp_path, capsys):
+    time = "[Time]\nNTP=0.ru.pool.ntp.org\n"
+    document = {
+        "ignition": {"version": "2.0.0"},
+        "storage": {
+            "filesystems": [{"mount": {"device": "/dev/disk/by-label/ROOT", "format": "btrfs"}}],
+            "files": [
+                {
+                    "filesystem": "root",
+                    "path": "/etc/systemd/timesyncd.conf",
+                    "mode": 420,
+                    "contents": {"source": f"data:,{quote(time)}"},
+                },
+                {
+                    "filesystem": "root",
+                    "path": "/etc/hostname",
+                    "contents": {"source": "data:;base64,bm9kZTAx"},
+                },
+            ],
+        },
+        "networkd": {"units": [{"name": "eth0.network", "contents": "[Match]"}]},
+        "systemd": {
+            "units": [{"name": "sshd.socket", "command": "restart", "contents": "[Socket]"}]
+        },
+    }
+    root = render(tmp_path, json.dumps(document))
+    assert (root / "etc/systemd/timesyncd.conf").read_text() == time
+    assert (root / "etc/hostname").read_text() == "node01"
+    assert (root / "etc/systemd/network/eth0.network").read_text() == "[Match]"
+    assert (root / "etc/systemd/system/sshd.socket").read_text() == "[Socket]"
+    assert capsys.readouterr().err.splitlines() == [
+        'line 1: warning: unrecognized key "command"',
+        "not applied: storage.filesystems",
+    ]
+
+
+def test_ignition_says_that_it_fetches_nothing(tmp_path, capsys):
+    config = {"append": [{"source": "http://a/"}], "replace": {"source": "http://b/"}}
+    document = {"ignition": {"version": "2.0.0", "config": config}}
+    render(tmp_path, json.dumps(document))
+    assert capsys.readouterr().err.splitlines() == [
+        "not applied: ignition.config.append: other documents are not fetched",
+        "not applied: ignition.config.replace: other documents are not fetched",
+    ]
+
+
+def test_hashes_of_ignition(tmp_path, capsys):
+    right = f"sha512-{hashlib.sha512(b'a').hexdigest()}"
+    for wanted, status in ((right, 0), (right[:-1], 1), ("sha256-00", 1), ([right], 1)):
+        contents = {"source": "data:,a", "verification": {"hash": wanted}}
+        file = {"filesystem": "root", "path": "/a", "contents": contents}
+        document = {"ignition": {"version": "2.0.0"}, "storage": {"files": [file]}}
+        root = tmp_path / str(status)
+        root.mkdir(exist_ok=True)
+        render(root, json.dumps(document), status=status)
+        assert (root / "root/a").exists() == (status == 0)
+        assert status == 0 or "hash" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("part", "complaint"),
+    [
+        ({"ignition": {"version": "3.0.0"}}, 'ignition.version is "3.0.0", not 2.0.0'),
+        ({"systemd": {"units": [{"name": "a/b"}]}}, "line 1: systemd.units.name: invalid value"),
+        ({"storage": {"files": [{"path": "x"}]}}, "line 1: storage.files.path: invalid value x"),
+        (
+            {"storage": {"files": [{"filesystem": "root", "path": "/x", "mode": "0600"}]}},
+            'line 1: incorrect type for "mode" (want int)',
+        ),
+    ],
+)
+def test_a_mistake_in_ignition(tmp_path, capsys, part, complaint):
+    root = render(tmp_path, json.dumps({"ignition": {"version": "2.0.0"}} | part), status=1)
+    assert not root.exists()
+    said = capsys.readouterr().err
+    assert complaint in said
+    assert said.endswith("; nothing was changed\n")
+
+
+def test_wrong_use():
+    assert run() == 2
+    assert run("--no-such-flag") == 2
+    assert run("--help") == 0
+    assert run("--from-file", "/no/such/file") == 1
+
+
+def test_the_work_goes_on_if_its_output_is_closed(tmp_path):
+    document = tmp_path / "cloud-config.yml"
+    document.write_text(
+        "#cloud-config\nwrite_files:\n"
+        "  - {path: /opt/a, content: a}\n  - {path: /opt/b, content: b}\n"
+    )
+    reading, writing = os.pipe()
+    os.close(reading)
+    words = ("--from-file", str(document), "--root", str(tmp_path))
+    ran = subprocess.run(
+        (sys.executable, "-m", "kvraft.layers.cloudinit.main", *words),
+        stdout=writing,
+        stderr=subprocess.PIPE,
+        check=False,
+    )
+    os.close(writing)
+    assert (ran.returncode, ran.stderr) == (0, b"")
+    assert (tmp_path / "opt" / "b").read_text() == "b"

@@ -1,0 +1,104 @@
+"""The findings of `--validate`, in the words of coreos-cloudinit."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from gzip import compress
+
+import pytest
+
+from kvraft.layers.cloudinit import limits
+from kvraft.layers.cloudinit.main import validate
+
+HEADER = "#cloud-config\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "findings"),
+    [
+        ("hostname: node01\n", ""),
+        ("hostname: 5\n", ""),
+        ("coreos:\n  update:\n    reboot-strategy: off\n", ""),
+        ("coreos: {etcd: {discovery: 'http://['}}\n", ""),
+        ("hostname: [a]\n", '2: warning: incorrect type for "hostname" (want string)'),
+        (
+            "ssh_authorized_keys:\n  - [YOUR KEY]\n",
+            '3: warning: incorrect type for "ssh_authorized_keys[0]" (want string)',
+        ),
+        ("coreos:\n  foo-bar: 1\n", '3: warning: unrecognized key "foo_bar"'),
+        ("coreos:\n  units: {}\n", '3: warning: incorrect type for "units" (want []struct)'),
+        ("coreos:\n  etcd2:\n    proxy: maybe\n", "4: error: invalid value maybe"),
+        ("coreos:\n  units:\n  - command: launch\n", "4: error: invalid value launch"),
+        (
+            "coreos:\n  etcd2:\n    heartbeat-interval: often\n",
+            '4: warning: incorrect type for "heartbeat_interval" (want int)',
+        ),
+        ("coreos:\n  etcd:\n    discovery: a\n", "4: warning: discovery URL is not valid"),
+        (
+            "write_files:\n- path: /a\n  encoding: base64\n  content: '!'\n",
+            '5: error: content cannot be decoded as "base64"',
+        ),
+        (
+            "write_files:\n- path: /readonly/a\n  permissions: 999\n",
+            (
+                "4: error: invalid value 999\n"
+                "3: error: file cannot be written to a read-only filesystem"
+            ),
+        ),
+        (
+            "coreos:\n  write-files: []\n",
+            (
+                '3: warning: unrecognized key "write_files"\n'
+                "3: info: write_files doesn't belong under coreos"
+            ),
+        ),
+        ("coreos:\n  units:\n- name: a\n", "4: error: did not find expected key"),
+        (
+            "coreos:\n  units:\n  - name: a\n\t  command: start\n",
+            "5: error: a tab indents this line, where YAML wants blanks",
+        ),
+        (
+            "write_files:\n- {path: /a, permissions: 416}\n- {path: /a, permissions: 0640}\n",
+            (
+                "3: warning: permissions 416 are r----xrw-: others may do what the owner may not; "
+                "if 416 is meant as a decimal number, write '0640'"
+            ),
+        ),
+        ('write_files:\n- path: "/a\\0"\n', "3: error: invalid value /a\0"),
+        ("hostname: a\n---\nhostname: b\n", "3: warning: only the first document is read"),
+    ],
+)
+def test_findings(text, findings):
+    found = validate(HEADER + text, lambda path: path.startswith("/readonly/"))
+    assert "\n".join(map(str, found)) == re.sub("(?m)^(?=.)", "line ", findings)
+
+
+@pytest.mark.parametrize("text", ["", "#!/bin/sh\n", '{"ignition": {"version": "2.0.0"}}', HEADER])
+def test_some_documents_have_no_findings(text):
+    assert validate(text) == []
+
+
+@pytest.mark.parametrize("text", ["coreos: {}\n", " #cloud-config\n", "{}", '{"ignition": 1}'])
+def test_a_document_without_its_first_line(text):
+    (finding,) = validate(text)
+    assert str(finding) == 'line 1: error: must be "#cloud-config" or begin with "#!"'
+
+
+def test_too_large_documents_are_refused_at_once(monkeypatch):
+    monkeypatch.setattr(limits, "MAX_CONTENT_BYTES", 4 << 20)
+    values = "the document has more than 100000 values"
+    lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
+    lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]
+    packed = b64encode(compress(bytes(1 << 20))).decode()
+    file = f"{{encoding: gz+b64, content: {packed}}}"
+    for text, line, reason in (
+        ("\n".join(lines), 6, values),
+        (f"a: [{'a,' * 3_000_000}]", 2, values),
+        (f"write_files: [&a {file}{', *a' * 4}]", 2, "all files together are larger than 4 MiB"),
+        (f"coreos: {{etcd2: {{heartbeat_interval: {'9' * 5000}}}}}", 2, "incorrect type for"),
+        (f"coreos: {{locksmith: {{window_length: {'9' * 50_000}}}}}", 2, "invalid value 999"),
+    ):
+        found = validate(HEADER + text)[0]
+        assert (found.line, found.text[: len(reason)]) == (line, reason)
+    assert validate('{"a": [' + "1," * 200_000 + "1]}")[0].text == values

@@ -1,0 +1,105 @@
+"""Keys from YAML files, with confd's values."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.layers.confd.backends import documents
+from kvraft.layers.confd.backends.documents import Documents, parse
+from kvraft.layers.confd.backends.listing import BackendError, Change, Closed
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("text", "text"),
+        ("'0644'", "0644"),
+        ("42", "42"),
+        ("-0", "0"),
+        ("yes", "true"),
+        ("false", "false"),
+        ("1.50", "1.5"),
+        ("1.0e+3", "1000"),
+        ("1.0e-7", "0.0000001"),
+        ("-0.0", "-0"),
+        (".inf", "+Inf"),
+        ("2016-01-02", "2016-01-02"),
+        ("123456789012345678901234567890", "123456789012345680000000000000"),
+        ("18446744073709551615", "18446744073709551615"),
+        ("2222:22", "2222:22"),
+        ("0o17", "15"),
+        ("!!binary aGk=", "hi"),
+        ("!vault x", "x"),
+        ('""', ""),
+        ("é", "é"),
+    ],
+)
+def test_values(text, value):
+    assert parse("a.yaml", f"a: {text}".encode()) == {"/a": value}
+
+
+def test_maps_and_lists_are_paths():
+    text = "app: {list: [a, {b: c}], none: null, empty: {}, nothing: []}\n1: x\ny: x\n/b/: x\n"
+    found = {"/app/list/0": "a", "/app/list/1/b": "c", "/1": "x", "/y": "x", "/b": "x"}
+    assert parse("a.yaml", text.encode()) == found
+    assert parse("a.yaml", text.replace("\n", "\r\n").encode("utf-8-sig")) == found
+    assert parse("a.yaml", text.encode("utf-16")) == found
+    assert parse("a.json", b'{"a": {"b": 1}}') == {"/a/b": "1"}
+    assert parse("a.yaml", b"a: {b: 1}\na: {c: 1}\n---\nd: 1") == {"/a/c": "1"}
+    assert parse("a.yaml", b"") == {}
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        (b"a: 1\nb: ]", "a.yaml: line 2: did not find expected node content"),
+        (b"- a", "a.yaml: the document is no map"),
+        (b"a", "a.yaml: the document is no map"),
+        (b"a: &a [*a]", "a.yaml: line 1: the value of &a contains itself"),
+        ("a: é".encode("latin-1"), "a.yaml: line 1: this is not UTF-8"),
+    ],
+)
+def test_bad_documents(data, message):
+    with pytest.raises(BackendError, match=message):
+        parse("a.yaml", data)
+
+
+def test_a_file_does_not_fill_the_memory(monkeypatch):
+    monkeypatch.setattr(documents, "MAX_FILE_VALUES", 50)
+    monkeypatch.setattr(documents, "MAX_KEYS_CHARS", 5000)
+    text = "a: &a [1, 1, 1, 1]\nb: &b [*a, *a, *a, *a]\nc: [*b, *b, *b, *b]"
+    with pytest.raises(BackendError, match="line 3: the document has more than 50 values"):
+        parse("a.yaml", text.encode())
+    with pytest.raises(BackendError, match="its keys have more than 5000 characters"):
+        parse("a.yaml", f"{'k' * 1000}: [1, 1, 1, 1, 1, 1]".encode())
+
+
+def test_later_files_win_and_folders_are_searched(tmp_path):
+    folder = tmp_path / "folder"
+    (folder / "sub").mkdir(parents=True)
+    (folder / "a.yaml").write_text("app: {a: 1, b: 1}")
+    (folder / "sub" / "b.yaml").write_text("app: {b: 2}")
+    (folder / "c.txt").write_text("[")
+    last = tmp_path / "last.yaml"
+    last.write_text("app: {c: 3}\nother: 1")
+    backend = Documents([str(folder), str(last)], "*.yaml")
+    assert backend.read(["/app"]).values == {"/app/a": "1", "/app/b": "2", "/app/c": "3"}
+    assert Documents([], "*").read(["/app"]).values == {}
+    with pytest.raises(BackendError, match="none.yaml: No such file"):
+        Documents([str(tmp_path / "none.yaml")], "*").read(["/app"])
+
+
+def test_a_change_is_noticed(tmp_path):
+    file = tmp_path / "a.yaml"
+    file.write_text("a: 1")
+    backend = Documents([str(tmp_path)], "*")
+    with backend.follow(["/a"], 0) as next_change:
+        assert next_change(0) is None
+        file.write_text("a: 10")
+        assert next_change(0) == Change(0, is_resync=True)
+        assert next_change(0) is None
+        file.unlink()
+        assert next_change(None) == Change(0, is_resync=True)
+        backend.close()
+        with pytest.raises(Closed):
+            next_change(None)

@@ -1,0 +1,153 @@
+"""Keys of a real server: read, followed and locked."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from jepsen_like.cluster.members import free_ports, release_ports
+from kvraft import Client
+from kvraft.client.errors import KeyNotFound
+from kvraft.layers.confd.backends.listing import BackendError, Closed
+from kvraft.layers.confd.backends.store import Store, ask_once, outermost
+from kvraft.layers.confd.update import read
+from tests.layers.confd.fakes import resource
+from tests.support.scripted import Stub, breaks
+
+
+def never():
+    raise AssertionError("no client is needed")
+
+
+@pytest.fixture
+def store(kvraft_server):
+    with kvraft_server.client() as client:
+        for key in ("/a/b", "/a/c/d", "/ab", "/_hidden/x"):
+            client.set(key, f"value of {key} é")
+    store = Store([kvraft_server.url], partial(Client, kvraft_server.url), plain=True)
+    yield store
+    store.close()
+
+
+def test_reading_at_once_needs_no_client(store, kvraft_server):
+    quickly = Store([kvraft_server.url], never, plain=True)
+    found = quickly.read(["/a", "/_hidden"])
+    names = ["/a/b", "/a/c/d", "/_hidden/x"]
+    assert found.values == {name: f"value of {name} é" for name in names}
+    assert found.store_index > 0
+    with pytest.raises(KeyNotFound, match="/nope"):
+        quickly.read(["/a", "/nope"])
+    assert store.read([]).values == {}
+
+
+def test_a_member_that_is_away_is_left_to_the_client(kvraft_server):
+    (port,) = free_ports(1)
+    store = Store([f"http://127.0.0.1:{port}"], partial(Client, kvraft_server.url), plain=True)
+    with kvraft_server.client() as client:
+        client.set("/a", "1")
+    assert store.read(["/a"]).values == {"/a": "1"}
+    store.close()
+    release_ports([port])
+
+
+def test_changes_behind_the_index_are_told(store, kvraft_server):
+    index = store.read(["/a"]).store_index
+    with kvraft_server.client() as client:
+        missed = client.set("/a/b", "changed before anybody listens")
+        with store.follow(["/a", "/_hidden"], index) as next_change:
+            change = next_change(None)
+            assert change.store_index == missed.node.modified_index
+            client.set("/ab", "of no concern")
+            hidden = client.set("/_hidden/x", "changed")
+            change = next_change(None)
+            assert change.store_index == hidden.node.modified_index
+            assert next_change(0) is None
+            store.close()
+            with pytest.raises(Closed):
+                next_change(None)
+    with pytest.raises(Closed):
+        store.lock("/locks/a", 30)
+
+
+def test_a_snapshot_reads_like_the_store(store, kvraft_server):
+    with kvraft_server.client() as client:
+        client.make_dir("/a/empty")
+    keys = ["/", "/a", "/a/b", "/a/empty", "/_hidden/x"]
+    read_keys = store.snapshot([*keys, "/a/nope", "/_nope"])
+    for key in keys:
+        assert read_keys([key]) == store.read([key])
+    for key in ("/a/nope", "/_nope"):
+        with pytest.raises(KeyNotFound, match=key):
+            read_keys([key])
+
+
+@pytest.fixture
+def read_while_writing(store, kvraft_server, monkeypatch, tmp_path):
+    """Reads a group, and increments some keys before each request. Returns values and requests."""
+
+    def run(wanted, changing):
+        requests, original = [], store._read
+
+        def write_then_read(key):
+            requests.append(key)
+            for name in changing:
+                client.set(name, str(len(requests)))
+            return original(key)
+
+        monkeypatch.setattr(store, "_read", write_then_read)
+        group = tuple(resource(tmp_path, keys=(key,), reload_group="web") for key in wanted)
+        with kvraft_server.client() as client:
+            listings, _ = read(store, group)
+        return [each.values[key] for each, key in zip(listings, wanted, strict=True)], requests
+
+    return run
+
+
+@pytest.mark.parametrize("keys", [["/x", "/x"], ["/x", "/y"], ["/_h/x", "/_h/y", "/_h/z"]])
+def test_a_group_is_read_at_one_index(read_while_writing, keys):
+    values, _ = read_while_writing(keys, changing=keys)
+    assert len(set(values)) == 1
+
+
+def test_one_changing_key_does_not_cause_a_read_of_the_parent(read_while_writing):
+    _, requests = read_while_writing(["/x", "/ab"], changing=["/x", "/unrelated"])
+    assert requests == ["/x", "/ab", "/x", "/ab"]
+
+
+def test_a_group_that_cannot_be_read_at_one_index_fails(read_while_writing):
+    with pytest.raises(BackendError, match="cannot read /x, /_y at one index: they keep changing"):
+        read_while_writing(["/x", "/_y"], changing=["/x", "/_y"])
+
+
+def test_a_lock_is_a_key_while_it_is_held(store, kvraft_server):
+    with kvraft_server.client() as client:
+        with store.lock("/locks/nginx", 30):
+            assert len(client.get("/locks/nginx").node.nodes) == 1
+        assert client.get("/locks/nginx").node.nodes == ()
+
+
+@pytest.mark.parametrize(
+    ("keys", "watched"),
+    [
+        (["/a", "/a/b", "/ab"], ["/a", "/ab"]),
+        (["/a/b", "/", "/a"], ["/"]),
+        (["/a", "/a"], ["/a"]),
+        (["/a", "/a/_x", "/a/_x/y"], ["/a", "/a/_x"]),
+        ([], []),
+    ],
+)
+def test_what_is_watched(keys, watched):
+    assert outermost(keys) == watched
+
+
+@pytest.mark.parametrize("said", [b"", b"no HTTP\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9"])
+def test_half_an_answer_is_none(said):
+    with Stub(lambda _: None) as server:
+        server.act = breaks(said)
+        assert ask_once(server.url, "/v2/keys/") is None
+
+
+@pytest.mark.parametrize("url", ["https://127.0.0.1:1", "http://127.0.0.1:1/p", "http://a:b@h:1"])
+def test_other_endpoints_are_not_tried(url):
+    assert ask_once(url, "/v2/keys/") is None

@@ -1,0 +1,98 @@
+"""Fakes: a store in memory, a resource with its folder, the machine that templates ask."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+
+from kvraft.client.errors import KeyNotFound, LockLost
+from kvraft.errors import KvraftError
+from kvraft.layers.confd.backends.listing import Change, Closed, Listing, MergedChanges
+from kvraft.layers.confd.functions.surroundings import Service
+from kvraft.layers.confd.functions.times import Moment
+from kvraft.layers.confd.resource import Resource
+
+
+class FakeStore:
+    """Keys with an index; the next reads raise `problems`."""
+
+    def __init__(self, values):
+        self.values = values
+        self.index = 1
+        self.problems: list[KvraftError] = []
+        self.held: list[str] = []
+        self.lost = False
+        self._news: list[MergedChanges] = []
+
+    def set(self, key, value):
+        self.values = {**self.values, key: value}
+        self.index += 1
+        for news in self._news:
+            news.put(Change(self.index))
+
+    def read(self, wanted):
+        if self.problems:
+            raise self.problems.pop(0)
+        values, index = self.values, self.index
+        for key in wanted:
+            if not any(name.startswith(key) for name in values):
+                raise KeyNotFound(100, "Key not found", key, index)
+        return Listing({k: v for k, v in values.items() if k.startswith(tuple(wanted))}, index)
+
+    def snapshot(self, wanted):
+        return copy.copy(self).read
+
+    @contextlib.contextmanager
+    def follow(self, wanted, index):
+        news = MergedChanges()
+        self._news.append(news)
+        if self.index > index:
+            news.put(Change(self.index))
+        yield news.wait
+
+    @contextlib.contextmanager
+    def lock(self, key, ttl):
+        self.held.append(key)
+        yield self
+        self.held.append("free")
+
+    def check(self):
+        """See `kvraft.layers.confd.update.Held`."""
+        if self.lost:
+            raise LockLost("too late")
+
+    def close(self):
+        for news in self._news:
+            news.fail(Closed())
+
+
+def resource(folder, template='{{getv "/a"}}', **settings):
+    """A resource that writes the value of `/a` to `folder/out`."""
+    source = folder / "a.tmpl"
+    source.write_text(template)
+    plain = Resource("a.toml", str(source), str(folder / "out"), "/", ("/a",))
+    return plain._replace(**settings)
+
+
+class FakeSurroundings:
+    """Surroundings with some variables, one file, one host and one service."""
+
+    def __init__(self, variables):
+        self.variables = variables
+
+    def now(self):
+        return Moment(1_780_000_000_000_000_000)
+
+    def variable(self, name):
+        return self.variables.get(name, "")
+
+    def file_exists(self, path):
+        return path == "/etc/hosts"
+
+    def addresses(self, name):
+        return ["::1", "10.0.0.2", "10.0.0.10"] if name == "db" else []
+
+    def services(self, service, protocol, name):
+        if (service, protocol, name) != ("db", "tcp", "example.com"):
+            return []
+        return [Service("b.", 80, 1, 2), Service("a.", 90, 1, 2), Service("a.", 8, 1, 2)]

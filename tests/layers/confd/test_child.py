@@ -1,0 +1,209 @@
+"""`-exec`: kvraft-confd starts another program, as the first process of a container."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster.members import wait_until
+from kvraft.layers.confd.child import arguments, survives
+from kvraft.lib.program.processtree import is_alive
+
+# Logs its signals, and ends with a status of its own.
+PROGRAM: Final = """\
+trap 'echo HUP >> log' HUP
+trap 'echo TERM >> log; exit 7' TERM
+cat a b >> log
+while :; do sleep 0.01; done
+"""
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Starts confd in a folder with a group of two files that have the value of `/a`."""
+    started = []
+    for name in ("conf.d", "templates"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "templates" / "a.tmpl").write_text('{{getv "/a"}}\n')
+    for name in ("a", "b"):
+        (tmp_path / "conf.d" / f"{name}.toml").write_text(
+            f"[template]\nsrc = 'a.tmpl'\ndest = '{name}'\nkeys = ['/a']\nreload_group = 'all'\n"
+            "reload_cmd = 'echo reload >> log'"
+        )
+    (tmp_path / "program").write_text(PROGRAM)
+
+    def run(command, *flags, **options):
+        words = ("-watch", "-backend", "file", "-file", "keys.yml", "-confdir", ".", "-exec")
+        process = subprocess.Popen(
+            [sys.executable, "-m", "kvraft.layers.confd", *words, command, *flags],
+            cwd=tmp_path,
+            **options,
+        )
+        started.append(process)
+        return process
+
+    yield run
+    for process in started:
+        process.kill()
+        process.wait()
+
+
+def set_key(folder, value):
+    (folder / "new").write_text(f"a: {value}")
+    (folder / "new").rename(folder / "keys.yml")
+
+
+def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path):
+    log = tmp_path / "log"
+    (tmp_path / "keys.yml").write_text("b: 1")
+    process = start("sh program", "-exec-signal", "HUP")
+
+    def says(*words):
+        wait_until(f"{words}", lambda: log.exists() and log.read_text().split() == list(words))
+
+    set_key(tmp_path, "one")
+    says("one", "one")
+    set_key(tmp_path, "two")
+    wait_until("the reload", lambda: "reload" in log.read_text())
+    wait_until("the signal", lambda: "HUP" in log.read_text())
+    set_key(tmp_path, "three")
+    wait_until("two of each", lambda: len(log.read_text().split()) == 6)
+    assert sorted(log.read_text().split()) == ["HUP", "HUP", "one", "one", "reload", "reload"]
+    process.terminate()
+    assert process.wait() == 7
+    assert log.read_text().endswith("TERM\n")
+
+
+def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
+    """Before it handles the signal, the signal would end it."""
+    set_key(tmp_path, "1")
+    (tmp_path / "program").write_text(
+        f"touch started; while ! test -e go; do sleep 0.01; done\n{PROGRAM}"
+    )
+    process = start("sh program", "-exec-signal", "HUP", "-log-level", "info")
+    wait_until("the program starts", (tmp_path / "started").exists)
+    set_key(tmp_path, "2")
+    wait_until("the file changes", lambda: (tmp_path / "b").read_text() == "2\n")
+    (tmp_path / "go").touch()
+    wait_until("the signal", lambda: "HUP" in (tmp_path / "log").read_text())
+    process.terminate()
+    assert process.wait() == 7
+
+
+def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
+    """As in shells that start a command. A program that blocks it and waits may read it later."""
+    busy = (
+        "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]);"
+        "print(flush=True)\nwhile not os.path.exists('go'): pass\nsys.stdin.read()"
+    )
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", busy], cwd=tmp_path, **pipes) as process:
+        process.stdout.readline()
+        survived = survives(process.pid, signal.SIGUSR1)
+        (tmp_path / "go").touch()
+        wait_until("it waits", lambda: survives(process.pid, signal.SIGUSR1))
+        assert not survived
+
+
+@pytest.mark.parametrize(
+    ("command", "status"),
+    [("true", 0), ("sh -c 'exit 5'", 5), ("sh -c 'kill -9 $$'", -9), ("/no/such/program", 127)],
+)
+def test_its_status_comes_back(start, tmp_path, command, status):
+    set_key(tmp_path, "1")
+    assert start(command).wait() == status
+
+
+def test_orphans_are_collected(start, tmp_path):
+    set_key(tmp_path, "1")
+    orphan = "sh -c 'echo $$ > orphan.new; mv orphan.new orphan; exec sleep 0.1' &"
+    (tmp_path / "program").write_text(f"({orphan})\n{PROGRAM}")
+    process, pid = start("sh program"), tmp_path / "orphan"
+    wait_until("the orphan is there", pid.exists)
+    wait_until("it has gone", lambda: not os.path.exists(f"/proc/{pid.read_text().strip()}"))
+    process.send_signal(signal.SIGTERM)
+    assert process.wait() == 7
+
+
+def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
+    (tmp_path / "keys.yml").write_text("b: 1")
+    (tmp_path / "conf.d" / "0.toml").write_text("[template]\nsrc = '0.tmpl'\ndest = '0'")
+    (tmp_path / "templates" / "0.tmpl").touch()
+    process = start("sh program")
+    wait_until("the first file is there", (tmp_path / "0").exists)
+    process.terminate()
+    assert process.wait() == 0
+    assert not (tmp_path / "log").exists()
+
+
+@pytest.mark.parametrize(
+    ("command", "output"),
+    [
+        ("printf a && printf b", "ab"),
+        ("printf a; exec printf b", "ab"),
+        ("printf a\nprintf b", "ab"),
+        ("false || printf a | tr a b", "b"),
+        ("A='1; 2' B=$(echo 3) sh -c 'printf \"$A$B\"'", "1; 23"),
+        ("printenv dotted.name", "kept\n"),
+        ("cat", "input"),
+        ("A=${UNSET:-${UNSET} 2} printenv A", " 2\n"),
+        ("printf a # it's one\nprintf b # that's two", "ab"),
+        ("eval 'printf a; printf b'", "ab"),
+        (". /dev/null", ""),
+    ],
+)
+def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output):
+    set_key(tmp_path, "1")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    process = start(command, env={**os.environ, "dotted.name": "kept"}, **pipes)
+    assert (process.communicate("input")[0], process.returncode) == (output, 0)
+
+
+def test_signals_reach_the_program_below_a_shell(start, tmp_path):
+    command = "sh -c 'true; sh program; true'"
+    set_key(tmp_path, "1")
+    process, log = start(command, "-exec-signal", "HUP"), tmp_path / "log"
+    wait_until("the program starts", log.read_text)
+    set_key(tmp_path, "2")
+    wait_until("the signal", lambda: "HUP" in log.read_text())
+    process.terminate()
+    process.wait()
+    assert "TERM" in log.read_text()
+
+
+def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
+    set_key(tmp_path, "1")
+    (tmp_path / "program").write_text("trap '' TERM; echo $$; exec sleep 1000")
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    process = start("sh program", "-exec-kill-after", "10ms", **pipes)
+    pid = int(process.stdout.readline())
+    process.terminate()
+    assert "kvraft-confd: the command did not stop in time" in process.communicate()[1]
+    assert not is_alive(pid)
+
+
+def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
+    set_key(tmp_path, "1")
+    process = start(
+        "sh -c 'exit 5'", preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    )
+    assert process.wait() == 5
+
+
+@pytest.mark.parametrize(
+    ("command", "line"),
+    [
+        ("serve $A 2>&1", "exec serve $A 2>&1"),
+        ("A='1 2' serve 'x;' a\\&b", "A='1 2' exec serve 'x;' a\\&b"),
+        ("A=1 exec serve", "A=1 exec serve"),
+        ("A=${A:--x -y} serve # a; b", "A=${A:--x -y} exec serve # a; b"),
+        ('A="$(cat "a b")" serve', 'A="$(cat "a b")" exec serve'),
+    ],
+)
+def test_a_single_command_replaces_its_shell(command, line):
+    assert arguments(command) == ["/bin/sh", "-c", line]

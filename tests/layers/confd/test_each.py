@@ -1,0 +1,268 @@
+"""One file for each key: the keys, the names, and files that were made by hand."""
+
+from __future__ import annotations
+
+import os
+import resource as rlimits
+from pathlib import Path
+
+import pytest
+
+from kvraft.errors import CallerError, KvraftError
+from kvraft.layers.confd.commands import Commands
+from kvraft.layers.confd.each import file_of, matching
+from kvraft.layers.confd.errors import KeySkipped, RunError
+from kvraft.layers.confd.limits import MAX_EACH, RETRY_S
+from kvraft.layers.confd.stagedfile import Stage
+from kvraft.layers.confd.update import RunSettings, Updater, read
+from kvraft.lib.atomicfile import AtomicFile
+from tests.layers.confd.fakes import FakeStore, resource
+
+DEFAULTS = RunSettings()
+KEYS = ("/sites/a", "/sites/b/port", "/sites/b/user", "/sites", "/other/c")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "found"),
+    [
+        ("/sites/*", ["/sites/a", "/sites/b"]),
+        ("/sites/*/port", ["/sites/b/port"]),
+        ("/*", ["/other", "/sites"]),
+        ("/sites/[^a]", ["/sites/b"]),
+        ("/none/*", []),
+    ],
+)
+def test_keys_and_directories_fit(pattern, found):
+    assert matching(pattern, KEYS) == found
+
+
+def test_there_is_a_bound():
+    with pytest.raises(CallerError, match=f"keys match /a/\\*, and the limit is {MAX_EACH}: "):
+        matching("/a/*", [f"/a/{number}" for number in range(MAX_EACH + 1)])
+
+
+@pytest.mark.parametrize("name", ["example.com", "a_b-c", "user@host", "é", "10:80"])
+def test_names(name):
+    assert file_of(f"/sites/{name}", "/etc/{{ .name }}.conf") == f"/etc/{name}.conf"
+
+
+@pytest.mark.parametrize("name", ["..", ".a", "-rf", "a b", "a;b", "$(a)", "a\nb", "'", "\udc80"])
+def test_names_that_could_be_commands_are_refused(name):
+    """Names get into shell commands; writing a key must not mean running a command."""
+    with pytest.raises(CallerError, match="no file for the key "):
+        file_of(f"/sites/{name}", "/etc/{{.name}}.conf")
+
+
+def sites(folder, **settings):
+    """One file for each site, with its port; the log gets a line for each reload."""
+    (folder / "out").mkdir(exist_ok=True)
+    defaults = {
+        "template": '{{.name}} {{getv (print .key "/port")}}',
+        "keys": (),
+        "each": "/sites/*",
+        "dest": str(folder / "out" / "{{.name}}.conf"),
+        "reload_cmd": f"echo reload >> {folder}/log",
+        "prune": True,
+    }
+    return resource(folder, **defaults | settings)
+
+
+def make(wanted, values, settings=DEFAULTS, others=()):
+    """A run that knows nothing of earlier ones; `others` are the rest of the group."""
+    store, group = FakeStore(values), (wanted, *others)
+    Updater(store, store.lock, Commands(), settings).make(group, read(store, group)[0])
+
+
+def files(folder):
+    """The files in the folder, except hidden ones."""
+    return {path.name: path.read_text() for path in (folder / "out").glob("[!.]*")}
+
+
+def reloads(folder):
+    log = folder / "log"
+    return log.read_text().count("reload") if log.exists() else 0
+
+
+def test_a_file_comes_and_goes_with_its_key(tmp_path):
+    """The list of files outlives the process, and a file made by hand stays."""
+    wanted = sites(tmp_path)._replace(dest=f"{tmp_path}/out//{{{{.name}}}}.conf")
+    by_hand = tmp_path / "out" / "hand.conf"
+    by_hand.write_text("mine")
+    make(wanted, {"/sites/a/port": "1", "/sites/b/port": "2"})
+    assert files(tmp_path) == {"a.conf": "a 1", "b.conf": "b 2", "hand.conf": "mine"}
+    make(wanted, {"/sites/b/port": "2"})
+    assert files(tmp_path) == {"b.conf": "b 2", "hand.conf": "mine"}
+    assert reloads(tmp_path) == 2
+    make(wanted, {"/sites/b/port": "2"})
+    assert reloads(tmp_path) == 2
+    assert sorted(os.listdir(tmp_path / "out")) == [".{{.name}}.conf.made", "b.conf", "hand.conf"]
+
+
+def test_a_key_takes_no_file_that_was_made_by_hand(tmp_path):
+    wanted = sites(tmp_path)
+    (tmp_path / "out" / "a.conf").write_text("mine")
+    with pytest.raises(KvraftError, match="a.conf kept: it was not made for the key /sites/a$"):
+        make(wanted, {"/sites/a/port": "1", "/sites/b/port": "2"})
+    assert files(tmp_path) == {"a.conf": "mine", "b.conf": "b 2"}
+    make(wanted, {"/sites/b/port": "2"})
+    assert files(tmp_path) == {"a.conf": "mine", "b.conf": "b 2"}
+
+
+def test_files_stay_unless_they_are_to_be_pruned(tmp_path):
+    make(sites(tmp_path, prune=False), {"/sites/a/port": "1", "/sites/b/port": "2"})
+    make(sites(tmp_path, prune=False), {"/sites/b/port": "2"})
+    assert sorted(files(tmp_path)) == ["a.conf", "b.conf"]
+    make(sites(tmp_path), {"/sites/b/port": "2"})
+    assert sorted(files(tmp_path)) == ["b.conf"]
+
+
+def test_too_few_keys_remove_nothing(tmp_path):
+    make(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})
+    with pytest.raises(KvraftError, match="only 1 of at least 2 keys under /sites"):
+        make(sites(tmp_path, min_keys=2), {"/sites/b/port": "3"})
+    assert files(tmp_path) == {"a.conf": "a 1", "b.conf": "b 2"}
+
+
+def test_one_bad_key_holds_up_no_other(tmp_path):
+    """And its own old file stays while the new one cannot be rendered, or fails the check."""
+    good = {"/sites/a/port": "1", "/sites/b/port": "2"}
+    make(sites(tmp_path), good)
+    bad = {"/sites/a/user": "x", "/sites/b/port": "3", "/sites/../port": "4", "/sites/c/port": "no"}
+    wanted = sites(tmp_path, check_cmd="! grep -q no {{.src}}")
+    with pytest.raises(KvraftError) as caught:
+        make(wanted, bad)
+    assert files(tmp_path) == {"a.conf": "a 1", "b.conf": "b 3"}
+    assert reloads(tmp_path) == 2
+    missing, refused, unnamed = str(caught.value).split("; ")
+    assert unnamed.startswith('no file for the key "/sites/.."')
+    assert missing.endswith("key does not exist: /sites/a/port")
+    assert refused.endswith("c.conf: Config check failed: exit status 1")
+
+
+@pytest.mark.parametrize("moment", ["fill", "replace"])
+def test_an_interrupted_run_leaves_nothing_that_stays(tmp_path, monkeypatch, moment):
+    """It is killed with one of two files in place, or none. Before the next run the keys go."""
+    begun = []
+    original = getattr(Stage, moment)
+
+    def killed(self, *rest):
+        begun.append(self)
+        if len(begun) == 2:
+            raise KeyboardInterrupt
+        original(self, *rest)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Stage, moment, killed)
+        patch.setattr(AtomicFile, "__exit__", lambda self, *_: self._closed or self.close())
+        with pytest.raises(KeyboardInterrupt):
+            make(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})
+    assert list((tmp_path / "out").glob(".*.conf0*"))
+    for left in (tmp_path / "out").iterdir():
+        os.utime(left, (0, 0))
+    make(sites(tmp_path), {"/sites/c/port": "3"})
+    assert sorted(os.listdir(tmp_path / "out")) == [".{{.name}}.conf.made", "c.conf"]
+
+
+def test_other_keys_are_read_in_addition(tmp_path):
+    values = {"/sites/a/port": "1", "/global/domain": "org"}
+    make(sites(tmp_path), values)
+    wanted = sites(tmp_path, template='{{.name}}.{{getv "/global/domain"}}', keys=("/global",))
+    make(wanted, values)
+    assert files(tmp_path) == {"a.conf": "a.org"}
+    with pytest.raises(KvraftError, match=r"Key not found \(/global\)"):
+        make(wanted, {"/sites/b/port": "1"})
+
+
+@pytest.mark.parametrize("group", ["", "web"])
+@pytest.mark.parametrize("keys", [(), ("/sites",), ("/sites/a",), ("/global",)])
+def test_a_missing_directory_has_no_keys(tmp_path, keys, group):
+    """Only `min_keys` keeps the files then, and other keys do not satisfy it."""
+    wanted, rest = sites(tmp_path, keys=keys, reload_group=group), {"/global/domain": "org"}
+    make(wanted, rest)
+    make(wanted, rest | {"/sites/a/port": "1"})
+    with pytest.raises(KvraftError, match="conf kept$"):
+        make(wanted._replace(min_keys=1), rest)
+    assert files(tmp_path) == {"a.conf": "a 1"}
+    make(wanted, rest)
+    assert (files(tmp_path), reloads(tmp_path)) == ({}, 2)
+
+
+@pytest.mark.parametrize(
+    ("names", "retry_s"),
+    [(["*.org"], None), (["é" * 126], None), (["a b", "-"], None), (["a b", "hand"], RETRY_S)],
+)
+def test_a_skipped_key_does_not_block_its_group(tmp_path, names, retry_s):
+    wanted = sites(tmp_path, reload_group="web")
+    (tmp_path / "out" / "hand.conf").write_text("mine")
+    with pytest.raises(KeySkipped) as caught:
+        make(wanted, {f"/sites/{name}/port": "1" for name in ("a", *names)})
+    assert caught.value.retry_s == retry_s
+    assert (files(tmp_path), reloads(tmp_path)) == ({"a.conf": "a 1", "hand.conf": "mine"}, 1)
+
+
+def test_a_skipped_key_does_not_hide_a_failed_reload(tmp_path):
+    wanted = sites(tmp_path, reload_retry_s=60)._replace(reload_cmd="exit 3")
+    with pytest.raises(RunError, match="^exit status 3; no file for") as caught:
+        make(wanted, {"/sites/a/port": "1", "/sites/*/port": "2"})
+    assert (type(caught.value), caught.value.retry_s) == (RunError, 60)
+
+
+def test_two_keys_with_one_name_are_both_named(tmp_path):
+    clash = 'key "/us/web": .*/web.conf is already written for the key "/eu/web" of a.toml'
+    with pytest.raises(KeySkipped, match=clash):
+        make(sites(tmp_path, each="/*/*"), {"/eu/web/port": "1", "/us/web/port": "2"})
+    assert files(tmp_path) == {"web.conf": "web 1"}
+
+
+def test_a_key_does_not_take_the_file_of_another_resource(tmp_path):
+    wanted = sites(tmp_path, template="text", reload_group="web")
+    index = wanted._replace(file="index.toml", each="", dest=f"{tmp_path}/out/index.conf")
+    with pytest.raises(KeySkipped, match="index.conf is already written for index.toml"):
+        make(wanted, {"/sites/index/port": "1"}, others=[index])
+
+
+def test_spaces_in_the_placeholder_do_not_reach_the_check(tmp_path):
+    dest = f"{tmp_path}/out/{{{{ .name }}}}.conf"
+    make(sites(tmp_path, dest=dest, check_cmd="test -s {{.src}}"), {"/sites/a/port": "1"})
+    assert files(tmp_path) == {"a.conf": "a 1"}
+
+
+def test_the_check_knows_the_name(tmp_path):
+    make(sites(tmp_path, check_cmd="test {{ .name }} = a"), {"/sites/a/port": "1"})
+    assert files(tmp_path) == {"a.conf": "a 1"}
+
+
+def test_files_need_no_descriptor_each(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "fsync", lambda _: None)  # a busy disk would take seconds
+    limits = rlimits.getrlimit(rlimits.RLIMIT_NOFILE)
+    highest = max(map(int, os.listdir("/dev/fd")))
+    count = max(901, highest + 100)
+    values = {f"/sites/{number}/port": "1" for number in range(count)}
+    rlimits.setrlimit(rlimits.RLIMIT_NOFILE, (highest + 50, limits[1]))
+    try:
+        make(sites(tmp_path, reload_group="web"), values)
+    finally:
+        rlimits.setrlimit(rlimits.RLIMIT_NOFILE, limits)
+    assert len(files(tmp_path)) == count
+
+
+def test_noop_shows_what_would_go(tmp_path):
+    make(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})
+    shown = []
+    run_settings = RunSettings(
+        noop=True, show=lambda present, new: shown.append((Path(present).name, new))
+    )
+    make(sites(tmp_path), {"/sites/b/port": "2"}, run_settings)
+    assert shown == [("a.conf", "/dev/null")]
+    assert sorted(files(tmp_path)) == ["a.conf", "b.conf"]
+
+
+def test_a_forged_list_removes_nothing(tmp_path):
+    wanted = sites(tmp_path)
+    victim = tmp_path / "out" / "victim"
+    victim.write_text("mine")
+    (tmp_path / "list").write_text("victim\n")
+    (tmp_path / "out" / ".{{.name}}.conf.made").symlink_to(tmp_path / "list")
+    with pytest.raises(KvraftError, match="open .*.made: too many levels of symbolic links"):
+        make(wanted, {"/sites/a/port": "1"})
+    assert files(tmp_path) == {"victim": "mine"}

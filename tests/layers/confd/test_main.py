@@ -1,0 +1,134 @@
+"""The process: how it waits and ends, what it loads, and which store it opens."""
+
+from __future__ import annotations
+
+import base64
+import signal
+import ssl
+import threading
+
+import pytest
+
+from kvraft.errors import CallerError
+from kvraft.layers.confd import main, settings, toml
+from kvraft.layers.confd.commands import Commands
+from kvraft.layers.confd.main import open_backend
+from kvraft.layers.confd.settings import ConfdSettings
+from kvraft.layers.confd.update import RunSettings, Updater
+from kvraft.lib.net.services import Service, ServicesUnknown
+from tests.layers.confd.fakes import FakeStore
+from tests.server.transport.authority import Authority
+from tests.support.scripted import Stub, answer
+
+LISTING = {
+    "action": "get",
+    "node": {"key": "/a", "value": "secret", "modifiedIndex": 5, "createdIndex": 5},
+}
+
+
+def parse(*words):
+    given = settings.parse(["-config-file", "/none", *words], {}, toml.load)
+    assert isinstance(given, ConfdSettings)
+    return given
+
+
+@pytest.fixture
+def pause():
+    before = signal.signal(signal.SIGTERM, main._signalled)
+    descriptor = signal.set_wakeup_fd(-1)
+    yield main._Pause()
+    signal.set_wakeup_fd(descriptor)
+    signal.signal(signal.SIGTERM, before)
+
+
+def test_a_signal_that_reaches_another_thread_ends_the_pause(pause):
+    """It does so while that thread starts a command. The main thread must not sleep on."""
+
+    def interrupt():
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+    thread = threading.Thread(target=interrupt)
+
+    def wait_for_it():
+        thread.start()
+        pause()
+
+    with pytest.raises(main._Signalled) as caught:
+        wait_for_it()
+    assert caught.value.number == signal.SIGTERM
+    thread.join()
+
+
+def test_without_a_signal_it_ends_in_time(pause):
+    pause(0.001)
+
+
+@pytest.mark.parametrize("same", ["{{.name}}", "./{{.name}}", "../out//{{.name}}"])
+def test_two_resources_do_not_share_the_files_of_keys(tmp_path, same):
+    """Each would remove the files of the other, for ever."""
+    folder = tmp_path / "conf.d"
+    folder.mkdir()
+    for name, dest in (("a", "{{.name}}"), ("b", same), ("c", "c-{{.name}}")):
+        text = f'[template]\nsrc = "a"\neach = "/{name}/*"\ndest = "/out/{dest}"'
+        (folder / f"{name}.toml").write_text(text)
+    groups, error = main._groups(parse("-confdir", str(tmp_path)))
+    assert [group[0].each for group in groups] == ["/a/*", "/c/*"]
+    assert str(error) == f"{folder}/b.toml and {folder}/a.toml have the same dest: change one"
+
+
+@pytest.mark.parametrize("values", [{}, {"/sites/*.org": "1"}])
+def test_a_missing_directory_or_a_skipped_key_does_not_delay_exec(tmp_path, values):
+    """`-exec` waits for a pass without an error; `-onetime` reports a skipped key."""
+    (tmp_path / "conf.d").mkdir()
+    text = f'[template]\nsrc = "a"\neach = "/sites/*"\ndest = "{tmp_path}/{{{{.name}}}}"'
+    (tmp_path / "conf.d" / "a.toml").write_text(text)
+    store, confdir = FakeStore(values), f"-confdir={tmp_path}"
+    updater = Updater(store, None, Commands(), RunSettings())
+    assert main._run_each(parse(confdir, "-watch", "-exec=true"), store, updater) is None
+    assert bool(main._run_each(parse(confdir, "-onetime"), store, updater)) == bool(values)
+
+
+def strict(seen):
+    """A store that wants a password."""
+    if seen.headers.get("authorization") == f"Basic {base64.b64encode(b'me:word').decode()}":
+        return answer(200, LISTING, X_Etcd_Index=5)
+    return answer(401, {"message": "Insufficient credentials"})
+
+
+@pytest.fixture
+def port(tmp_path):
+    """The port of a store that wants a certificate, too."""
+    files = Authority(tmp_path).issue("member")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tmp_path / "ca.pem"))
+    context.load_cert_chain(files.cert_file, files.key_file)
+    context.verify_mode = ssl.CERT_REQUIRED
+    with Stub(strict, context) as server:
+        yield server.port
+
+
+def secure(directory, *words):
+    """The settings for that store."""
+    certificates = {"cert": "member.cert.pem", "key": "member.key.pem", "ca-keys": "ca.pem"}
+    flags = [f"-client-{name}={directory / file}" for name, file in certificates.items()]
+    return parse(*flags, "-basic-auth", "-username=me", "-password=word", *words)
+
+
+def test_a_store_that_wants_certificate_and_password(port, tmp_path):
+    backend, _ = open_backend(secure(tmp_path, f"-node=https://127.0.0.1:{port}"), {})
+    assert backend.read(["/a"]).values == {"/a": "secret"}
+    backend.close()
+
+
+def test_the_members_that_the_dns_names(port, tmp_path, monkeypatch):
+    def look_up(name):
+        if name != "_etcd._tcp.example.com.":
+            raise ServicesUnknown("lookup x on 127.0.0.1:53: connection refused")
+        return [Service("localhost.", port, 0, 0)]
+
+    monkeypatch.setattr("kvraft.lib.net.services.look_up", look_up)
+    found = secure(tmp_path, "-srv-domain=example.com", "-scheme=https")
+    backend, _ = open_backend(found, {})
+    assert backend.read(["/a"]).values == {"/a": "secret"}
+    backend.close()
+    with pytest.raises(CallerError, match=r"^Cannot get nodes from SRV records lookup .*refused"):
+        open_backend(secure(tmp_path, "-srv-record=_none._tcp.example.com"), {})

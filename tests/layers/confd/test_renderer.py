@@ -1,0 +1,179 @@
+"""Template files, in Go's language and in Jinja2, and what their functions learn of the machine."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+
+from kvraft.layers.confd.functions.keys import Keys
+from kvraft.layers.confd.functions.surroundings import Service
+from kvraft.layers.confd.renderer import Machine, RenderingError, functions, render, render_jinja
+from kvraft.lib.go.template.builtins import BUILTINS
+from kvraft.lib.go.template.verbs import text_of
+from kvraft.lib.net import services
+from kvraft.lib.net.services import ServicesUnknown
+from tests.layers.confd.fakes import FakeSurroundings
+
+VALUES = Keys(
+    {"/app/name": "shop", "/web/a": "10.0.0.1", "/web/b": "10.0.0.2", "/conf": '{"a": [1]}'}
+)
+TEXTS = {"a.tmpl": 'é {{getv "/app/name"}}\n', "a.j2": 'é {{ getv("/app/name") }}\n'}
+
+
+@pytest.mark.parametrize("name", TEXTS)
+def test_encodings(tmp_path, name):
+    """The file is in UTF-8 without a byte order mark, or the old one stays."""
+    path = tmp_path / name
+    for encoding in ("utf-8", "utf-8-sig"):
+        path.write_text(TEXTS[name], encoding)
+        assert render(str(path), VALUES) == "é shop\n".encode()
+    for encoding in ("utf-16", "utf-16-le", "utf-16-be"):
+        path.write_text(TEXTS[name], encoding)
+        with pytest.raises(RenderingError, match="saved as UTF-16; save it as UTF-8"):
+            render(str(path), VALUES)
+
+
+@pytest.mark.parametrize(("name", "text"), [("a.tmpl", "{{.name}}"), ("a.j2", "{{ name }}")])
+def test_names_beside_the_keys(tmp_path, name, text):
+    (tmp_path / name).write_text(text)
+    assert render(str(tmp_path / name), Keys({}), {"name": "shop"}) == b"shop"
+
+
+@pytest.mark.parametrize(
+    ("template", "text"),
+    [
+        ('{{ getv("/app/name") }}\n', "shop\n"),
+        ('{{ getv("/nope", "other") }}', "other"),
+        (
+            '{% for pair in gets("/web/*") %}{{ pair.key }}={{ pair.value }} {% endfor %}',
+            "/web/a=10.0.0.1 /web/b=10.0.0.2 ",
+        ),
+        ('{{ getvs("/web/*") | join(",") }}', "10.0.0.1,10.0.0.2"),
+        ('{{ ls("/web") | length }} {{ exists("/web") }}', "2 False"),
+        ('{{ json(getv("/conf")).a[0] }} {{ json(getv("/conf")).a }}', "1 [1]"),
+        ("{{ json('{\"port\": 8080}').port + 1 }}", "8081"),
+        ("{{ jsonArray('[12345678901234567890,0.5,2.0]') }}", "[12345678901234567890, 0.5, 2.0]"),
+        ("é{{ toUpper('é') }}", "éÉ"),
+    ],
+)
+def test_jinja_renders(template, text):
+    assert render_jinja("/none/a.j2", template, VALUES) == text
+
+
+@pytest.mark.parametrize(
+    ("template", "message"),
+    [
+        ("a\n{% if %}", "template: a.j2:2: Expected an expression"),
+        ("a\n\n{{ nope }}", "template: a.j2:3: 'nope' is undefined"),
+        ('\n{{ getv("/nope") }}', "template: a.j2:2: key does not exist: /nope"),
+        (
+            "{{ getv.__globals__ }}",
+            "access to attribute '__globals__' of 'method' object is unsafe",
+        ),
+        ("{{ 1 / 0 }}", "template: a.j2:1: division by zero"),
+    ],
+)
+def test_jinja_refuses(template, message):
+    with pytest.raises(RenderingError) as caught:
+        render_jinja("/none/a.j2", template, VALUES)
+    assert message in str(caught.value)
+
+
+def test_jinja_includes_come_from_the_same_folder(tmp_path):
+    part, path = tmp_path / "part.j2", str(tmp_path / "a.j2")
+    for encoding in ("utf-8", "utf-8-sig"):
+        part.write_text('{{ getv("/app/name") }}', encoding)
+        assert render_jinja(path, "{% include 'part.j2' %}!", VALUES) == "shop!"
+    part.write_text("shop", "utf-16")
+    with pytest.raises(RenderingError, match="includes is not UTF-8; save it in that encoding"):
+        render_jinja(path, "{% include 'part.j2' %}!", VALUES)
+    for name in ("../part.j2", "/etc/hostname"):
+        with pytest.raises(RenderingError, match=f"a.j2:1: '?{name}"):
+            render_jinja(path, f"{{% include '{name}' %}}", VALUES)
+
+
+# what confd's manual lists
+NAMES = """
+    add atoi base base64Decode base64Encode contains datetime dir div exists fileExists get getenv
+    gets getv getvs join json jsonArray lookupIP lookupIPV4 lookupIPV6 lookupSRV ls lsdir map mod
+    mul parseBool replace reverse seq sortByLength sortKVByLength split sub toLower toUpper
+    trimSuffix
+""".split()
+
+
+@pytest.fixture
+def table():
+    return functions(Keys({"/a": "1"}), FakeSurroundings({"HOME": "/root"}))
+
+
+def test_every_function_is_there(table):
+    assert sorted(table) == NAMES
+    assert not set(table) & set(BUILTINS)
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "text"),
+    [
+        ("getv", ["/a"], "1"),
+        ("datetime", [], "2026-05-28 20:26:40 +0000 UTC"),
+        ("getenv", ["HOME", "x"], "/root"),
+        ("getenv", ["NOPE", "x"], "x"),
+        ("getenv", ["NOPE"], ""),
+        ("fileExists", ["/etc/hosts"], "true"),
+        ("fileExists", ["/nope"], "false"),
+        ("lookupIP", ["db"], "[10.0.0.10 10.0.0.2 ::1]"),
+        ("lookupIPV4", ["db"], "[10.0.0.10 10.0.0.2]"),
+        ("lookupIPV6", ["db"], "[::1]"),
+        ("lookupIP", ["nobody"], "[]"),
+        ("lookupSRV", ["db", "tcp", "example.com"], "[{a. 8 1 2} {a. 90 1 2} {b. 80 1 2}]"),
+    ],
+)
+def test_answers(table, name, arguments, text):
+    assert text_of(table[name].call(*arguments)) == text
+
+
+def test_variables_and_files_of_this_machine(tmp_path, monkeypatch):
+    monkeypatch.setenv("CONFD_T", "va")
+    monkeypatch.delenv("CONFD_T_NONE", raising=False)
+    assert Machine().variable("CONFD_T") == "va"
+    assert Machine().variable("CONFD_T_NONE") == ""
+    assert Machine().file_exists(str(tmp_path))
+    assert not Machine().file_exists(str(tmp_path / "nope"))
+
+
+def test_the_clock_of_this_machine():
+    earlier, later = Machine().now(), Machine().now()
+    assert earlier.monotonic_ns <= later.monotonic_ns
+    assert text_of(earlier).count(" ") == 4
+
+
+def test_looking_up_hosts(monkeypatch):
+    def found(name, port, **_):
+        if name != "db":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(0, 0, 0, "", ("10.0.0.1", 0)), (0, 0, 0, "", ("::1", 0, 0, 0))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", found)
+    assert sorted(Machine().addresses("db")) == ["10.0.0.1", "::1"]
+    assert Machine().addresses("nobody") == []
+
+
+def test_looking_up_services(monkeypatch, caplog):
+    """On an error a template finds nothing, as in confd, but the log has a warning."""
+
+    def look_up(name):
+        if name == "_db._udp.example.com":
+            raise ServicesUnknown("no such host", missing=True)
+        if name not in ("_db._tcp.example.com", "plain.example.com"):
+            raise ServicesUnknown(f"lookup {name}: connection refused")
+        return [services.Service("host.example.com.", 80, 1, 2)]
+
+    monkeypatch.setattr(services, "look_up", look_up)
+    found = [Service("host.example.com.", 80, 1, 2)]
+    assert Machine().services("db", "tcp", "example.com") == found
+    assert Machine().services("", "", "plain.example.com") == found
+    assert Machine().services("db", "udp", "example.com") == []
+    assert not caplog.messages
+    assert Machine().services("", "", "other.example.com") == []
+    assert caplog.messages == ["lookup other.example.com: connection refused"]

@@ -1,0 +1,154 @@
+"""The settings of template resources, and the errors for wrong ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.layers.confd import toml
+from kvraft.layers.confd.resource import Resource, ResourceError, build, find, load
+from kvraft.layers.confd.toml import TomlError
+
+LEAST = 'src = "a.tmpl"\ndest = "/out"\n'
+
+
+def read(text="", prefix=""):
+    return build("a.toml", toml.parse(f"[template]\n{LEAST}{text}".encode()), "/t", prefix)
+
+
+def test_defaults():
+    assert read() == Resource("a.toml", "/t/a.tmpl", "/out", "/", ())
+
+
+def test_a_source_stays_a_name_below_the_templates():
+    document = toml.parse(b'[template]\nsrc = "/sub/a.tmpl"\ndest = "out"')
+    assert build("a.toml", document, "/t").src == "/t/sub/a.tmpl"
+
+
+@pytest.mark.parametrize(
+    ("own", "given", "key", "wanted"),
+    [
+        ("", "", "/db", "/db"),
+        ("app", "", "db", "/app/db"),
+        ("/app/", "", "/db/", "/app/db"),
+        ("/app", "/prod", "db", "/prod/db"),
+        ("", "prod", "/", "/prod"),
+        ("", "", "", "/"),
+        ("/a", "", "../../b", "/b"),
+    ],
+)
+def test_wanted_keys(own, given, key, wanted):
+    assert read(f'prefix = "{own}"\nkeys = ["{key}"]', given).store_keys == (wanted,)
+
+
+@pytest.mark.parametrize(
+    ("text", "mode"),
+    [("0644", 0o644), ("0o600", 0o600), ("600", 0o130), ("", None), ("0x1ff", 0o777)],
+)
+def test_modes_are_numbers_as_go_writes_them(text, mode):
+    assert read(f'mode = "{text}"').mode == mode
+
+
+def test_settings_beyond_those_of_confd():
+    found = read(
+        'min_keys = 2\ncheck_cmd_timeout = "1m30s"\nreload_cmd_timeout = "0.5s"\n'
+        'reload_retry = "2h"\nreload_lock = "locks/nginx"'
+    )
+    assert found.min_keys == 2
+    assert (found.check_timeout_s, found.reload_timeout_s, found.reload_retry_s) == (90, 0.5, 7200)
+    assert found.reload_lock == "/locks/nginx"
+    found = read('reload_group = "web"\ndebounce = "2s"')
+    assert (found.reload_group, found.debounce_s) == ("web", 2)
+
+
+def test_one_file_for_each_key():
+    """The directory above the pattern is read, whatever other keys are given."""
+    for more, keys in (
+        ("", ("/sites",)),
+        ('keys = ["sites/"]', ("/sites",)),
+        ('keys = ["/global"]\nprefix = "p"', ("/p/global", "/p/sites")),
+    ):
+        text = f'[template]\nsrc = "a"\neach = "sites/*"\ndest = "/out/{{{{.name}}}}"\n{more}'
+        found = build("a.toml", toml.parse(text.encode()), "/t")
+        assert (found.each, found.store_keys, found.prune) == ("/sites/*", keys, False)
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"), [('"500ms"', 0.5), ('"1d"', 86400), ('"3"', 3), ("3", 3)]
+)
+def test_durations_have_the_syntax_of_all_programs(text, seconds):
+    assert read(f"debounce = {text}").debounce_s == seconds
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('mode = "rw"', 'line 4: mode: strconv.ParseUint: parsing "rw": invalid syntax'),
+        ('mode = "0x100000000"', "value out of range"),
+        ('reload_retry = "soon"', 'line 4: reload_retry: "soon": expected a duration such as'),
+        ('check_cmd_timeout = "0s"', "must be above zero"),
+        ('reload_lock = "/"', 'line 4: reload_lock: "/" is no key'),
+        ('each = "/sites/*"', 'line 3: dest: with each, and only then, it is like "/etc/nginx'),
+        ("prune = true", "line 4: prune: it removes files that were made with each"),
+        ('reload_group = "a"\nreload_cmd = "x {{.dest}}"', "line 5: reload_cmd: it runs once"),
+    ],
+)
+def test_refused(text, message):
+    with pytest.raises(TomlError) as caught:
+        read(text)
+    assert message in str(caught.value)
+
+
+def test_errors_name_the_file(tmp_path):
+    file = tmp_path / "a.toml"
+    for text, message in [
+        ("src = 'a'", "empty src template: there is no [template] table"),
+        ("[template]\nsrc = 'a'", "empty dest"),
+        ("[template", "line 1: "),
+        ("[template]\nsrc = 'a'\ndest = '{{.name}}'", "line 3: dest: with each, and only then"),
+        ("[template]\nsrc = 'a'\ndest = '{{.name}}/a'\neach = '*'", "line 3: dest: {{.name}} is"),
+        ("[template]\nsrc = 'a'\ndest = '{{.name}}'\neach = '['", 'line 4: each: "[": syntax'),
+    ]:
+        file.write_text(text)
+        with pytest.raises(ResourceError) as caught:
+            load(str(file), str(tmp_path), "")
+        assert str(caught.value).startswith(f"Cannot process template resource {file} - {message}")
+    with pytest.raises(ResourceError, match="No such file or directory"):
+        load(str(tmp_path / "none"), str(tmp_path), "")
+
+
+def test_a_decimal_mode_is_remarked(tmp_path, caplog):
+    file = tmp_path / "a.toml"
+    for mode in ("0600", "600"):
+        file.write_text(f"[template]\n{LEAST}mode = '{mode}'")
+        load(str(file), str(tmp_path), "")
+    assert caplog.messages == [
+        f'{file}: mode = "600" is a decimal number, and means 0130; did you mean "0600"?'
+    ]
+
+
+def test_ignored_settings_are_named(tmp_path, caplog):
+    """With the name that was probably meant. confd ignores such settings silently."""
+    file = tmp_path / "a.toml"
+    file.write_text(
+        f"[template]\n{LEAST}owner = 'nginx'\nchekc_cmd = 'x'\nx = 1\n[template2]\na = 1"
+    )
+    load(str(file), str(tmp_path), "")
+    ignored = "ignored, as there is no such setting"
+    alone = "ignored; a file has one resource, and all of it stands below [template]"
+    assert caplog.messages == [
+        f"{file}: line 7: template2: {alone}",
+        f"{file}: line 5: chekc_cmd: {ignored}; did you mean check_cmd?",
+        f"{file}: line 4: owner: {ignored}; did you mean uid, which takes a number?",
+        f"{file}: line 6: x: {ignored}",
+    ]
+
+
+def test_resources_are_found_at_any_depth_in_order(tmp_path):
+    top = tmp_path / "conf.d"
+    for name in ("b.toml", "a/z.toml", "a.txt", "ctoml", "a/x/y.toml"):
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).touch()
+    names = ["a/x/y.toml", "a/z.toml", "b.toml", "ctoml"]
+    assert find(str(tmp_path)) == [str(top / name) for name in names]
+    with pytest.raises(FileNotFoundError):
+        find(str(tmp_path / "none"))

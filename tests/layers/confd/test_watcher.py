@@ -1,0 +1,198 @@
+"""Watched files follow their keys, also after errors."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import contextmanager
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from jepsen_like.cluster.members import wait_until
+from kvraft.client.errors import ReadFailed
+from kvraft.layers.confd import errors, watcher
+from kvraft.layers.confd.backends.environment import Environment
+from kvraft.layers.confd.backends.listing import Change, Closed
+from kvraft.layers.confd.commands import Commands
+from kvraft.layers.confd.resource import grouped
+from kvraft.layers.confd.update import RunSettings, Updater
+from kvraft.layers.confd.watcher import Progress, Watcher, after_change, after_run
+from tests.layers.confd.fakes import FakeStore, resource
+
+NOW_S = 100.0
+
+
+@pytest.fixture(autouse=True)
+def _retries_come_soon(monkeypatch):
+    for module in (watcher, errors):
+        monkeypatch.setattr(module, "RETRY_S", 0.02)
+
+
+@contextmanager
+def watched(store, *resources, lock=None, clock=time.monotonic):
+    commands = Commands()
+    watch = Watcher(store, Updater(store, lock, commands, RunSettings()), grouped(resources), clock)
+    watch.start()
+    yield
+    commands.end()
+    watch.end()
+
+
+def becomes(file, text):
+    wait_until(f"{file} holds {text}", lambda: file.exists() and file.read_text() == text)
+
+
+def test_a_file_follows_its_keys(tmp_path):
+    store = FakeStore({})
+    with watched(store, resource(tmp_path)):
+        for value in ("there", "changed", "again"):
+            store.set("/a", value)
+            becomes(tmp_path / "out", value)
+
+
+def test_a_failed_run_is_repeated_without_a_change(tmp_path, caplog):
+    store = FakeStore({"/a": "1"})
+    store.problems = [ReadFailed("away")] * 3
+    good = tmp_path / "good"
+    with (
+        caplog.at_level(logging.INFO, "kvraft.confd"),
+        watched(store, resource(tmp_path, check_cmd=f"test -e {good}")),
+    ):
+        wait_until("the check fails", lambda: "Config check failed" in caplog.text)
+        good.touch()
+        becomes(tmp_path / "out", "1")
+        store.problems = [ReadFailed("away")] * 3
+        store.set("/a", "2")
+        becomes(tmp_path / "out", "2")
+    assert caplog.messages.count("away") == 2  # the same error once, until a run succeeds
+
+
+def test_five_changes_become_one_reload(tmp_path):
+    """With `debounce`. The clock stands still while keys change."""
+    now_s, log = 0.0, tmp_path / "log"
+
+    class Busy(FakeStore):
+        @contextmanager
+        def follow(self, wanted, index):
+            def next_change(timeout_s):
+                nonlocal now_s
+                if self.index <= 5:
+                    self.set("/a", str(self.index))
+                    return Change(self.index)
+                if timeout_s is None:
+                    raise Closed
+                now_s += timeout_s
+                return None
+
+            yield next_change
+
+    wanted = resource(tmp_path, debounce_s=2.0, reload_cmd=f"cat {tmp_path}/out >> {log}")
+    with watched(Busy({"/a": "0"}), wanted, clock=lambda: now_s):
+        becomes(log, "05")
+    assert now_s == 2.0
+
+
+def test_variables_are_written_once_at_the_start(tmp_path):
+    with watched(Environment({"A": "1"}), resource(tmp_path)):
+        becomes(tmp_path / "out", "1")
+
+
+def test_a_slow_command_holds_up_no_other_resource(tmp_path):
+    folders = [tmp_path / "slow", tmp_path / "quick"]
+    for folder in folders:
+        folder.mkdir()
+    slow = resource(folders[0], check_cmd="sleep 100")
+    store = FakeStore({"/a": "1"})
+    with watched(store, slow, resource(folders[1])):
+        becomes(folders[1] / "out", "1")
+        store.set("/a", "2")
+        becomes(folders[1] / "out", "2")
+        assert not (folders[0] / "out").exists()
+
+
+def test_a_lock_is_released_at_the_end(tmp_path, monkeypatch):
+    monkeypatch.setattr(watcher, "FINISH_S", 30.0)
+    store, begun = FakeStore({"/a": "1"}), tmp_path / "begun"
+    reload = f"touch {begun}; sleep 0.1"
+    locked = resource(tmp_path, reload_lock="/locks/a", reload_cmd=reload)
+    with watched(store, locked, lock=store.lock):
+        wait_until("the reload has begun", begun.exists)
+    assert store.held == ["/locks/a", "free"]
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "after"),
+    [
+        (Progress(5), Change(6), Progress(5, NOW_S)),
+        (Progress(5), Change(5), Progress(5)),  # the last run has seen it
+        (Progress(5, 101.0), Change(6), Progress(5, NOW_S)),  # earlier than the retry
+        (Progress(5, 101.0), Change(5), Progress(5, 101.0)),
+        (Progress(5), Change(3, is_resync=True), Progress(0, NOW_S)),  # another store
+    ],
+)
+def test_after_a_change(before, change, after):
+    assert after_change(before, change, NOW_S) == after
+
+
+def test_many_changes_become_one_run():
+    """It begins `debounce` after the first of them; more changes do not delay it."""
+    first = after_change(Progress(5), Change(6), NOW_S, debounce_s=2.0)
+    assert first == Progress(5, 102.0)
+    assert after_change(first, Change(7), NOW_S + 1, debounce_s=2.0) == first
+    assert after_change(Progress(5, 101.0), Change(6), NOW_S, debounce_s=2.0).due_s == 101.0
+
+
+@pytest.mark.parametrize(
+    ("index", "retry_s", "after"),
+    [
+        (9, None, Progress(9)),
+        (9, 2.0, Progress(9, 102.0)),  # rendering or a command failed
+        (None, 2.0, Progress(5, 102.0)),  # the keys could not be read
+    ],
+)
+def test_after_a_run(index, retry_s, after):
+    assert after_run(Progress(5, 99.0), index, retry_s, NOW_S) == after
+
+
+def test_how_long_to_wait():
+    assert Progress(5).wait_s(NOW_S) is None
+    assert Progress(5, NOW_S - 1).wait_s(NOW_S) == 0
+    assert Progress(5, NOW_S + 1).wait_s(NOW_S) == 1
+
+
+@given(st.lists(st.sampled_from(["write", "tell", "run", "fail", "unreachable"]), max_size=30))
+def test_the_last_state_is_rendered_in_the_end(steps):
+    """In any order of changes, news and failures, after a last successful run."""
+    store = rendered = 0
+    told = 0  # the last index that the watch has reported
+    now_s = 0.0
+    progress = Progress(0, 0.0)
+
+    def hear():
+        nonlocal told, progress
+        if store > told:
+            told = store
+            progress = after_change(progress, Change(store), now_s)
+
+    def run(how):
+        nonlocal rendered, progress
+        if progress.wait_s(now_s) == 0:
+            rendered = store if how == "run" else rendered
+            index = None if how == "unreachable" else store
+            progress = after_run(progress, index, None if how == "run" else 2.0, now_s)
+
+    for step in steps:
+        now_s += 1
+        if step == "write":
+            store += 1
+        elif step == "tell":
+            hear()
+        else:
+            run(step)
+    hear()
+    now_s += 2
+    run("run")
+    assert rendered == store
+    assert progress.wait_s(now_s) is None

@@ -1,0 +1,36 @@
+"""A daemon of a network on a fake kernel."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from typing import Final
+
+from kvraft.layers.flannel import settings
+from kvraft.layers.flannel.daemon import Daemon
+from kvraft.layers.flannel.settings import FlannelSettings
+from tests.support.loops import until
+
+SUBNETS: Final = "/coreos.com/network/subnets"
+
+
+def given(folder, *words, number=1):
+    parsed = settings.parse(["-subnet-file", str(folder / f"{number}.env"), *words], {})
+    assert isinstance(parsed, FlannelSettings), parsed
+    return parsed
+
+
+@contextlib.asynccontextmanager
+async def running(store, kernel, given, seed=1):
+    """Run a daemon; the block begins when its network is complete."""
+    daemon = Daemon(given, store, kernel, random.Random(seed))
+    task = asyncio.create_task(daemon.run())
+    try:
+        await until(lambda: daemon.ready.is_set() or task.done())
+        if task.done():
+            task.result()
+        yield task
+    finally:
+        task.cancel()
+        await asyncio.wait((task,))

@@ -1,0 +1,327 @@
+"""A host's life in a network, with a real store and a fake kernel."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from ipaddress import IPv4Address
+
+import pytest
+import pytest_asyncio
+
+from jepsen_like.cluster.members import ETCD, Cluster
+from jepsen_like.sim.layers.kernel import FakeKernel
+from kvraft.client.client import Client
+from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
+from kvraft.client.refresher import boot_time
+from kvraft.embedded.node import Node
+from kvraft.layers.flannel import iptables, limits
+from kvraft.layers.flannel.kernel import KernelError
+from kvraft.layers.flannel.leases import LeaseError, Leases
+from kvraft.layers.flannel.networkconfig import BackendError
+from kvraft.layers.flannel.routes import Tunnel
+from tests.layers.flannel.hosts import SUBNETS, given, running
+from tests.support.loops import until
+
+pytestmark = pytest.mark.asyncio
+
+CONFIG = "/coreos.com/network/config"
+HOST_GW = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'
+SECOND = f"{SUBNETS}/10.5.2.0-24"
+OTHERS = '{"PublicIP":"192.168.77.2","BackendType":"host-gw"}'
+ROUTE = "10.5.2.0/24 via 192.168.77.2 dev eth0"
+
+
+@pytest.fixture(autouse=True)
+def _soon(monkeypatch):
+    """Repeat at once what is usually repeated after seconds."""
+    for name in ("REPAIR_INTERVAL_S", "RETRY_S", "RENEW_RETRY_S"):
+        monkeypatch.setattr(limits, name, 0.01)
+    monkeypatch.setattr(limits, "SETTLE_S", 0.0)
+    monkeypatch.setattr(limits, "HOLD_S", 0.2)
+
+
+@pytest.fixture(autouse=True)
+def _no_iptables(monkeypatch):
+    monkeypatch.setattr(iptables, "_PROGRAM", "no-iptables")
+
+
+@pytest_asyncio.fixture
+async def kernel(store):
+    """The kernel of the first host; the store has the lease of a second one."""
+    await store.set(CONFIG, HOST_GW)
+    await store.set(SECOND, OTHERS)
+    return FakeKernel()
+
+
+async def passes(kernel, count=3):
+    """Wait until the daemon has looked at the kernel so many more times."""
+    looked = kernel.looked
+    await until(lambda: kernel.looked > looked + count)
+
+
+async def own_key(store):
+    nodes = (await store.get(SUBNETS, recursive=True)).node.nodes
+    (key,) = (node.key for node in nodes if node.value and "192.168.77.1" in node.value)
+    return key
+
+
+async def test_routes_follow_the_leases(store, kernel, tmp_path, caplog):
+    caplog.set_level(logging.INFO)
+    async with running(store, kernel, given(tmp_path)):
+        assert kernel.state == [ROUTE]
+        await store.set(f"{SUBNETS}/notes", "hello")
+        await store.set(f"{SUBNETS}/10.5.3.0-24", "no JSON")
+        await store.set(f"{SUBNETS}/10.5.4.0-24", OTHERS.replace("77.2", "77.4"))
+        fourth = "10.5.4.0/24 via 192.168.77.4 dev eth0"
+        await until(lambda: kernel.state == [ROUTE, fourth])
+        await store.delete(SECOND)
+        await until(lambda: kernel.state == [fourth])
+        await passes(kernel)
+    assert kernel.state == [fourth]  # a restart interrupts nothing
+    no_lease = "is no lease and does not count:"
+    strange = [line for line in caplog.messages if no_lease in line]
+    assert strange == [
+        f"{SUBNETS}/notes {no_lease} its name is no subnet, such as 10.5.34.0-24",
+        f"{SUBNETS}/10.5.3.0-24 {no_lease} its value is no JSON object",
+    ]
+
+
+async def test_changes_by_others_are_repaired(store, kernel, tmp_path, caplog):
+    await store.set(CONFIG, HOST_GW.replace("host-gw", "vxlan"))
+    data = '"BackendData":{"VtepMAC":"0a:00:00:00:00:02"}}'
+    value = OTHERS.replace("host-gw", "vxlan").replace("}", f",{data}")
+    await store.set(SECOND, value, ttl=60)
+    async with running(store, kernel, given(tmp_path)):
+        complete = kernel.state
+        assert len(complete) == 3
+        kernel.there.pop()
+        await until(lambda: kernel.state == complete)
+        (tunnel,) = kernel.tunnels.values()
+        await kernel.remove_device(tunnel.name)
+        await until(lambda: kernel.state == complete)
+        assert list(kernel.tunnels.values()) == [tunnel]  # others know its MAC
+        kernel.refused = set(complete)
+        kernel.there.clear()
+        await passes(kernel)
+        kernel.refused = set()
+        await until(lambda: kernel.state == complete)
+    assert len([line for line in caplog.messages if "network is unreachable" in line]) == 3
+
+
+async def test_routes_stay_while_the_store_is_away(tmp_path):
+    folder = tmp_path / "store"
+    store = Node(folder, client_url="http://127.0.0.1:0")
+    await store.start()
+    await store.set(CONFIG, HOST_GW)
+    await store.set(SECOND, OTHERS)
+    kernel = FakeKernel()
+    async with (
+        store.client(timeout_s=0.2) as client,
+        running(client, kernel, given(tmp_path)) as daemon,
+    ):
+        store.pause()
+        await passes(kernel, 10)
+        assert kernel.state == [ROUTE]
+        assert not daemon.done()
+        await store.resume()
+        await store.delete(SECOND)
+        await until(lambda: kernel.state == [])
+    await store.stop()
+
+
+async def test_a_lost_lease_ends_the_daemon_and_is_found_again(store, kernel, tmp_path):
+    async with running(store, kernel, given(tmp_path)) as daemon:
+        key = await own_key(store)
+        await store.delete(key)
+        await until(daemon.done)
+        daemon.result()
+    assert kernel.state == [ROUTE]
+    async with running(store, kernel, given(tmp_path), seed=2):
+        assert await own_key(store) == key
+
+
+async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_path):
+    async with running(store, kernel, given(tmp_path, "-keep-subnet")) as daemon:
+        key = await own_key(store)
+        before = (await store.get(key)).node
+        lost_s = boot_time()
+        deleted = await store.delete(SUBNETS, recursive=True)
+        again = await store.wait(key, after_index=deleted.node.modified_index)
+        assert again.value == before.value
+        await until(lambda: kernel.state == [])
+        # others need time to take theirs back, too
+        assert boot_time() - lost_s >= limits.HOLD_S
+        await store.set(key, OTHERS.replace("77.2", "77.9"))
+        await until(daemon.done)
+        daemon.result()
+
+
+async def test_the_network_stays_up_while_all_hosts_take_their_leases_back(
+    store, kernel, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(limits, "HOLD_S", 3600.0)
+    async with running(store, kernel, given(tmp_path, "-keep-subnet")):
+        key = await own_key(store)
+        await store.delete(SECOND)  # the daemon sees the end of this lease before that of its own
+        await passes(kernel)
+        deleted = await store.delete(key)
+        await store.wait(key, after_index=deleted.node.modified_index)
+        await passes(kernel)
+        assert kernel.state == [ROUTE]
+        # A new lease counts at once, and a lost one no more once its host has another.
+        await store.set(f"{SUBNETS}/10.5.3.0-24", OTHERS)
+        await until(lambda: kernel.state == [ROUTE.replace("10.5.2", "10.5.3")])
+
+
+async def test_a_lease_is_renewed_in_time_and_a_reservation_never(store, tmp_path):
+    await store.set(CONFIG, HOST_GW)
+    words = ("-subnet-lease-renew-margin", "1")
+    kernel = FakeKernel()
+    async with running(store, kernel, given(tmp_path, *words)):
+        key = await own_key(store)
+        mine = (await store.get(key)).node
+        await store.set(key, str(mine.value))
+        changed = await store.set(key, str(mine.value), ttl=60)
+        renewed = await store.wait(key, after_index=changed.node.modified_index)
+        assert (renewed.node.ttl, renewed.value) == (86_400, mine.value)
+        changed = await store.set(key, '{"PublicIP":"192.168.77.1"}')
+        reserved = await store.wait(key, after_index=changed.node.modified_index)
+        assert (reserved.node.ttl, reserved.value) == (None, mine.value)
+        await store.set(SECOND, OTHERS)
+        await until(lambda: kernel.state == [ROUTE])
+        await passes(kernel)
+        assert (await store.get(key)).node == reserved.node
+
+
+async def test_a_renewal_that_fails_is_repeated(store, tmp_path, monkeypatch, caplog):
+    write, failures = Leases.write, [OutcomeUnknown("no answer"), CompareFailed(101, "changed")]
+
+    async def flaky(leases, lease, own):
+        if failures:
+            raise failures.pop(0)
+        return await write(leases, lease, own)
+
+    monkeypatch.setattr(Leases, "write", flaky)
+    await store.set(CONFIG, HOST_GW)
+    async with running(store, FakeKernel(), given(tmp_path)) as daemon:
+        key = await own_key(store)
+        changed = await store.set(key, str((await store.get(key)).value), ttl=60)
+        renewed = await store.wait(key, after_index=changed.node.modified_index)
+        assert (renewed.action, renewed.node.ttl) == ("compareAndSwap", 86_400)
+        await store.set(key, "by mistake")
+        await until(daemon.done)
+    assert "Error renewing lease (trying again in 1 min): no answer" in caplog.text
+    assert "its lease was overwritten: its value is no JSON object" in caplog.text
+
+
+async def test_an_existing_device_is_kept_if_it_fits(store, tmp_path, caplog):
+    kernel = FakeKernel()
+    await store.set(CONFIG, HOST_GW.replace('"host-gw"', '"vxlan", "Port": 4789'))
+    there = Tunnel("flannel.1", 1, 4790, False, "eth0", IPv4Address("192.168.77.1"), "0a:")
+    kernel.tunnels["flannel.1"] = there
+    async with running(store, kernel, given(tmp_path)):
+        made = kernel.tunnels["flannel.1"]
+        assert (made.port, len(made.mac)) == (4789, 17)
+        assert kernel.addresses["flannel.1"][0].network.prefixlen == 32
+    async with running(store, kernel, given(tmp_path), seed=2):
+        assert kernel.tunnels["flannel.1"] == made
+    expected = "incompatable configuration: port: 4789 vs 4790; recreating device"
+    assert caplog.text.count(expected) == 1
+
+
+async def test_a_configuration_is_waited_for(store, tmp_path, caplog):
+    async def start():
+        async with running(store, FakeKernel(), given(tmp_path)):
+            pass
+
+    starting = asyncio.create_task(start())
+    await until(lambda: "Key not found" in caplog.text)
+    await store.set(CONFIG, "not json")
+    await until(lambda: "literal null" in caplog.text)
+    await store.set(CONFIG, HOST_GW)
+    await starting
+
+
+@pytest.mark.parametrize(
+    ("config", "words", "error", "text"),
+    [
+        ('{"Network": "10.5.0.0/16", "Backend": {"Type": "nope"}}', [], BackendError, "type: nope"),
+        (HOST_GW, ["-public-ip", "1.2.3.4"], KernelError, "not supported by host-gw backend"),
+        (
+            HOST_GW.replace("{", '{"SubnetMin": "10.5.2.0", "SubnetMax": "10.5.2.0", ', 1),
+            [],
+            LeaseError,
+            "failed to acquire lease: out of subnets",
+        ),
+    ],
+)
+async def test_a_wrong_setup_ends_the_start(store, tmp_path, config, words, error, text):
+    await store.set(CONFIG, config)
+    await store.set(SECOND, OTHERS)
+    with pytest.raises(error, match=text):
+        async with running(store, FakeKernel(), given(tmp_path, *words)):
+            pass
+    assert len((await store.get(SUBNETS)).node.nodes) == 1
+
+
+def written_in(folder):
+    """The subnet files of all daemons."""
+    return {path.read_text() for path in folder.glob("*.env")}
+
+
+async def test_twenty_hosts_with_little_rights(store, tmp_path, monkeypatch):
+    """The backend alloc only takes leases, and needs no rights."""
+    monkeypatch.undo()
+    config = '{"Network": "10.5.0.0/16", "Backend": {"Type": "alloc"}}'
+    daemons = []
+    for number in range(1, 21):
+        kernel = FakeKernel(number)
+        kernel.may = False
+        words = given(tmp_path, "-net-config", config, number=number)
+        daemons.append(running(store, kernel, words, seed=number))
+    await asyncio.gather(*(daemon.__aenter__() for daemon in daemons))
+    assert (await store.get(CONFIG)).value == config
+    assert len((await store.get(SUBNETS)).node.nodes) == 20
+    for daemon in daemons:
+        await daemon.__aexit__(None, None, None)
+    assert len(written_in(tmp_path)) == 20
+
+
+@pytest.mark.realetcd
+async def test_etcd_works_as_the_store(tmp_path):
+    """Its answers differ in many details, and keys expire by its own clock."""
+    with Cluster(ETCD, 1, tmp_path) as cluster:
+        cluster.start()
+        async with Client(cluster.members[0].client_url) as store:
+            kernel = FakeKernel()
+            await store.set(CONFIG, HOST_GW)
+            await store.set(SECOND, OTHERS, ttl=60)
+            async with running(store, kernel, given(tmp_path, "-keep-subnet")):
+                assert kernel.state == [ROUTE]
+                await store.set(SECOND, OTHERS, ttl=1)
+                await until(lambda: kernel.state == [])
+                key = await own_key(store)
+                deleted = await store.delete(key)
+                again = await store.wait(key, after_index=deleted.node.modified_index)
+                assert (again.action, again.node.ttl) == ("create", 86_400)
+
+
+async def test_a_lasting_refusal_of_the_store_is_logged_once(
+    store, kernel, tmp_path, monkeypatch, caplog
+):
+    caplog.set_level(logging.INFO)
+    watch, refusals = store.watch, iter(range(5))
+
+    def refuse_first(key, **how):
+        if next(refusals, None) is not None:
+            raise ReadFailed("not now")
+        return watch(key, **how)
+
+    monkeypatch.setattr(store, "watch", refuse_first)
+    async with running(store, kernel, given(tmp_path)):
+        await until(lambda: kernel.state == [ROUTE])
+    assert [line for line in caplog.messages if "the leases can" in line] == [
+        "the leases cannot be watched (trying again): not now",
+        "the leases can be watched again",
+    ]

@@ -1,0 +1,119 @@
+"""Rules of iptables, and their order."""
+
+from __future__ import annotations
+
+import asyncio
+from ipaddress import IPv4Network
+
+import pytest
+
+from kvraft.layers.flannel import iptables
+from kvraft.layers.flannel.iptables import RuleError, ensure, remove, rule_sets
+
+FORWARD, HIDING = rule_sets(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), True)
+
+
+class Tables:
+    """A fake of iptables with one chain."""
+
+    def __init__(self):
+        self.rules: list[str] = []
+        self.changes = 0
+        self.busy = False
+
+    async def call(self, program, *words, given=""):
+        if self.busy:
+            raise RuleError(f"{program}: 4")
+        if program == "iptables":
+            return "\n".join(["-P POSTROUTING ACCEPT", *self._listed()])
+        assert words == ("--noflush",)
+        table, *lines, commit = given.splitlines()
+        assert (table, commit) == ("*nat", "COMMIT")
+        for line in lines:
+            command, _, rule = line.split(" ", 2)
+            if command == "-D":
+                self.rules.remove(rule)
+            else:
+                place, _, rule = rule.partition(" ")
+                self.rules.insert(int(place) - 1, rule)
+            self.changes += 1
+        return ""
+
+    def _listed(self):
+        return [f"-A POSTROUTING {rule}" for rule in self.rules]
+
+
+@pytest.fixture
+def tables(monkeypatch):
+    made = Tables()
+    monkeypatch.setattr(iptables, "_call", made.call)
+    return made
+
+
+def test_rules_are_those_of_flanneld():
+    assert FORWARD.rules == ("-s 10.5.0.0/16 -j ACCEPT", "-d 10.5.0.0/16 -j ACCEPT")
+    assert HIDING.rules == (
+        "-s 10.5.0.0/16 -d 10.5.0.0/16 -j RETURN",
+        "-s 10.5.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE",
+        "! -s 10.5.0.0/16 -d 10.5.5.0/24 -j RETURN",
+        "! -s 10.5.0.0/16 -d 10.5.0.0/16 -j MASQUERADE",
+    )
+
+
+@pytest.mark.asyncio
+async def test_a_missing_rule_comes_back_in_its_place(tables):
+    assert await ensure(HIDING)
+    assert tuple(tables.rules) == HIDING.rules
+    changes = tables.changes
+    assert not await ensure(HIDING)
+    assert tables.changes == changes
+    tables.rules = ["-j LOG", HIDING.rules[2], HIDING.rules[0], HIDING.rules[0]]
+    assert await ensure(HIDING)
+    assert tables.rules == ["-j LOG", *HIDING.rules]
+    assert await remove(HIDING) == 4
+    assert tables.rules == ["-j LOG"]
+
+
+@pytest.mark.asyncio
+async def test_rules_stand_in_front_of_those_that_would_hide_containers(tables):
+    harmless = [
+        "-j KUBE-POSTROUTING",
+        "-s 172.17.0.0/16 ! -o docker0 -j MASQUERADE",
+        "! -s 10.0.0.0/8 -j MASQUERADE",
+        "-s 10.5.0.0/16 -d 192.168.0.0/16 -j SNAT --to-source 192.168.77.1",
+    ]
+    for hiding in (
+        "-j MASQUERADE",
+        "-s 10.5.5.0/24 ! -o docker0 -j MASQUERADE",
+        "! -d 10.5.5.0/24 -j SNAT --to-source 192.168.77.1",
+        "-s 10.0.0.0/255.0.255.0 -j MASQUERADE",
+    ):
+        tables.rules = [*harmless, *HIDING.rules]
+        assert not await ensure(HIDING)
+        tables.rules.insert(2, hiding)
+        assert await ensure(HIDING)
+        assert tables.rules == [*harmless[:2], *HIDING.rules, hiding, *harmless[2:]]
+        assert not await ensure(HIDING)
+
+
+@pytest.mark.asyncio
+async def test_nothing_is_changed_while_iptables_is_busy(tables):
+    await ensure(HIDING)
+    tables.busy = True
+    with pytest.raises(RuleError):
+        await ensure(HIDING)
+    assert tuple(tables.rules) == HIDING.rules
+    assert tables.changes == len(HIDING.rules)
+
+
+def test_refusals_are_told(tmp_path, monkeypatch):
+    program = tmp_path / "iptables"
+    program.write_text("#!/bin/sh\necho Resource temporarily unavailable\nexit 4\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    said = "^iptables -t nat -S POSTROUTING: Resource temporarily unavailable$"
+    with pytest.raises(RuleError, match=said):
+        asyncio.run(ensure(HIDING))
+    program.unlink()
+    with pytest.raises(RuleError, match="iptables binary was not found"):
+        asyncio.run(ensure(HIDING))

@@ -1,0 +1,278 @@
+"""Real networks with all backends at once. The hosts are network namespaces."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import socket
+import subprocess
+import sys
+from importlib.util import find_spec
+from itertools import permutations
+from typing import Final, NamedTuple
+
+import pytest
+
+from jepsen_like.cluster import probes
+from jepsen_like.cluster.members import wait_until
+from jepsen_like.cluster.namespaces import Namespaces, socket_in
+from kvraft.embedded.sync import SyncNode
+from kvraft.layers.flannel import subnetfile
+from kvraft.layers.flannel.subnetfile import SubnetFile
+
+MISSING: Final = probes.missing("namespaces", "iptables") or (
+    "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"
+)
+pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING)
+
+HOSTS: Final = range(3)
+CONTAINERS: Final = 10  # the number of a container is that of its host and this
+BACKENDS: Final = ("udp", "vxlan", "host-gw")
+PORT: Final = 7000
+START_S: Final = 90.0  # for three interpreters on a busy machine
+HEADERS_BYTES: Final = 28  # of IPv4 and UDP
+IP_MTU_DISCOVER: Final = 10
+IP_PMTUDISC_DO: Final = 2
+
+
+def ip(namespace, *commands):
+    batch = "\n".join([*commands, ""])
+    subprocess.run(["ip", "-n", namespace, "-batch", "-"], input=batch, text=True, check=True)
+
+
+class Network(NamedTuple):
+    """The hosts, their store, and for each network a socket in the container on each host."""
+
+    hosts: Namespaces
+    store: SyncNode
+    subnet_files: dict[tuple[str, int], SubnetFile]
+    sockets: dict[tuple[str, int], socket.socket]
+
+
+def second_octet(backend):
+    return 61 + BACKENDS.index(backend)
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("flannel")
+    with (
+        Namespaces() as hosts,
+        SyncNode(client_url=f"http://{hosts.client_host}:0") as store,
+        contextlib.ExitStack() as ending,
+    ):
+        for backend in BACKENDS:
+            config = {"Network": f"10.{second_octet(backend)}.0.0/16", "Backend": {"Type": backend}}
+            store.set(f"/{backend}/config", json.dumps(config))
+        for number in HOSTS:
+            daemons = start_host(hosts, number, str(store.client_url), folder)
+            ending.enter_context(daemons)  # waits
+            ending.callback(daemons.kill)
+        subnet_files = {}
+        for backend in BACKENDS:
+            for number in HOSTS:
+                path = str(folder / f"{backend}-{number}")
+                found = wait_until(path, lambda path=path: subnetfile.read(path), START_S)
+                subnet_files[backend, number] = found
+                add_container(hosts, backend, number, found)
+        sockets = {
+            (backend, number): socket_in(
+                hosts.namespace(CONTAINERS + number), str(found.subnet[2]), port=PORT
+            )
+            for (backend, number), found in subnet_files.items()
+        }
+        yield Network(hosts, store, subnet_files, sockets)
+        for each in sockets.values():
+            each.close()
+
+
+def start_host(hosts, number, url, folder):
+    """Start a host with a daemon for each backend, and a container without a network."""
+    for member in (number, CONTAINERS + number):
+        hosts.add(member, 1)
+    ip(hosts.namespace(CONTAINERS + number), "link del eth0")
+    lines = [
+        f"-etcd-endpoints {url} -etcd-prefix /{backend} -iface eth0 "
+        f"-subnet-file {folder}/{backend}-{number}\n"
+        for backend in BACKENDS
+    ]
+    command = [*hosts.prefix(number), sys.executable, "-m", "tests.layers.flannel.daemons"]
+    forward = "echo 1 > /proc/sys/net/ipv4/ip_forward"
+    subprocess.run([*hosts.prefix(number), "sh", "-c", forward], check=True)
+    with (folder / f"log-{number}").open("wb") as log:
+        daemons = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
+    daemons.stdin.write("".join(lines).encode())
+    daemons.stdin.close()
+    return daemons
+
+
+def add_container(hosts, backend, number, found):
+    """Connect the host's container to this network, as a container runtime would."""
+    container, name = hosts.namespace(CONTAINERS + number), f"c{second_octet(backend)}"
+    bridge = f"{found.subnet[1]}/{found.subnet.prefixlen}"
+    ip(
+        hosts.namespace(number),
+        f"link add {name} type veth peer name {name} netns {container}",
+        f"addr add {bridge} dev {name}",
+        f"link set {name} up",
+    )
+    ip(
+        container,
+        f"addr add {found.subnet[2]}/{found.subnet.prefixlen} dev {name}",
+        f"link set {name} mtu {found.mtu} up",
+        f"route add {found.network} via {found.subnet[1]}",
+    )
+
+
+def arrives(sender, receiver, size):
+    """Whether a packet of this size arrives without being fragmented.
+
+    Earlier packets at the receiver do not count.
+    """
+    sender.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DO)
+    receiver.settimeout(0.3)
+    sender.sendto(bytes(size - HEADERS_BYTES), receiver.getsockname())
+    try:
+        data, source = receiver.recvfrom(1 << 16)
+        return (len(data), source) == (size - HEADERS_BYTES, sender.getsockname())
+    except TimeoutError:
+        return False
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_containers_reach_each_other_with_packets_of_full_size(network, backend):
+    for one, other in permutations(HOSTS, 2):
+        sender, receiver = network.sockets[backend, one], network.sockets[backend, other]
+        mtu = network.subnet_files[backend, one].mtu
+        assert mtu == {"udp": 1472, "vxlan": 1450, "host-gw": 1500}[backend]
+        wait_until(f"{one} reaches {other}", lambda s=sender, r=receiver, m=mtu: arrives(s, r, m))
+        with pytest.raises(OSError, match="Message too long"):
+            arrives(sender, receiver, mtu + 1)
+
+
+def test_a_lease_that_expires_takes_its_entries_along(network):
+    mac, host = "0a:00:00:00:00:77", network.hosts.host(99)
+    data = {"PublicIP": host, "BackendType": "vxlan", "BackendData": {"VtepMAC": mac}}
+
+    def entries():
+        shown = ("ip route", "ip neighbour show dev flannel.1", "bridge fdb show dev flannel.1")
+        command = [*network.hosts.prefix(0), "sh", "-c", "; ".join(shown)]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    network.store.set("/vxlan/subnets/10.62.0.0-24", json.dumps(data), ttl=60)
+    expected = (
+        "10.62.0.0/24 via 10.62.0.0 dev flannel.1 onlink",
+        f"10.62.0.0 lladdr {mac} PERMANENT",
+        f"{mac} dst {host} self permanent",
+    )
+    wait_until("the entries are there", lambda: all(line in entries() for line in expected))
+    network.store.set("/vxlan/subnets/10.62.0.0-24", json.dumps(data), ttl=1)
+    wait_until("they are gone", lambda: not any(word in entries() for word in ("10.62.0.0", mac)))
+
+
+SET_UP: Final = """
+import asyncio, subprocess, sys
+from ipaddress import IPv4Address, IPv4Interface
+from kvraft.layers.flannel.kernel import Kernel
+from kvraft.layers.flannel.routes import Tunnel
+
+async def main():
+    async with Kernel() as kernel:
+        here = IPv4Address(sys.argv[1])
+        await kernel.make_tunnel(Tunnel("flannel.1", 1, 0, False, "eth0", here))
+        # An address of the same network takes the device's own along, and with that all routes.
+        for length, others, route in ((32, "10.9.9.9/24", "flannel.1"), (16, "10.5.9.9/16", "")):
+            own = IPv4Interface(f"10.5.1.0/{length}")
+            batch = ["addr flush dev flannel.1", f"addr add {others} dev flannel.1"]
+            batch += [f"addr add {own} dev flannel.1", "link set flannel.1 up"]
+            batch += ["route add 10.7.2.0/24 via 10.7.2.0 dev flannel.1 onlink"]
+            subprocess.run(["ip", "-batch", "-"], input="\\n".join(batch), text=True, check=True)
+            await kernel.set_up("flannel.1", own, 1400)
+            found = {each.name: each.addresses for each in await kernel.interfaces()}
+            assert found["flannel.1"] == (own,), found
+            assert await kernel.device_to(IPv4Address("10.7.2.1")) == route
+
+asyncio.run(main())
+"""
+
+
+def test_a_device_with_addresses_of_others_gets_its_own_and_keeps_its_routes():
+    with Namespaces() as hosts:
+        hosts.add(0, 1)
+        command = [*hosts.prefix(0), sys.executable, "-c", SET_UP, hosts.host(0)]
+        subprocess.run(command, check=True)
+
+
+RULES: Final = """
+import asyncio, subprocess
+from ipaddress import IPv4Network
+from kvraft.layers.flannel.iptables import ensure, remove, rule_sets
+
+async def main():
+    sets = rule_sets(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), True)
+    for rules in sets:
+        assert [await ensure(rules), await ensure(rules)] == [True, False]
+    other = "-t nat -I POSTROUTING -s 10.5.5.0/24 ! -o docker0 -j MASQUERADE"
+    subprocess.run(["iptables", *other.split()], check=True)
+    assert [await ensure(rules), await ensure(rules)] == [True, False]
+    assert [await remove(rules) for rules in sets] == [2, 4]
+
+asyncio.run(main())
+"""
+
+
+def test_rules_are_recognised_as_iptables_lists_them():
+    with Namespaces() as hosts:
+        hosts.add(0, 1)
+        subprocess.run([*hosts.prefix(0), sys.executable, "-c", RULES], check=True)
+
+
+ORDERS: Final = """
+import asyncio, sys
+from kvraft.layers.flannel import main, settings
+for order in ("-status", "-cleanup"):
+    assert asyncio.run(main.run_action(settings.parse([*sys.argv[1:], order], {}))) == 0
+"""
+
+
+def test_one_host_from_its_start_to_the_cleanup(network, tmp_path):
+    """With the real command, which shows the network, and leaves nothing behind."""
+    hosts, number, file = network.hosts, 5, tmp_path / "subnet.env"
+    hosts.add(number, 1)
+    url = str(network.store.client_url)
+    words = ["-etcd-endpoints", url, "-etcd-prefix", "vxlan", "-iface", "eth0"]
+    words += ["-subnet-file", str(file), "-ip-masq"]
+
+    def shown(*words):
+        done = subprocess.run([*hosts.prefix(number), *words], stdout=subprocess.PIPE, check=True)
+        return done.stdout.decode().splitlines()
+
+    def rules():
+        return shown("iptables", "-t", "nat", "-S", "POSTROUTING")
+
+    def routes():
+        return [line for line in shown("ip", "route") if "dev flannel.1 onlink" in line]
+
+    command = [*hosts.prefix(number), sys.executable, "-m", "kvraft.layers.flannel.main", *words]
+    daemon = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+    try:
+        wait_until("all is there", lambda: len(rules()) == 5 and len(routes()) == 3, START_S)
+        subnet = subnetfile.parse(file.read_text()).subnet
+        assert rules()[1:] == [
+            "-A POSTROUTING -s 10.62.0.0/16 -d 10.62.0.0/16 -j RETURN",
+            "-A POSTROUTING -s 10.62.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE",
+            f"-A POSTROUTING ! -s 10.62.0.0/16 -d {subnet} -j RETURN",
+            "-A POSTROUTING ! -s 10.62.0.0/16 -d 10.62.0.0/16 -j MASQUERADE",
+        ]
+        daemon.terminate()
+        _, log = daemon.communicate()
+        assert (daemon.returncode, "Exiting cleanly..." in log) == (0, True)
+    finally:
+        daemon.kill()
+        daemon.wait()
+    said = shown(sys.executable, "-c", ORDERS, *words)
+    assert [line.endswith("  ok") for line in said[1:5]].count(True) == 3
+    assert "removed flannel.1" in said
+    assert len(rules()) == 1
+    assert not file.exists()
+    assert "flannel" not in "".join(shown("ip", "link"))

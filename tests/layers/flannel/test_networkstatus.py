@@ -1,0 +1,138 @@
+"""The results of `-status`, `-check` and `-cleanup`."""
+
+from __future__ import annotations
+
+import json
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+
+import pytest
+
+from jepsen_like.sim.layers.kernel import FakeKernel
+from kvraft.errors import CallerError
+from kvraft.layers.flannel import diagnostics, networkconfig, networkstatus, subnetfile
+from kvraft.layers.flannel.interface import Interface
+from kvraft.layers.flannel.leases import Attributes, Lease, Listing
+from kvraft.layers.flannel.networkstatus import Facts
+from kvraft.layers.flannel.routes import Attachment, Route, wanted
+from kvraft.layers.flannel.subnetfile import SubnetFile
+from tests.layers.flannel.hosts import SUBNETS, given
+
+CONFIG = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'
+NETWORK, OWN = IPv4Network("10.5.0.0/16"), IPv4Network("10.5.1.0/24")
+HERE = Attachment(
+    "eth0", IPv4Interface("192.168.77.1/24"), IPv4Address("192.168.77.1"), NETWORK, OWN
+)
+
+
+def lease(third, last, kind="host-gw", ttl=86_000):
+    attributes = Attributes(IPv4Address(f"192.168.77.{last}"), kind)
+    return Lease(IPv4Network(f"10.5.{third}.0/24"), attributes, ttl)
+
+
+def interface(name, address, mtu=1500):
+    return Interface(name, mtu, (IPv4Interface(address),))
+
+
+def facts(*leases):
+    """A network in which all is well."""
+    network = networkconfig.parse(CONFIG)
+    return Facts(
+        config=network,
+        listing=Listing(leases, tuple(lease.subnet for lease in leases), {}),
+        here=HERE,
+        mtu=1500,
+        interfaces=[interface("eth0", "192.168.77.1/24"), interface("docker0", "10.5.1.1/24")],
+        entries=wanted(network.backend, HERE, leases).entries,
+        forwards_packets=True,
+        forward_rules="-P FORWARD ACCEPT",
+        devices={lease.attributes.public_ip: "eth0" for lease in leases[1:]},
+    )
+
+
+VIA_UDP = [Route(NETWORK, None, "")]
+WELL = facts(lease(1, 1), lease(2, 2), lease(3, 3, ttl=None))
+
+
+def test_each_host_has_a_line():
+    lost = WELL._replace(
+        entries=[entry for entry in WELL.entries if "10.5.3.0" not in str(entry)],
+        listing=WELL.listing._replace(leases=(*WELL.listing.leases, lease(4, 4, "vxlan"))),
+    )
+    assert networkstatus.table(networkstatus.rows(lost)) == (
+        "SUBNET       HOST          BACKEND  EXPIRES   PATH\n"
+        "10.5.1.0/24  192.168.77.1  host-gw  1433 min  this host\n"
+        "10.5.2.0/24  192.168.77.2  host-gw  1433 min  ok\n"
+        "10.5.3.0/24  192.168.77.3  host-gw  never     "
+        "missing: 10.5.3.0/24 via 192.168.77.3 dev eth0\n"
+        "10.5.4.0/24  192.168.77.4  vxlan    1433 min  its backend is vxlan, not host-gw\n"
+    )
+
+
+MOVED = networkconfig.parse('{"Network": "10.6.0.0/16"}')
+HALF_OPEN = "-P FORWARD DROP\n-A FORWARD -s 10.5.0.0/16 -j ACCEPT"
+NO_ROUTE = {IPv4Address("192.168.77.2"): "", HERE.public_ip: "lo"}
+OTHERS = dict.fromkeys(WELL.devices, "eth1")
+BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
+
+
+@pytest.mark.parametrize(
+    ("changes", "text", "remedy"),
+    [
+        ({"forwards_packets": False}, "forwards no packets", "sysctl -w net.ipv4.ip_forward"),
+        ({"forward_rules": HALF_OPEN}, "drops forwarded", "FORWARD -d 10.5.0.0/16 -j ACCEPT"),
+        ({"config": MOVED, "entries": VIA_UDP}, "is 10.6.0.0/16 now, and this host", "restart"),
+        ({"devices": OTHERS}, "eth0, but eth1 leads to 192.168.77.2, 192.168.77.3", "-iface eth1"),
+        ({"devices": NO_ROUTE}, "there is no route to 192.168.77.2", "ip route add"),
+        (
+            {"interfaces": [interface("eth1", "10.5.0.0/14")]},
+            *("10.5.0.0/16 overlaps 10.4.0.0/14 of eth1", "choose another Network"),
+        ),
+        (
+            {"interfaces": [interface("docker0", "172.17.0.1/16")]},
+            *("docker0 has 172.17.0.0/16, not", "dockerd --bip=10.5.1.1/24 --mtu=1500"),
+        ),
+        ({"mtu": 1450}, "docker0 has an MTU of 1500", "ip link set docker0 mtu 1450"),
+        (BARE, "the kernel does not have 10.5.2.0/24 via", "systemctl restart"),
+        (facts(lease(2, 2)), "this host has no lease", "systemctl restart"),
+        (facts(lease(1, 1), lease(2, 2), lease(3, 2)), "2 leases have the public IP", "-iface"),
+        (facts(lease(1, 1), lease(2, 2, "")), "its backend is udp", "see to 192.168.77.2"),
+    ],
+)
+def test_each_fault_has_a_remedy(changes, text, remedy):
+    found = changes if isinstance(changes, Facts) else WELL._replace(**changes)
+    (fault,) = networkstatus.faults(found)
+    assert text in fault.text
+    assert remedy in fault.remedy
+
+
+def test_a_healthy_network_has_no_faults():
+    assert not list(networkstatus.faults(WELL))
+
+
+@pytest.mark.asyncio
+async def test_orders_on_a_host(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "")  # no iptables
+    options = given(tmp_path, "-status", "-json")
+    kernel = FakeKernel()
+    said = []
+    with pytest.raises(CallerError, match="has not joined a network on this host"):
+        await diagnostics.show(options, store, kernel, said.append)
+    subnetfile.write(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
+    await store.set("/coreos.com/network/config", CONFIG)
+    await store.set(f"{SUBNETS}/10.5.2.0-24", WELL.listing.leases[1].attributes.to_json())
+    assert await diagnostics.show(options, store, kernel, said.append) == 0
+    assert await diagnostics.check(options, store, kernel, said.append) == 1
+    assert json.loads(said[0]) == [
+        {
+            "subnet": "10.5.2.0/24",
+            "host": "192.168.77.2",
+            "backend": "host-gw",
+            "expires_s": None,
+            "path": "missing: 10.5.2.0/24 via 192.168.77.2 dev eth0",
+        }
+    ]
+    assert "has no lease" in said[1]
+    kernel.there = set(WELL.entries)
+    assert await diagnostics.clean_up(options, kernel, said.append) == 0
+    assert not kernel.there
+    assert said[-1] == f"removed {options.subnet_file}\n"

@@ -1,0 +1,185 @@
+"""The kernel's entries for leases, and the changes from one state to another."""
+
+from __future__ import annotations
+
+import asyncio
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from jepsen_like.sim.layers.kernel import FakeKernel, kernel_key
+from kvraft.layers.flannel.leases import Attributes, Lease
+from kvraft.layers.flannel.networkconfig import Backend
+from kvraft.layers.flannel.routes import (
+    Attachment,
+    Difference,
+    Forwarding,
+    Neighbour,
+    Route,
+    Tunnel,
+    difference,
+    wanted,
+)
+
+HERE = Attachment(
+    "eth0",
+    IPv4Interface("192.168.77.1/24"),
+    IPv4Address("192.168.77.1"),
+    IPv4Network("10.5.0.0/16"),
+    IPv4Network("10.5.1.0/24"),
+    "flannel.1",
+)
+MAC = "fe:8e:d3:05:b4:86"
+VXLAN = Backend("vxlan")
+
+
+def lease(third, host, kind="vxlan", mac=MAC):
+    return Lease(IPv4Network(f"10.5.{third}.0/24"), Attributes(IPv4Address(host), kind, mac))
+
+
+OWN = lease(1, "192.168.77.1")
+NEAR = lease(13, "192.168.77.3")
+FAR = lease(14, "172.31.0.9")
+VIA_TUNNEL = [
+    "10.5.13.0 dev flannel.1 lladdr fe:8e:d3:05:b4:86 PERMANENT",
+    "10.5.13.0/24 via 10.5.13.0 dev flannel.1 onlink",
+    "fe:8e:d3:05:b4:86 dev flannel.1 dst 192.168.77.3 self permanent",
+]
+
+
+@pytest.mark.parametrize(
+    ("backend", "leases", "expected"),
+    [
+        (VXLAN, [OWN, NEAR], VIA_TUNNEL),
+        (VXLAN, [OWN], []),
+        (VXLAN, [OWN, lease(9, "192.168.77.1")], []),  # an old one of this host
+        (
+            Backend("vxlan", direct_routing=True),
+            [NEAR, FAR],
+            [
+                "10.5.13.0/24 via 192.168.77.3 dev eth0",
+                "10.5.14.0 dev flannel.1 lladdr fe:8e:d3:05:b4:86 PERMANENT",
+                "10.5.14.0/24 via 10.5.14.0 dev flannel.1 onlink",
+                "fe:8e:d3:05:b4:86 dev flannel.1 dst 172.31.0.9 self permanent",
+            ],
+        ),
+        (
+            Backend("host-gw"),
+            [OWN, lease(13, "192.168.77.3", "host-gw", "")],
+            ["10.5.13.0/24 via 192.168.77.3 dev eth0"],
+        ),
+        (Backend("udp"), [OWN, lease(13, "192.168.77.3", "", "")], ["10.5.0.0/16 dev flannel.1"]),
+        (Backend("alloc"), [OWN, NEAR], []),
+    ],
+)
+def test_every_other_subnet_becomes_reachable(backend, leases, expected):
+    found = wanted(backend, HERE, leases)
+    assert sorted(map(str, found.entries)) == expected
+    assert not found.skipped
+
+
+def test_leases_that_cannot_be_reached_are_named():
+    leases = [
+        NEAR,
+        lease(14, "192.168.77.4", "host-gw"),
+        lease(15, "192.168.77.5", ""),
+        lease(16, "192.168.77.6", mac=""),
+        lease(17, "192.168.77.7"),
+        Lease(IPv4Network("0.0.0.0/1"), NEAR.attributes),
+        Lease(IPv4Network("10.5.0.0/17"), NEAR.attributes),
+    ]
+    found = wanted(VXLAN, HERE, leases)
+    assert sorted(map(str, found.entries)) == VIA_TUNNEL
+    assert list(found.skipped.values()) == [
+        "its backend is host-gw, not vxlan",
+        "its backend is udp, not vxlan",
+        "error decoding subnet lease JSON: VtepMAC is missing or no MAC",
+        f"another host has the same VtepMAC {MAC}",
+        "it is outside of 10.5.0.0/16",
+        "it overlaps this host's subnet 10.5.1.0/24",
+    ]
+
+
+def test_udp_has_a_table_of_its_own():
+    assert wanted(Backend("udp"), HERE, [OWN, NEAR, FAR]).peers == {
+        NEAR.subnet: IPv4Address("192.168.77.3"),
+        FAR.subnet: IPv4Address("172.31.0.9"),
+    }
+
+
+def test_a_route_comes_last_and_goes_first():
+    want = wanted(VXLAN, HERE, [NEAR]).entries
+    route, neighbour, forwarding = (
+        next(entry for entry in want if isinstance(entry, kind))
+        for kind in (Route, Neighbour, Forwarding)
+    )
+    assert difference(want, ()) == Difference((), (neighbour, forwarding, route))
+    assert difference((), want) == Difference((route, forwarding, neighbour), ())
+    assert difference(want, want) == Difference((), ())
+
+
+def test_what_is_replaced_is_not_removed_before():
+    """Only the forwarding entry of the old MAC is removed, since nothing replaces it."""
+    other = "0a:00:00:00:00:01"
+    have = wanted(VXLAN, HERE, [NEAR]).entries
+    want = wanted(VXLAN, HERE, [lease(13, "192.168.77.3", mac=other)]).entries
+    gateway, host = IPv4Address("10.5.13.0"), IPv4Address("192.168.77.3")
+    assert difference(want, have) == Difference(
+        (Forwarding(MAC, host, "flannel.1"),),
+        (Neighbour(gateway, other, "flannel.1"), Forwarding(other, host, "flannel.1")),
+    )
+
+
+def test_a_second_route_to_the_same_subnet_is_removed():
+    subnet = IPv4Network("10.5.13.0/24")
+    right = Route(subnet, IPv4Address("192.168.77.3"), "eth0")
+    wrong = Route(subnet, IPv4Address("192.168.77.4"), "eth0")
+    assert difference([right], [wrong]) == Difference((), (right,))
+    assert difference([right], [right, wrong]) == Difference((wrong,), ())
+
+
+def entries():
+    """Few of each kind, so that they often have the same slot."""
+    addresses = st.integers(0, 2).map(lambda number: IPv4Address(f"10.5.{number}.0"))
+    macs = st.sampled_from([MAC, "0a:00:00:00:00:01"])
+    subnets = addresses.map(lambda address: IPv4Network((address, 24)))
+    return st.lists(
+        st.one_of(
+            st.builds(Route, subnets, addresses, st.just("eth0"), st.booleans()),
+            st.builds(Neighbour, addresses, macs, st.just("flannel.1")),
+            st.builds(Forwarding, macs, addresses, st.just("flannel.1")),
+        ),
+        max_size=8,
+    )
+
+
+@settings(max_examples=40)
+@given(entries(), entries())
+def test_two_passes_lead_to_what_is_wanted(want, have):
+    """From any state: the first pass replaces entries, the second one removes the rest."""
+    unique = {kernel_key(entry): entry for entry in want}
+
+    async def main():
+        kernel = FakeKernel()
+        kernel.there = set(have)
+        for _ in range(2):
+            todo = difference(unique.values(), kernel.there)
+            for entry in todo.remove:
+                await kernel.remove(entry)
+            for entry in todo.put:
+                await kernel.put(entry)
+        assert kernel.there == set(unique.values())
+
+    asyncio.run(main())
+
+
+def test_a_device_that_differs_is_of_no_use():
+    local = IPv4Address("192.168.77.1")
+    there = Tunnel("flannel.7", 7, 4790, False, "eth0", local, MAC)
+    assert not Tunnel("flannel.7", 7, 0, False, "eth0", local).conflict(there)
+    assert not Tunnel("flannel.7", 7, 4790, False, "eth0", local, MAC).conflict(there)
+    assert Tunnel("flannel.7", 7, 4789, True, "eth0", local).conflict(there) == (
+        "port: 4789 vs 4790, gbp: True vs False"
+    )

@@ -1,0 +1,84 @@
+"""Flags and variables of flanneld, and the errors for wrong ones."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from kvraft.errors import KvraftError
+from kvraft.layers.flannel import settings
+from kvraft.layers.flannel.main import client
+from kvraft.layers.flannel.settings import USAGE, Exit, parse
+
+
+def test_defaults_are_those_of_flanneld():
+    given = parse([], {})
+    assert given.access.endpoints == ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
+    assert (given.etcd_prefix, given.subnet_file) == (
+        "/coreos.com/network",
+        "/run/flannel/subnet.env",
+    )
+    assert (given.subnet_lease_renew_margin, given.healthz_ip, given.healthz_port) == (
+        60,
+        "0.0.0.0",
+        0,
+    )
+    assert not any((given.ip_masq, given.keep_subnet, given.status, given.net_config))
+
+
+def test_flags_may_be_repeated_and_beat_variables():
+    words = ["--iface=eth1", "-iface", "10.0.0.1", "-ip-masq=false", "--etcd-prefix", "blue/"]
+    variables = {"FLANNELD_IP_MASQ": "true", "FLANNELD_IFACE_REGEX": "eth", "FLANNELD_V": ""}
+    given = parse(words, variables)
+    assert (given.iface, given.iface_regex) == (("eth1", "10.0.0.1"), ("eth",))
+    assert (given.ip_masq, given.etcd_prefix) == (False, "/blue")
+
+
+def test_what_is_logged_tells_no_password():
+    given = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
+    assert given.access.password == "secret"
+    texts = [line.text for line in given.lines]
+    assert texts == ["recognized and used environment variable FLANNELD_IFACE=eth1"]
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "code", "text"),
+    [
+        (["-help"], {}, 0, "Usage: "),
+        (["-version"], {}, 0, "kvraft-flanneld "),
+        (["-nope"], {}, 2, "flag provided but not defined: -nope"),
+        (["-ip-masq", "true"], {}, 2, "unexpected argument: true"),
+        (["-status", "-check"], {}, 2, "give only one of -status and -check"),
+        (["-kube-subnet-mgr"], {}, 2, "no longer supported"),
+        (["-subnet-lease-renew-margin", "1440"], {}, 1, "out of acceptable range"),
+        ([], {"FLANNELD_SUBNET_LEASE_RENEW_MARGIN": "x"}, 1, "FLANNELD_SUBNET_LEASE_RENEW_MARGIN"),
+        (["-healthz-port", "65536"], {}, 1, "-healthz-port: 65536 is no port"),
+        (["-etcd-endpoints", "http://a:1,b:2"], {}, 1, "'b:2' does not begin with http://"),
+        (["-net-config", "{}"], {}, 1, "Network is missing"),
+    ],
+)
+def test_what_ends_at_once(words, variables, code, text):
+    ended = parse(words, variables)
+    assert isinstance(ended, Exit)
+    assert ended.code == code
+    assert text in ended.text
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        (["-etcd-certfile", "/x"], r"must both be present\[key: , cert: /x\]"),
+        (["-etcd-cafile", "/nowhere/x"], "'/nowhere/x'"),
+    ],
+)
+def test_files_for_https_are_looked_at(words, text):
+    given = parse(words, {})
+    with pytest.raises(KvraftError, match=f"^Failed to create SubnetManager: .*{text}"):
+        client(given)
+
+
+def test_the_help_names_every_flag():
+    hidden = {"vmodule", "log_backtrace_at", "kube-subnet-mgr", "kube-api-url", "kubeconfig-file"}
+    named = set(re.findall(r"(?<![\w-])-([a-z][a-z-]*)", USAGE)) - {"flanneld"}
+    assert named == {flag.name for flag in settings.known_flags()} - hidden | {"help"}

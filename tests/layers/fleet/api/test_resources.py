@@ -1,0 +1,377 @@
+"""The original's API: answers and changes for each request."""
+
+import hashlib
+import json
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvraft.layers.fleet.api.resources import (
+    ApiRequest,
+    Destroy,
+    Reply,
+    SetMetadata,
+    Submit,
+    Want,
+    answer,
+)
+from kvraft.layers.fleet.model import Fleet, Machine, Wanted
+from kvraft.layers.fleet.unitfile import parse
+from tests.layers.fleet.fleets import NOTHING, a_fleet, a_state, a_unit
+
+ONE = "0682a8f2b6f04ae5a1bbdc6ce4a49a65"
+TWO = "72bda15890c14ee89b15214c1b87d71f"
+SLEEPER = parse("[Unit]\nDescription=via api\n[Service]\nExecStart=/bin/sleep 3000\n")
+EVERYWHERE = parse("[Service]\nExecStart=/bin/true\n[X-Fleet]\nGlobal=true\n")
+FLEET = a_fleet(
+    Machine(TWO, "192.168.0.11", {"role": "worker"}, {"GRPC": False}, "1.0.0"),
+    Machine(ONE, "192.168.0.10"),
+    a_unit("web.service", SLEEPER, target=TWO, started_by=TWO),
+    a_unit("all.service", EVERYWHERE),
+    a_unit("idle.service", SLEEPER, wanted=Wanted.INACTIVE),
+    a_unit("tt@.service", SLEEPER, wanted=Wanted.INACTIVE),
+    a_state("web.service", TWO, SLEEPER),
+    a_state("all.service", TWO, EVERYWHERE),
+    a_state("all.service", ONE, EVERYWHERE),
+)
+SLEEPER_OPTIONS = (
+    '[{"name":"Description","section":"Unit","value":"via api"},'
+    '{"name":"ExecStart","section":"Service","value":"/bin/sleep 3000"}]'
+)
+
+
+def ask(line, body="", fleet=FLEET, limit=100, content_types=("application/json",)):
+    """Ask as `GET /state?unitName=a`, below `/fleet/v1` unless the path has a root."""
+    method, _, target = line.partition(" ")
+    path, _, query = target.partition("?")
+    if not path.startswith(("/fleet", "/v1-alpha", "//")):
+        path = "/fleet/v1" + path
+    pairs = [pair.partition("=") for pair in query.split("&") if pair]
+    values = {name: [value for key, _, value in pairs if key == name] for name, _, _ in pairs}
+    request = ApiRequest(method, path.replace("//", "/", 1), values, content_types, body.encode())
+    return answer(fleet, request, limit)
+
+
+def refused(status, message):
+    text = json.dumps({"error": {"code": status, "message": message}}, separators=(",", ":"))
+    return Reply(status, text)
+
+
+@pytest.mark.parametrize("root", ["/fleet/v1", "/v1-alpha"])
+def test_machines(root):
+    assert ask(f"GET {root}/machines") == Reply(
+        200,
+        f'{{"machines":[{{"id":"{ONE}","primaryIP":"192.168.0.10"}},'
+        f'{{"id":"{TWO}","metadata":{{"role":"worker"}},"primaryIP":"192.168.0.11"}}]}}',
+    )
+
+
+def test_a_unit():
+    assert ask("GET /units/web.service") == Reply(
+        200,
+        f'{{"currentState":"launched","desiredState":"launched","machineID":"{TWO}",'
+        f'"name":"web.service","options":{SLEEPER_OPTIONS}}}',
+    )
+
+
+def test_a_global_unit_has_neither_machine_nor_state():
+    found = json.loads(ask("GET /units/all.service").body)
+    assert list(found) == ["desiredState", "name", "options"]
+
+
+def test_units_are_listed_by_name():
+    units = json.loads(ask("GET /units").body)["units"]
+    names = [unit["name"] for unit in units]
+    assert names == ["all.service", "idle.service", "tt@.service", "web.service"]
+
+
+def test_a_state():
+    assert ask("GET /state/web.service") == Reply(
+        200,
+        f'{{"hash":"{SLEEPER.hash}","machineID":"{TWO}","name":"web.service",'
+        '"systemdActiveState":"active","systemdLoadState":"loaded","systemdSubState":"running"}',
+    )
+
+
+@pytest.mark.parametrize(
+    ("query", "found"),
+    [
+        ("", ["all 0682", "all 72bd", "web 72bd"]),
+        (f"?machineID={TWO}", ["all 72bd", "web 72bd"]),
+        ("?unitName=all.service", ["all 0682", "all 72bd"]),
+        (f"?unitName=all.service&machineID={ONE}", ["all 0682"]),
+        ("?unitName=&machineID=", ["all 0682", "all 72bd", "web 72bd"]),
+    ],
+)
+def test_states_by_unit_and_machine(query, found):
+    states = json.loads(ask(f"GET /state{query}").body)["states"]
+    assert [f"{state['name'][:3]} {state['machineID'][:4]}" for state in states] == found
+
+
+@pytest.mark.parametrize("path", ["/units", "/state", "/machines", "/state?machineID=nosuch"])
+def test_an_empty_list_is_an_empty_object(path):
+    assert ask(f"GET {path}", fleet=Fleet()) == Reply(200, "{}")
+
+
+def test_a_full_page_leads_to_the_next():
+    page = json.loads(ask("GET /units", limit=3).body)
+    assert len(page["units"]) == 3
+    page = json.loads(ask(f"GET /units?nextPageToken={page['nextPageToken']}", limit=3).body)
+    assert [unit["name"] for unit in page["units"]] == ["web.service"]
+    assert "nextPageToken" not in page
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "message"),
+    [
+        ("GET /units/nosuch.service", 404, "unit does not exist"),
+        ("DELETE /units/nosuch.service", 404, "unit does not exist"),
+        ("GET /state/nosuch.service", 404, "unit state does not exist"),
+        ("POST /units", 405, "only GET supported against this resource"),
+        ("POST /units/a.service", 405, "only GET, PUT and DELETE supported against this resource"),
+        ("POST /state", 405, "only GET supported against this resource"),
+        ("DELETE /machines", 405, "only GET and PATCH supported against this resource"),
+        ("PUT /discovery", 400, "only HTTP GET supported against this resource"),
+        ("GET /discovery.json", 404, ""),
+        ("GET /fleet/v1", 405, ""),
+        ("GET /fleet/v1/", 404, ""),
+        ("GET //", 405, ""),
+        ("GET //else", 404, ""),
+        ("GET /fleet/v12/units", 404, ""),
+        ("GET /units/", 404, ""),
+        ("GET /units/a.service/b", 404, ""),
+        ("GET /units?nextPageToken=!", 400, "illegal base64 data at input byte 0"),
+    ],
+)
+def test_refusals(line, status, message):
+    assert ask(line) == refused(status, message)
+
+
+# --- PUT ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "status", "change"),
+    [
+        (
+            "new.service",
+            f'{{"desiredState":"launched","options":{SLEEPER_OPTIONS}}}',
+            201,
+            Submit("new.service", SLEEPER, Wanted.LAUNCHED),
+        ),
+        (
+            "new.service",
+            f'{{"name":"new.service","options":{SLEEPER_OPTIONS}}}',
+            201,
+            Submit("new.service", SLEEPER, Wanted.INACTIVE),
+        ),
+        (
+            "web.service",
+            '{"options":[{"section":"Service","name":"ExecStart","value":"/bin/true"}]}',
+            201,
+            Submit("web.service", NOTHING, Wanted.INACTIVE),
+        ),
+        (
+            "web.service",
+            f'{{"desiredState":"loaded","options":{SLEEPER_OPTIONS}}}',
+            204,
+            Want("web.service", Wanted.LOADED),
+        ),
+        ("web.service", '{"desiredState":"loaded"}', 204, Want("web.service", Wanted.LOADED)),
+        ("web.service", '{"DesiredState":"loaded"}', 204, Want("web.service", Wanted.LOADED)),
+        ("tt@.service", '{"desiredState":"inactive"}', 204, Want("tt@.service", Wanted.INACTIVE)),
+        (
+            "t2@.service",
+            f'{{"desiredState":"launched","options":{SLEEPER_OPTIONS}}}',
+            201,
+            Submit("t2@.service", SLEEPER, Wanted.LAUNCHED),
+        ),
+    ],
+)
+def test_units_are_submitted_replaced_and_started(name, body, status, change):
+    assert ask(f"PUT /units/{name}", body) == Reply(status, "", (change,))
+
+
+def options(*lines):
+    names = ("section", "name", "value")
+    return json.dumps(
+        {"options": [dict(zip(names, line.split("|"), strict=True)) for line in lines]}
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "status", "message"),
+    [
+        (
+            "api1.service",
+            '{"name":"x.service"}',
+            400,
+            'name in URL "api1.service" differs from unit name in request body "x.service"',
+        ),
+        ("nodot", options("Service|ExecStart|/bin/true"), 400, 'unit name must contain "."'),
+        ("a b.service", "{}", 400, "invalid character ' ' in unit name"),
+        (
+            "api2.service",
+            '{"desiredState":"launched"}',
+            409,
+            "unit does not exist and options field empty",
+        ),
+        (
+            "api2.service",
+            options("X-Fleet|MachineID|a", "X-Fleet|Global|true"),
+            400,
+            "MachineID cannot be used with Global",
+        ),
+        (
+            "api2.service",
+            options("Service|ExecStart|a\nb=c"),
+            400,
+            'option cannot be written to a unit file: "ExecStart=a\\nb=c"',
+        ),
+        ("web.service", "{}", 409, "must provide DesiredState to update existing unit"),
+        ("web.service", '{"desiredState":"bogus"}', 400, 'invalid value "bogus" for JobState'),
+        (
+            "tt@.service",
+            '{"desiredState":"launched"}',
+            400,
+            'cannot activate template "tt@.service"',
+        ),
+    ],
+)
+def test_units_that_are_refused(name, body, status, message):
+    assert ask(f"PUT /units/{name}", body) == refused(status, message)
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ("{bad", "invalid character 'b' looking for beginning of object key string"),
+        ("", "EOF"),
+        ('{"name":', "unexpected end of JSON input"),
+        ("[" * 10_000 + "]" * 10_000, "it is nested too deeply, or has too long a number"),
+        ("[]", "json: cannot unmarshal array into Go value of type Unit"),
+        (
+            '{"name":1}',
+            "json: cannot unmarshal number into Go struct field Unit.name of type string",
+        ),
+        (
+            '{"options":{}}',
+            "json: cannot unmarshal object into Go struct field Unit.options of type []options",
+        ),
+    ],
+)
+def test_bodies_that_cannot_be_read(body, reason):
+    found = ask("PUT /units/api2.service", body)
+    assert found == refused(400, f"unable to decode body: {reason}")
+
+
+def test_a_lone_surrogate_is_replaced():
+    body = options("Service|ExecStart|/bin/echo \ud800")
+    (change,) = ask("PUT /units/new.service", body).changes
+    assert change.file.values("Service", "ExecStart") == ["/bin/echo \ufffd"]
+
+
+@pytest.mark.parametrize(
+    ("content_types", "message"),
+    [
+        ([], "expected 1 Content-Type, got 0"),
+        (["application/json"] * 2, "expected 1 Content-Type, got 2"),
+        (["application/x-www-form-urlencoded"], "only acceptable Content-Type is application/json"),
+    ],
+)
+def test_only_json_is_read(content_types, message):
+    found = ask("PUT /units/api2.service", "{}", content_types=content_types)
+    assert found == refused(415, message)
+
+
+def test_a_character_set_is_welcome():
+    found = ask(
+        "PUT /units/web.service",
+        '{"desiredState":"loaded"}',
+        content_types=["application/JSON; charset=utf-8"],
+    )
+    assert found.status == 204
+
+
+# --- the others ---------------------------------------------------------------------------------
+
+
+def test_a_unit_is_destroyed():
+    assert ask("DELETE /units/web.service") == Reply(204, "", (Destroy("web.service"),))
+
+
+def test_a_unit_with_an_unknown_wanted_state_can_be_seen_and_mended():
+    fleet = a_fleet(a_unit("odd.service", wanted=None))
+    assert "desiredState" not in json.loads(ask("GET /units/odd.service", fleet=fleet).body)
+    found = ask("PUT /units/odd.service", '{"desiredState":"loaded"}', fleet=fleet)
+    assert found.changes == (Want("odd.service", Wanted.LOADED),)
+
+
+def test_metadata_is_changed():
+    body = (
+        f'[{{"op":"add","path":"/{TWO}/metadata/region","value":{{"value":"us-east-1"}}}},'
+        '{"op":"replace","path":"/away/metadata/a.b-c_D","value":{"value":"x"}},'
+        f'{{"op":"remove","path":"/{TWO}/metadata/role"}}]'
+    )
+    assert ask("PATCH /machines", body, content_types=["text/plain"]) == Reply(
+        204,
+        "",
+        (
+            SetMetadata(TWO, "region", "us-east-1"),
+            SetMetadata("away", "a.b-c_D", "x"),
+            SetMetadata(TWO, "role", None),
+        ),
+    )
+
+
+@pytest.mark.parametrize(
+    ("operation", "message"),
+    [
+        ('{"op":"move"}', "invalid op: expect add, remove, or replace"),
+        ('{"op":"remove","path":"/a/metadata/b/c"}', "machine metadata path invalid"),
+        ('{"op":"remove","path":"/a/metadata/b c"}', "machine metadata path invalid"),
+        ('{"op":"remove","path":"/../metadata/b"}', "machine metadata path invalid"),
+        ('{"op":"remove","path":"/a/metadata/.."}', "machine metadata path invalid"),
+        ('{"op":"add","path":"/a/metadata/b"}', "invalid value: add and replace require a value"),
+        (
+            '{"op":"add","path":"/a/metadata/b","value":"x"}',
+            "json: cannot unmarshal string into Go value of type machineMetadataOp.value",
+        ),
+    ],
+)
+def test_one_bad_operation_spoils_all(operation, message):
+    body = f'[{{"op":"remove","path":"/a/metadata/b"}},{operation}]'
+    assert ask("PATCH /machines", body) == refused(400, message)
+
+
+def test_the_discovery_document_is_that_of_fleetd_1_0_0_to_the_byte():
+    document = ask("GET /discovery").body
+    digest = hashlib.md5(document.encode(), usedforsecurity=False).hexdigest()
+    assert digest == "a1cf38cd57f39ef78909990abaf0bd13"
+
+
+# --- any document -----------------------------------------------------------------------------
+
+WORDS = st.sampled_from(
+    ["name", "options", "section", "value", "desiredState", "op", "path", "launched", "remove"]
+)
+SCALARS = st.none() | st.booleans() | st.integers() | WORDS
+DOCUMENTS = st.recursive(
+    SCALARS,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(WORDS, inner, max_size=4),
+    max_leaves=5,
+)
+
+
+@settings(max_examples=50)
+@given(
+    DOCUMENTS,
+    st.sampled_from(["PUT /units/web.service", "PUT /units/x.service", "PATCH /machines"]),
+)
+def test_any_document_is_answered_and_refused_ones_change_nothing(document, line):
+    reply = ask(line, json.dumps(document))
+    assert reply.status in (201, 204, 400, 409)
+    if reply.status >= 400:
+        assert reply.changes == ()
+        assert json.loads(reply.body)["error"]["code"] == reply.status

@@ -1,0 +1,142 @@
+"""The findings of lint."""
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvraft.layers.fleet.ctl.commands.lint import Finding, findings, from_systemd
+from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
+
+SERVICE = "[Service]\nExecStart=/bin/true\n"
+FLEET = SERVICE + "[X-Fleet]\n"
+COMMENT = "the comment is read as part of the value; put it on a line of its own"
+
+
+def nothing(_name):
+    return None
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("web.service", SERVICE, []),
+        ("web.service", "\ufeff[Service]\r\nExecStart=/bin/true  \r\n[X-Fleet]\r\nGlobal=true", []),
+        ("web", SERVICE, [(0, 'unit name must contain "."')]),
+        ("web.service", "", [(0, "it has no options: a section in brackets comes first")]),
+        (
+            "web.service",
+            "[Service]\nExecStart /bin/true\n",
+            [(2, "unexpected newline encountered while parsing option name")],
+        ),
+        (
+            "web.service",
+            FLEET + "Global=true\nMachineOf=a.service\n",
+            [(3, "Global cannot be used with Peers")],
+        ),
+        ("a.service", FLEET + "Global=true  # all\n", [(4, f"Global=true  # all: {COMMENT}")]),
+        ("a.service", FLEET + "MachineID=ab12 ; db\n", [(4, f"MachineID=ab12 ; db: {COMMENT}")]),
+        ("a.service", FLEET + "Conflicts=b* # c\n", [(4, f"Conflicts=b* # c: {COMMENT}")]),
+        ("a.service", FLEET + "MachineMetadata=rack=a#1\nGlobal=No\n", []),
+        (
+            "a.service",
+            FLEET + "Global=ture\n",
+            [(4, "Global=ture: this counts as false; write true or false")],
+        ),
+        ("a.service", FLEET + "Foo=1\n", [(4, "Foo: fleet knows no such option in [X-Fleet]")]),
+        (
+            "a.service",
+            SERVICE + "[X-fleet]\nGlobal=true\n",
+            [(3, "[X-fleet] has to be written [X-Fleet]")],
+        ),
+        (
+            "a.service",
+            FLEET + "MachineMetadata=role\nMachineMetadata=a=b\n",
+            [(4, "MachineMetadata=role: it has no effect; write KEY=VALUE")],
+        ),
+        (
+            "a@.service",
+            FLEET + "MachineOf=web@%i\n",
+            [(4, "MachineOf=web@%i: no unit is called so; write web@%i.service")],
+        ),
+        (
+            "a@.service",
+            FLEET + "Conflicts=a@*.service %p@* %n\nConflicts=nginx\nConflicts=a[.service\n",
+            [
+                (4, "Conflicts=a[.service: this pattern fits nothing"),
+                (4, "Conflicts=nginx: it has to fit a whole name; write nginx.service or nginx*"),
+            ],
+        ),
+    ],
+)
+def test_findings(name, text, expected):
+    assert findings(name, text, nothing) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "timer", "service", "expected"),
+    [
+        ("a.timer", "", None, "it starts a.service, which is not beside it"),
+        ("a.timer", "Unit=b.service", None, "it starts b.service, which is not beside it"),
+        (
+            "a.timer",
+            "",
+            SERVICE,
+            "a.service may be on another machine: write MachineOf=a.service into [X-Fleet]",
+        ),
+        ("a.timer", "[X-Fleet]\nMachineOf=a.service", SERVICE, None),
+        ("a.timer", "", FLEET + "MachineOf=a.timer", None),
+        ("a.timer", "[X-Fleet]\nGlobal=yes", FLEET + "Global=yes", None),
+        ("a.timer", "[X-Fleet]\nMachineID=m", FLEET + "MachineID=m", None),
+        ("a.timer", "", "[Service", None),
+    ],
+)
+def test_a_timer_and_its_service(name, timer, service, expected):
+    text = f"[Timer]\nOnCalendar=daily\n{timer}\n"
+    found = findings(name, text, lambda _name: service)
+    assert [finding.text for finding in found] == ([expected] if expected else [])
+
+
+def test_the_service_of_an_instance_may_be_a_template():
+    timer = "[Timer]\nOnCalendar=daily\n[X-Fleet]\nMachineOf=a@1.service\n"
+    assert not findings("a@1.timer", timer, {"a@.service": SERVICE}.get)
+
+
+def test_findings_of_systemd_about_this_machine_do_not_count():
+    said = [
+        "/tmp/web.service:6: Unknown key 'ExecStrat' in section [Service], ignoring.",
+        "web.service: Command /usr/bin/docker is not executable: No such file or directory",
+    ]
+    finding = Finding(6, "Unknown key 'ExecStrat' in section [Service], ignoring.")
+    assert from_systemd("/tmp/web.service", said) == [finding]
+
+
+PIECES = ("[X-Fleet]", "[x-fleet]", "[Timer]", "Unit=a", "Conflicts=", "MachineOf=", "Global=1")
+
+
+@settings(max_examples=40)
+@given(
+    st.lists(
+        st.sampled_from((*PIECES, "\n")) | st.text('[]=%*\\" \n', max_size=4), max_size=12
+    ).map("".join)
+)
+def test_each_finding_has_a_line(text):
+    for finding in findings("a@1.timer", text, lambda _name: text):
+        assert 0 <= finding.line <= text.count("\n") + 1
+        assert finding.text
+
+
+def test_files_as_people_save_them(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "/nonexistent")  # what systemd says is tested as text
+    good, bad = tmp_path / "good.service", tmp_path / "bad.service"
+    good.write_bytes(b"\xef\xbb\xbf[Service]\r\nExecStart=/bin/true  \r\n")
+    bad.write_text("[Service]\nExecStart=/bin/true\n[X-Fleet]\nGlobl=true\n")
+    (tmp_path / "latin.service").write_bytes(b"[Unit]\nDescription=caf\xe9\n")
+    names = ("good.service", "bad.service", "latin.service", "none.service")
+    ran = fleetctl(FakeFleet(), "lint", *(f"{tmp_path}/{name}" for name in names))
+    assert ran.code == 1
+    assert ran.out.replace(f"{tmp_path}/", "").splitlines() == [
+        "bad.service:4: Globl: fleet knows no such option in [X-Fleet]",
+        "latin.service: not UTF-8: save it as UTF-8 (byte 22)",
+        "none.service: there is no such file",
+    ]
+    assert fleetctl(FakeFleet(), "lint", str(good)) == (0, "", "")

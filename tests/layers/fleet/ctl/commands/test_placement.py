@@ -1,0 +1,134 @@
+"""why, drain and rebalance on a fleet in memory."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvraft.layers.fleet.model import WEIGHTED, Machine, Wanted
+from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
+
+A, B, C = "aaaaaaaa11", "bbbbbbbb22", "cccccccc33"
+
+
+@pytest.fixture
+def fleet():
+    web = {"role": "web"}
+    return FakeFleet(Machine(A, "10.0.0.1", web), Machine(B, "10.0.0.2"), Machine(C, "", web))
+
+
+def test_why_a_unit_waits(fleet):
+    needs = "MachineMetadata=role=web\nConflicts=web@*\n"
+    for number in (1, 2, 3):
+        fleet.run(f"web@{number}.service", needs)
+    ran = fleetctl(fleet, "why", "web@3")
+    assert ran.out.splitlines() == [
+        "aaaaaaaa conflicts with web@1.service",
+        "bbbbbbbb needs role=web",
+        "cccccccc conflicts with web@2.service",
+    ]
+    assert ran.code == 1
+
+
+def test_why_a_unit_is_where_it_is(fleet):
+    fleet.ends["web.service"] = ("loaded", "failed", "failed")
+    fleet.run("web.service", "MachineMetadata=role=web\n")
+    ran = fleetctl(fleet, "why", "web")
+    assert ran.out.splitlines() == [
+        "aaaaaaaa has it: failed failed",
+        "bbbbbbbb needs role=web",
+        "cccccccc could take it",
+    ]
+    assert ran.code == 0
+
+
+def test_why_no_machine_runs_a_unit(fleet):
+    fleet.run("web.service")
+    fleet.want("web.service", Wanted.INACTIVE)
+    said = "nobody has asked for it: fleetctl start web.service\n"
+    assert fleetctl(fleet, "why", "web").out == said
+
+
+@pytest.mark.parametrize(
+    ("words", "said", "code"),
+    [
+        (["why", "nosuch"], "Unit nosuch.service does not exist.\n", 1),
+        (["why"], "Give one unit\n", 2),
+        (["drain"], "Give one machine: fleetctl list-machines shows them\n", 2),
+        (["drain", "x"], "x: machine does not exist\n", 1),
+    ],
+)
+def test_bad_arguments(fleet, words, said, code):
+    assert fleetctl(fleet, *words) == (code, "", said)
+
+
+def test_a_machine_is_emptied(fleet):
+    for name in ("a.service", "b.service", "c.service", "d.service"):
+        fleet.run(name)
+    ran = fleetctl(fleet, "drain", "aaaa")
+    assert ran.out.splitlines() == [
+        "a.service is on bbbbbbbb.../10.0.0.2",
+        "d.service is on cccccccc...",
+        "aaaaaaaa is empty; drain --undo lets it take units again",
+    ]
+    assert ran.code == 0
+    assert fleetctl(fleet, "drain", "--undo", "aaaa").out == "aaaaaaaa takes units again\n"
+    fleet.run("e.service")
+    assert fleet.units["e.service"].target == A
+
+
+def test_another_engine_leads(fleet):
+    fleet.leader = B
+    fleet.machines[C] = replace(fleet.machines[C], capabilities={WEIGHTED: False})
+    ran = fleetctl(fleet, "drain", "aaaa")
+    assert ran.err == "bbbbbbbb leads: only kvraft-fleetd moves units away\n"
+    fleet.run("a.service", "Avoid=b*\n")
+    assert fleetctl(fleet, "why", "a").err == "bbbbbbbb leads: only kvraft-fleetd heeds Avoid\n"
+    fleet.leader = C
+    assert fleetctl(fleet, "why", "a").err == ""
+
+
+def test_a_machine_with_twice_the_weight_takes_twice_the_units(fleet):
+    heavy = replace(fleet.machines.pop(C), metadata={"weight": "2"})
+    del fleet.machines[B]
+    for number in range(6):
+        fleet.run(f"web@{number}.service")
+    fleet.machines[C] = heavy
+    fleet.leader = A
+    assert len(fleetctl(fleet, "rebalance", "--dry-run").out.splitlines()) == 3
+    fleet.machines[A] = replace(fleet.machines[A], capabilities={WEIGHTED: True})
+    assert len(fleetctl(fleet, "rebalance", "--dry-run").out.splitlines()) == 4
+
+
+def test_a_unit_that_cannot_leave(fleet):
+    fleet.run("a.service", f"MachineID={A}\n")
+    ran = fleetctl(fleet, "drain", "aaaa", "--timeout=1s")
+    assert ran.err.splitlines() == [
+        "aaaaaaaa is not empty, and gets nothing new until drain --undo:",
+        f"  a.service: bbbbbbbb needs the machine {A}; cccccccc needs the machine {A}",
+    ]
+    assert ran.code == 1
+
+
+def test_units_move_to_a_machine_that_is_new(fleet):
+    new = fleet.machines.pop(B)
+    for number in range(6):
+        fleet.run(f"web@{number}.service")
+    fleet.machines[B] = new
+    planned = fleetctl(fleet, "rebalance", "--dry-run").out.splitlines()
+    assert len(planned) == 2
+    assert all(line.endswith(" to bbbbbbbb") for line in planned)
+    assert not [unit for unit in fleet.units.values() if unit.target == B]
+    assert fleetctl(fleet, "rebalance").out.splitlines() == planned
+    assert len([unit for unit in fleet.units.values() if unit.target == B]) == 2
+    assert fleetctl(fleet, "rebalance").out == "nothing to move\n"
+
+
+def test_a_unit_that_has_ended_is_not_started_again(fleet):
+    new = fleet.machines.pop(B), fleet.machines.pop(C)
+    for name in ("a.service", "b.service"):
+        fleet.ends[name] = ("loaded", "inactive", "dead")
+        fleet.run(name)
+    fleet.machines |= {machine.id: machine for machine in new}
+    (line,) = fleetctl(fleet, "rebalance").out.splitlines()
+    assert line.endswith(" stays: it does not run, and would be started again")
+    assert {unit.target for unit in fleet.units.values()} == {A}

@@ -1,0 +1,124 @@
+"""Commands that change the wanted state of units: what the recorded runs do not show."""
+
+from pathlib import Path
+
+import pytest
+
+from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.model import Machine, Wanted
+from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
+
+SLEEP = "[Service]\nExecStart=/bin/sleep 9\n"
+
+
+@pytest.fixture
+def fleet():
+    return FakeFleet(Machine("a" * 32, "10.0.0.1"))
+
+
+@pytest.fixture(autouse=True)
+def _units(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("web.service").write_text(SLEEP)
+    Path("web@.service").write_text(f"{SLEEP}[X-Fleet]\nConflicts=web@*\n")
+    Path("bad.service").write_text("[Service]\nExecStart\n")
+
+
+def test_nothing_is_submitted_if_one_argument_is_refused(fleet):
+    for last in ("bad", "nosuch", "web@", "no name"):
+        assert fleetctl(fleet, "start", "web", last).code == 1
+        assert not fleet.units
+
+
+def test_a_unit_of_the_fleet_is_replaced_only_on_demand(fleet):
+    fleetctl(fleet, "start", "web")
+    before = fleet.units["web.service"].file
+    Path("web.service").write_text(f"{SLEEP}Nice=1\n")
+    kept = fleetctl(fleet, "start", "web")
+    assert "Add --replace to override" in kept.err
+    refused = fleetctl(fleet, "submit", "--replace", "web")
+    assert refused.err == (
+        "Warning: can not replace Unit(web.service) in state 'launched', "
+        "use the appropriate command\n"
+    )
+    assert fleet.units["web.service"].file == before
+    assert fleetctl(fleet, "start", "--replace", "web").code == 0
+    assert fleet.units["web.service"].file.values("Service", "Nice") == ["1"]
+    assert fleet.units["web.service"].wanted is Wanted.LAUNCHED
+    Path("web.service").unlink()
+    assert "on filesystem" in fleetctl(fleet, "start", "--replace", "web").err
+
+
+def test_one_that_its_machine_refuses(fleet):
+    fleet.ends["web.service"] = ("bad-setting", "inactive", "dead")
+    ran = fleetctl(fleet, "start", "web")
+    assert "web.service launched on aaaaaaaa" in ran.out
+    assert ran.err == "web.service cannot run there: bad-setting; see `status web.service`\n"
+
+
+def test_one_that_no_machine_can_have(fleet):
+    why = "no machine can have it:\n  aaaaaaaa...: conflicts with web@1.service\n"
+    ran = fleetctl(fleet, "start", "--block-attempts=2", "web@1", "web@2", terminal=True)
+    assert ran.code == 1
+    assert f"web@2.service: {why}" in ran.err
+    assert "timed out waiting for unit web@2.service to report state launched" in ran.err
+    piped = fleetctl(fleet, "start", "--block-attempts=5", "web@3")
+    assert piped.err.startswith(f"web@3.service: {why}Error waiting"), "said once, in a log, too"
+
+    # it can be stopped: it does not run, and is not going to
+    assert fleetctl(fleet, "stop", "web@2") == (
+        0,
+        "Unit web@2.service inactive\n",
+        "Successfully stopped units [web@2.service].\n",
+    )
+
+
+def test_a_global_one_that_no_machine_can_have(fleet):
+    Path("all.service").write_text(f"{SLEEP}[X-Fleet]\nGlobal=true\nMachineMetadata=role=db\n")
+    ran = fleetctl(fleet, "start", "all")
+    assert (ran.code, ran.err) == (
+        0,
+        "all.service: no machine can have it:\n  aaaaaaaa...: needs role=db\n",
+    )
+
+
+def test_a_unit_that_does_not_exist(fleet):
+    fleet.run("web.service")
+    for command in ("stop", "unload", "restart"):
+        ran = fleetctl(fleet, command, "web", "wbe")
+        assert ran == (1, "", "Unit wbe.service does not exist.\n")
+    assert fleet.units["web.service"].wanted is Wanted.LAUNCHED
+
+
+def test_a_global_unit_is_not_restarted(fleet):
+    fleet.run("all.service", "Global=true\n")
+    ran = fleetctl(fleet, "restart", "all")
+    assert ran == (1, "", "Unable to restart global unit all.service.\n")
+
+
+def test_an_interrupted_restart_leaves_no_unit_stopped(fleet, monkeypatch):
+    fleet.run("web.service")
+
+    def interrupted(_seconds):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(fleet, "sleep", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        fleetctl(fleet, "restart", "web")
+    assert fleet.units["web.service"].wanted is Wanted.LAUNCHED
+
+
+def test_a_fleetd_that_is_started_again_meanwhile(fleet, monkeypatch):
+    asked = fleet.fleet
+
+    def answer(*parts, names=None):
+        if 0 < fleet.now_s < 4:
+            raise DriverError("connection refused")
+        return asked(*parts, names=names)
+
+    monkeypatch.setattr(fleet, "fleet", answer)
+    assert fleetctl(fleet, "start", "web").code == 0
+    assert fleet.now_s >= 4
+
+    fleet.down = "connection refused"
+    assert fleetctl(fleet, "stop", "web").err == "Error stopping units: connection refused\n"

@@ -1,0 +1,186 @@
+"""A fleet in memory, whose time passes only in `sleep`, and fleetctl run on it."""
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace
+
+from kvraft.layers.fleet import names, requirements
+from kvraft.layers.fleet.constraints import local_units
+from kvraft.layers.fleet.ctl import main
+from kvraft.layers.fleet.ctl.context import Clock
+from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.scheduler import Schedule, plan
+from kvraft.layers.fleet.unitfile import parse
+from tests.cli.conftest import Ran, Stream
+
+MACHINES = (
+    Machine("0682a8f2b6f04ae5a1bbdc6ce4a49a65", "192.168.0.10"),
+    Machine("72bda15890c14ee89b15214c1b87d71f", "192.168.0.11"),
+    Machine("90c1e40ca1e749abbc23fa8b2391ce27", "192.168.0.12"),
+)
+STEP_S = 0.25  # in which engine and agents do their work
+REPORT_S = 1.0  # after which a change of a unit is known
+
+
+class FakeFleet:
+    """Behaves as `kvraft.layers.fleet.ctl.driver` says; engine and agents work in `sleep`.
+
+    `ends` has the states of units that are not active and running after their start. `down` is the
+    error of every request; `statuses` has the status texts of the machine that is asked.
+    """
+
+    def __init__(self, *machines):
+        self.machines = {machine.id: machine for machine in machines or MACHINES}
+        self.units = {}
+        self.states = {}
+        self.ends = {}
+        self.down = ""
+        self.leader = ""
+        self.tails = {}
+        self.statuses = {}
+        self.now_s = 0.0
+        self._due_s = {}
+
+    def all(self):
+        return Fleet(self.units.copy(), self.machines.copy(), self.states.copy(), self.leader)
+
+    def run(self, name, text=""):
+        """Have a unit, with lines for [X-Fleet], on a machine and running."""
+        file = parse(f"[Service]\nExecStart=/bin/true\n[X-Fleet]\n{text}")
+        self.create(name, file, Wanted.LAUNCHED)
+        self.sleep(2 * REPORT_S)
+
+    # --- as a driver --------------------------------------------------------------------
+
+    def fleet(self, *parts, names=None):
+        self._check()
+        found = self.all()
+        if names is not None:
+            found = replace(
+                found, units={name: unit for name, unit in self.units.items() if name in names}
+            )
+        empty = {
+            part: {} for part in ("units", "machines", "states") if parts and part not in parts
+        }
+        return replace(found, **empty)
+
+    def create(self, name, file, wanted):
+        self._check()
+        if not file.options:
+            raise DriverError("googleapi: Error 409: unit does not exist and options field empty")
+        before = self.units.get(name)
+        needs = requirements.read(file, name)
+        self.units[name] = (
+            replace(before, file=file, needs=needs, wanted=wanted)
+            if before
+            else Unit(name, file, needs, wanted)
+        )
+
+    def want(self, name, wanted):
+        self._check()
+        if names.split(name).is_template and wanted is not Wanted.INACTIVE:
+            raise DriverError(f'googleapi: Error 400: cannot activate template "{name}"')
+        self.units[name] = replace(self.units[name], wanted=wanted)
+
+    def destroy(self, name):
+        self._check()
+        del self.units[name]
+
+    def set_metadata(self, machine, name, value):
+        before = self.machines[machine]
+        changed = {**before.metadata, name: value or ""}
+        metadata = {key: each for key, each in changed.items() if each}
+        self.machines[machine] = replace(before, metadata=metadata)
+
+    def tail(self, name):
+        return self.tails.get(name)
+
+    def status_here(self, name):
+        return self.statuses.get(name)
+
+    def journal_here(self, name, query, write):
+        write(f"{name} {' '.join(query.values())}\n".encode())
+
+    def close(self):
+        pass
+
+    def _check(self):
+        if self.down:
+            raise DriverError(self.down)
+
+    # --- engine and agents --------------------------------------------------------------
+
+    def sleep(self, seconds):
+        end_s = self.now_s + seconds
+        while self.now_s < end_s:
+            self.now_s = min(self.now_s + STEP_S, end_s)
+            self._place()
+            self._run()
+
+    def _place(self):
+        for task in plan(self.all()):
+            target = task.machine if isinstance(task, Schedule) else ""
+            self.units[task.unit] = replace(self.units[task.unit], target=target, started_by="")
+
+    def _run(self):
+        there = {}
+        for machine in self.machines:
+            for unit in local_units(self.all(), machine):
+                launched = unit.wanted is Wanted.LAUNCHED
+                end = self.ends.get(unit.name, ("loaded", "active", "running"))
+                state = end if launched else ("loaded", "inactive", "dead")
+                there[unit.name, machine] = UnitState(unit.name, machine, *state, unit.file.hash)
+                if not unit.needs.everywhere:
+                    self.units[unit.name] = replace(unit, started_by=machine if launched else "")
+        for key in {**there, **self.states}:
+            self._report(key, there.get(key))
+
+    def _report(self, key, state):
+        """Publish a new unit at once, and a change only when it is noticed."""
+        if state == self.states.get(key):
+            self._due_s.pop(key, None)
+        elif state is not None and key not in self.states:
+            self.states[key] = UnitState(*key, state.load, "inactive", "dead", state.hash)
+        elif self.now_s >= self._due_s.setdefault(key, self.now_s + REPORT_S):
+            del self._due_s[key]
+            self.states.pop(key)
+            if state is not None:
+                self.states[key] = state
+
+
+def run(*words, environ=None, terminal=False, **more):
+    """Run one command in this process, on the fleet that it names."""
+    streams = Stream(), Stream(terminal=terminal), Stream(terminal=terminal)
+    code = main.run(words, *streams, environ=environ or {}, **more)
+    return Ran(code, streams[1].text(), streams[2].text())
+
+
+def fleetctl(fleet, *words, environ=None, terminal=False):
+    """Run one command on a fleet in memory."""
+    return run(
+        *words,
+        environ=environ,
+        terminal=terminal,
+        connect=lambda _options, _warn: fleet,
+        clock=Clock(lambda: fleet.now_s, fleet.sleep),
+    )
+
+
+@contextmanager
+def answering(path, reply):
+    """A server at a path that answers one request; the future has the request."""
+    with (
+        socket.create_server(path, family=socket.AF_UNIX) as listening,
+        ThreadPoolExecutor() as pool,
+    ):
+
+        def serve():
+            connection, _ = listening.accept()
+            with connection:
+                asked = connection.recv(1000)
+                connection.sendall(reply)
+            return asked
+
+        yield pool.submit(serve)

@@ -1,0 +1,108 @@
+"""Command lines of ssh, and which machine a word means."""
+
+import shlex
+
+import pytest
+
+from kvraft.layers.fleet.ctl import ssh
+from kvraft.layers.fleet.ctl.ssh import Access, Unreachable
+from kvraft.layers.fleet.model import Machine
+from kvraft.layers.fleet.unitfile import parse
+from tests.layers.fleet.fleets import a_fleet, a_unit
+
+ACCESS = Access(known_hosts="/home/me/.fleetctl/known_hosts")
+STRICT = [
+    *("-o", "ConnectTimeout=10", "-o", "StrictHostKeyChecking=ask"),
+    *("-o", 'UserKnownHostsFile="/home/me/.fleetctl/known_hosts"'),
+]
+
+
+FLEET = a_fleet(
+    Machine("90c1e40c", "10.0.0.2"),
+    Machine("72bda158", "10.0.0.1"),
+    Machine("72ff"),
+    a_unit("web@1.service", target="90c1e40c"),
+    a_unit("lost.service", target="gone"),
+    a_unit("idle.service"),
+    a_unit("90c1.service", target="72bda158"),
+    a_unit("everywhere.service", parse("[X-Fleet]\nGlobal=true\n")),
+)
+
+
+def test_a_command_on_a_host():
+    assert ssh.command(ACCESS, "10.0.0.2", ["docker", "ps"], port=2222, forward_agent=True) == [
+        *("ssh", "-l", "core", "-p", "2222", *STRICT, "-A", "--", "10.0.0.2", "docker", "ps")
+    ]
+
+
+def test_a_shell_where_host_keys_do_not_matter():
+    made = ssh.command(Access(username="me", strict=False, timeout_s=0.2), "10.0.0.2")
+    settings = ["ConnectTimeout=1", "StrictHostKeyChecking=no", 'UserKnownHostsFile="/dev/null"']
+    options = [word for each in (*settings, "LogLevel=ERROR") for word in ("-o", each)]
+    assert made == ["ssh", "-l", "me", "-p", "22", *options, "--", "10.0.0.2"]
+
+
+def test_an_address_is_never_an_option():
+    made = ssh.command(ACCESS, "-oProxyCommand=reboot", ["-x"])
+    assert made[-3:] == ["--", "-oProxyCommand=reboot", "-x"]
+
+
+def test_through_a_tunnel_to_another_host():
+    made = ssh.command(ACCESS._replace(tunnel="gate:2200"), "10.0.0.2")
+    through = next(word for word in made if word.startswith("ProxyCommand="))
+    assert shlex.split(through.partition("=")[2]) == [
+        *("ssh", "-l", "core", "-p", "2200", *STRICT, "-W", "[%h]:%p", "--", "gate")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("tunnel", "host", "port"),
+    [
+        ("gate", "gate", "22"),
+        ("gate:22", "gate", "22"),
+        ("10.0.0.1:2200", "10.0.0.1", "2200"),
+        ("[fe80::1]:2200", "fe80::1", "2200"),
+        ("[fe80::1]", "fe80::1", "22"),
+        ("fe80::1", "fe80::1", "22"),
+    ],
+)
+def test_hosts_of_tunnels(tunnel, host, port):
+    made = ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
+    assert made[3:5] == ["-p", port]
+    assert made[-5:] == ["-L", "/tmp/x/sock:/run/fleet.sock", "--", host, "echo; exec cat"]
+
+
+@pytest.mark.parametrize("tunnel", [":22", "gate:ssh", "gate:"])
+def test_a_tunnel_to_nowhere(tunnel):
+    with pytest.raises(Unreachable, match="give HOST or HOST:PORT"):
+        ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
+
+
+@pytest.mark.parametrize(
+    ("look", "word", "found"),
+    [
+        (ssh.machine_by_id, "90", "90c1e40c"),
+        (ssh.machine_by_id, "72", "found more than one machine"),
+        (ssh.machine_by_id, "zz", "machine does not exist"),
+        (ssh.machine_of_unit, "web@1", "90c1e40c"),
+        (ssh.machine_of_unit, "nosuch", "unit does not exist"),
+        (ssh.machine_of_unit, "idle", "unit idle.service is on no machine"),
+        (ssh.machine_of_unit, "lost", "unit lost.service is on no machine"),
+        (ssh.machine_of_unit, "everywhere", "global units unsupported"),
+        (ssh.machine_or_unit, "web@1", "90c1e40c"),
+        (ssh.machine_or_unit, "72b", "72bda158"),
+        (
+            ssh.machine_or_unit,
+            "90c1",
+            "90c1 is both a machine and a unit: give --machine or --unit",
+        ),
+        (ssh.machine_or_unit, "72", "could not find matching unit or machine"),
+        (ssh.machine_or_unit, "everywhere", "could not find matching unit or machine"),
+    ],
+)
+def test_machines_that_words_mean(look, word, found):
+    try:
+        answer = look(FLEET, word).id
+    except Unreachable as error:
+        answer = str(error)
+    assert answer == found

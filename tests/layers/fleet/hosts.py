@@ -1,0 +1,117 @@
+"""Real fleetds on one host, each a machine of its own, with units that are processes.
+
+    with Machines(tmp_path, {"m1": "127.0.0.1", "m2": "127.0.0.1"}) as machines:
+        machines[0].kill()                      # its units run on
+        machines.until("one is left", lambda fleet: len(fleet["machines"]) == 1)
+
+Leaving ends all: daemons, units, and the store.
+"""
+
+import ssl
+from functools import partial
+
+from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.members import KVRAFT, Cluster, call, free_ports, release_ports, wait_until
+from jepsen_like.workloads.fleetmachine import FLEETD, end_units
+from kvraft.layers.fleet.ctl.apidriver import ApiDriver
+from kvraft.layers.fleet.records import Keys
+from kvraft.lib.cli.endpoints import parse_url
+from kvraft.lib.cli.http import Transport
+
+AGENT_TTL_S = 60  # no machine of a busy host is taken for lost; see `Machines.expire_key`
+WAIT_S = 60.0  # three interpreters that start together on one may need half of it
+ANSWER_S = 20.0
+
+
+class Machine(Daemon):
+    """One fleetd; it may be started again and finds its units."""
+
+    def __init__(self, directory, name, port, **settings):
+        self.url = f"http://127.0.0.1:{port}"
+        self.units = directory / name
+        settings = {
+            "machine_id": name,
+            "unit_backend": "process",
+            "units_directory": str(self.units),
+            "api_listen": self.url,
+            "agent_ttl": f"{AGENT_TTL_S}s",
+            "engine_reconcile_interval": "0.5",
+            **settings,
+        }
+        environment = {f"FLEET_{setting.upper()}": text for setting, text in settings.items()}
+        end = partial(end_units, self.units)
+        log_file = directory / f"{name}.log"
+        super().__init__("fleet", name, FLEETD, log_file, environment, switch_off=end)
+
+    def log(self):
+        return self.log_file.read_text(errors="replace") if self.log_file.exists() else ""
+
+
+class Machines:
+    """A store and machines, by name and address, all joined when the block begins."""
+
+    def __init__(self, directory, addresses, **settings):
+        (directory / "store").mkdir()
+        self._cluster = Cluster(KVRAFT, 1, directory / "store")
+        self._ports = free_ports(len(addresses))
+        settings["etcd_servers"] = self.store.client_url
+        self.all = [
+            Machine(directory, name, port, public_ip=address, **settings)
+            for (name, address), port in zip(addresses.items(), self._ports, strict=True)
+        ]
+
+    @property
+    def store(self):
+        return self._cluster.members[0]
+
+    def __getitem__(self, index):
+        return self.all[index]
+
+    def __enter__(self):
+        try:
+            self.store.start()
+            self.store.wait_ready(WAIT_S)
+            for machine in self.all:
+                machine.start()
+            count = len(self.all)
+            self.until("all machines are there", lambda fleet: len(fleet["machines"]) == count)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *error):
+        for machine in self.all:
+            machine.power_off()
+        self._cluster.kill()
+        release_ports(self._ports)
+        self._cluster.__exit__(None, None, None)
+
+    def fleet(self):
+        """All there is, as the first machine that answers has it."""
+        for machine in self.all:
+            if machine.running:
+                answer = call(machine.url, "GET", "/kvraft/v1/fleet")
+                if answer.status == 200:
+                    return answer.body
+        raise ConnectionError("no fleetd answers")
+
+    def driver(self):
+        """A driver as fleetctl has it, for the first machine."""
+        url = self.all[0].url
+        transport = Transport(ssl.create_default_context, ANSWER_S)
+        return ApiDriver(transport, parse_url(url), url, ANSWER_S)
+
+    def expire_key(self, machine):
+        """Let a machine that was killed be missed in a second rather than after its TTL."""
+        key = f"/v2/keys{Keys().machine(machine.name)}"
+        form = {"ttl": "1", "refresh": "true", "prevExist": "true"}
+        assert self.store.call("PUT", key, form).status == 200
+
+    def until(self, what, reached):
+        """Wait for something to be true of the fleet."""
+        try:
+            wait_until(what, lambda: reached(self.fleet()), WAIT_S)
+        except TimeoutError as error:
+            logs = "".join(f"--- {machine.name}\n{machine.log()}" for machine in self.all)
+            raise TimeoutError(f"{error}\n{logs}") from error

@@ -1,0 +1,92 @@
+"""Units of real processes, as an agent sees them."""
+
+import json
+
+import pytest
+
+from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.process.backend import ProcessBackend
+from kvraft.layers.fleet.process.unitdirectory import PLAN
+from tests.layers.fleet.process.units import at_rest, backend_in, logged, service, unit_in
+
+pytestmark = pytest.mark.asyncio
+
+SLEEPER = service("ExecStart=/bin/sleep 1000")
+
+
+async def test_a_unit_is_loaded_started_stopped_and_forgotten(backend, tmp_path):
+    assert await backend.units() == {}
+    await backend.load("a.service", SLEEPER)
+    assert await backend.units() == {"a.service": SLEEPER.hash}
+    assert await backend.states(["a.service", "b.service"]) == {
+        "a.service": RunState("loaded", "inactive", "dead"),
+        "b.service": NOT_FOUND,
+    }
+    await backend.start("a.service")
+    assert await backend.states(["a.service"]) == {
+        "a.service": RunState("loaded", "active", "running")
+    }
+    await backend.stop("a.service")
+    assert await at_rest(unit_in(tmp_path, "a.service")) == "dead"
+    await backend.unload("a.service")
+    assert await backend.units() == {}
+
+
+async def test_a_unit_that_can_never_run_is_loaded_and_says_why(backend):
+    with pytest.raises(BackendError, match="not found"):
+        await backend.start("a.service")
+    await backend.load("a.timer", SLEEPER)
+    await backend.load("a.service", service("Type=forking", "ExecStart=/bin/true"))
+    assert await backend.states(["a.service", "a.timer"]) == {"a.service": BAD, "a.timer": BAD}
+    for name, reason in (("a.timer", "only services"), ("a.service", "Type=forking needs sys")):
+        with pytest.raises(BackendError, match=reason):
+            await backend.start(name)
+        assert reason in (await logged(backend, name))[0]
+        text, code = await backend.status(name)
+        assert reason in text
+        assert code == 3
+
+
+async def test_the_next_agent_finds_what_runs(tmp_path):
+    """And may load it again, which changes nothing."""
+    async with backend_in(tmp_path) as first:
+        await first.load("a.service", SLEEPER)
+        await first.start("a.service")
+        (tmp_path / "units" / ".registry").write_text("a file of the daemon's own")
+        main = unit_in(tmp_path, "a.service").status().main
+        await first.close()
+        async with backend_in(tmp_path) as second:
+            assert await second.units() == {"a.service": SLEEPER.hash}
+            await second.load("a.service", SLEEPER)
+            await second.start("a.service")
+            assert (await second.states(["a.service"]))["a.service"].sub == "running"
+            assert unit_in(tmp_path, "a.service").status().main == main
+
+
+async def test_an_error_of_the_disk_concerns_one_unit(tmp_path):
+    (tmp_path / "units").write_text("no directory")
+    backend = ProcessBackend(str(tmp_path / "units"), "0682a8f2")
+    with pytest.raises(BackendError, match="units"):
+        await backend.load("a.service", SLEEPER)
+
+
+async def test_directives_without_effect_are_told_once(backend):
+    for _ in range(2):
+        await backend.load("a.service", service("ExecStart=/bin/true", "CPUShares=9"))
+    [line] = await logged(backend, "a.service")
+    assert line.startswith("CPUShares= in [Service] has no effect without systemd: ")
+    assert await backend.status("b.service") == ("Unit b.service could not be found.\n", 4)
+    assert [line async for line in backend.journal("b.service", 9)] == ["-- No entries --"]
+
+
+async def test_plans_of_earlier_releases_are_made_anew(tmp_path):
+    """Those did not know what is refused now."""
+    async with backend_in(tmp_path) as before:
+        await before.load("a.service", service("ExecStart=/bin/true", "DynamicUser=yes"))
+        commands = {"ExecStart": [{"words": ["/bin/true"]}]}
+        unit_in(tmp_path, "a.service").write(PLAN, json.dumps({"name": "a", "commands": commands}))
+        async with backend_in(tmp_path) as after:
+            assert list(await after.units()) == ["a.service"]
+            assert await after.states(["a.service"]) == {"a.service": BAD}
+            with pytest.raises(BackendError, match="DynamicUser=yes in .* create a user"):
+                await after.start("a.service")

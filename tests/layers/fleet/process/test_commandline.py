@@ -1,0 +1,98 @@
+"""Command lines, as systemd cuts them."""
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvraft.layers.fleet.process.commandline import CommandLineError, arguments, parse, split
+from kvraft.layers.fleet.process.plan import Command
+
+SPECIFIERS = {"i": "1", "m": "0682a8f2", "%": "%"}
+
+LINES = [
+    ("/bin/a b  c", [("/bin/a", "b", "c")]),
+    ("docker ps", [("docker", "ps")]),
+    ("""/bin/a "b c" 'd "e"' f"g h"i""", [("/bin/a", "b c", 'd "e"', "fg hi")]),
+    (r"""/bin/a "x \"y\"" \x41\t\s\101\u00e9 \\""", [("/bin/a", 'x "y"', "A\t Aé", "\\")]),
+    (r"/bin/sed s/\./\d/ end\ ".replace("\\ ", "\\"), [("/bin/sed", r"s/\./\d/", "end\\")]),
+    ('/bin/a "" x', [("/bin/a", "", "x")]),
+    ("/bin/a b \\\n  c \\\n# not this\n d", [("/bin/a", "b", "c", "d")]),
+    (r"/bin/a x ; /bin/b \; y ';'", [("/bin/a", "x"), ("/bin/b", ";", "y", ";")]),
+    ("/bin/a %i %m %% %z 5%", [("/bin/a", "1", "0682a8f2", "%", "%z", "5%")]),
+    ("/bin/a '%i x'", [("/bin/a", "1 x")]),
+    (
+        """/bin/sh -c "set x '{ \\"machine\\": \\"%m\\", \\"port\\": 80 }' --ttl 60" """,
+        [("/bin/sh", "-c", """set x '{ "machine": "0682a8f2", "port": 80 }' --ttl 60""")],
+    ),
+    ("", []),
+]
+
+
+@pytest.mark.parametrize(("line", "words"), LINES)
+def test_words(line, words):
+    assert [command.words for command in parse(line, SPECIFIERS)] == words
+
+
+PREFIXES = [
+    ("/bin/a", Command(("/bin/a",))),
+    ("-/bin/a", Command(("/bin/a",), may_fail=True)),
+    ("+-/bin/a", Command(("/bin/a",), may_fail=True, as_runner=True, unbound=True)),
+    ("!/bin/a", Command(("/bin/a",), as_runner=True)),
+    ("!!/bin/a", Command(("/bin/a",))),
+    ("@/bin/a b", Command(("/bin/a", "b"), renamed=True)),
+    (":/bin/a", Command(("/bin/a",), literal=True)),
+]
+
+
+@pytest.mark.parametrize(("line", "command"), PREFIXES)
+def test_prefixes(line, command):
+    assert parse(line, {}) == [command]
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("bin/a", "neither"),
+        ("-", "neither"),
+        ("@/bin/a", "name is missing"),
+        ("+!/bin/a", "contradicts itself"),
+        ("--/bin/a", "contradicts itself"),
+        ("/bin/a 'b", "quotation mark"),
+    ],
+)
+def test_bad_command_lines_are_refused(line, reason):
+    with pytest.raises(CommandLineError, match=reason):
+        parse(line, {})
+
+
+VARIABLES = [
+    ("$WORDS", ["a b", "c"]),
+    ("${WORDS}", ["'a b' c"]),
+    ("x${ONE}y", ["x1y"]),
+    ("$ONE", ["1"]),
+    ("x$ONE", ["x$ONE"]),  # a shell may replace that
+    ("$NONE", []),
+    ("${NONE}", [""]),
+    (":${NONE}:80", ["::80"]),
+    ("$$ONE", ["$ONE"]),
+    ("${ONE", ["${ONE"]),
+    ("${ONE${ONE}", [""]),
+    ("$(date)", []),
+    ("$", []),
+    ("${ONE:-2}", ["${ONE:-2}"]),
+    ("", [""]),
+]
+
+
+@pytest.mark.parametrize(("word", "found"), VARIABLES)
+def test_variables(word, found):
+    environ = {"WORDS": "'a b' c", "ONE": "1"}
+    assert arguments(Command(("/bin/a", word)), environ) == ["/bin/a", *found]
+    assert arguments(Command(("/bin/a", word), literal=True), environ) == ["/bin/a", word]
+
+
+@settings(max_examples=50)
+@given(st.lists(st.text("ab \t\\\"'$%;x0é中", max_size=9), max_size=4))
+def test_quoted_words_come_back(words):
+    quoted = ('"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"' for word in words)
+    assert split(" ".join(quoted)) == words

@@ -1,0 +1,105 @@
+"""The table of directives: complete, obeyed where it says so, and the one that the manual shows."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster import machines
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process.conditions import TESTS
+from kvraft.layers.fleet.process.directives import (
+    GROUPS,
+    SECTIONS,
+    Treatment,
+    names,
+    refusals,
+    without_effect,
+)
+from kvraft.layers.fleet.process.host import Host
+from kvraft.layers.fleet.process.service import translate
+from kvraft.layers.fleet.process.values import Values
+from kvraft.layers.fleet.unitfile import parse
+from tests.layers.fleet.process.directivetable import PAGE, table
+from tests.layers.fleet.process.units import service
+
+SLOWER = (
+    "CPUShares= in [Service] has no effect without systemd: "
+    "other programs on the machine may run slower"
+)
+
+
+def test_each_directive_is_in_one_group():
+    words = [
+        (group.section, word.partition("=")[0]) for group in GROUPS for word in group.names.split()
+    ]
+    assert sorted(words) == sorted(set(words))
+
+
+def test_all_obeyed_directives_are_read(monkeypatch):
+    asked = {"Description"}
+    raw = Values.raw
+
+    def note(values, name):
+        asked.add(name)
+        return raw(values, name)
+
+    monkeypatch.setattr(Values, "raw", note)
+    translate("a.service", service("ExecStart=/bin/true"), Host(), {})
+    obeyed = {name for section in SECTIONS for name in names(Treatment.OBEYED, section)}
+    conditions = {f"{prefix}{test}" for prefix in ("Condition", "Assert") for test in TESTS}
+    assert obeyed == (asked | conditions) - {"BusName"}
+    assert "BusName" in asked, "it stands for a Type="
+
+
+def test_refusals_name_the_directive_and_give_advice():
+    for group in GROUPS:
+        for word in group.names.split():
+            name, _, harmless = word.partition("=")
+            unit = parse(f"[{group.section}]\n{name}=/x\n[Service]\nExecStart=/bin/true\n")
+            if group.treatment is not Treatment.REFUSED:
+                assert list(refusals(unit)) == []
+                continue
+            assert group.advice
+            with pytest.raises(BackendError) as caught:
+                translate("a.service", unit, Host(), {})
+            assert str(caught.value).startswith(f"{name}=/x in [{group.section}] needs systemd: ")
+            assert str(caught.value).endswith(group.advice)
+            for value in ("no", "", *harmless.split("|")):
+                text = f"[{group.section}]\n{name}=/x\n{name}={value}\n"
+                assert list(refusals(parse(text))) == [], text
+
+
+def test_directives_without_effect_are_listed_once():
+    unit = parse(
+        "[Unit]\nDescription=x\nDocumentation=y\n"
+        "[Service]\nExecReload=x\nCPUShares=9\nCPUShares=8\nX-Own=1\n"
+        "Exec=z\n[Install]\nAlias=b\n[X-Fleet]\nC=d\n[Servce]\nE=f\n"
+    )
+    assert list(without_effect(unit)) == [
+        SLOWER,
+        "Unknown key name 'Exec' in section 'Service', ignoring.",
+        "Unknown section 'Servce'. Ignoring.",
+    ]
+    assert list(without_effect(service("ExecStart=/bin/true"))) == []
+
+
+@pytest.mark.skipif(not machines.SYSTEMD.exists(), reason="there is no systemd here")
+def test_no_directive_of_systemd_is_missing():
+    command = [machines.SYSTEMD, "--dump-configuration-items"]
+    text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    missing = []
+    section = ""
+    for line in text.splitlines():
+        name = line.partition("=")[0]
+        if line.startswith("["):
+            section = line.strip("[]")
+        elif section in SECTIONS and name:
+            if not any(name in names(treatment, section) for treatment in Treatment):
+                missing.append(f"[{section}] {name}")
+    assert missing == []
+
+
+def test_the_manual_shows_this_table():
+    """`python -m tests.layers.fleet.process.directivetable` puts it there."""
+    assert table() in Path(PAGE).read_text("utf-8")

@@ -1,0 +1,129 @@
+"""Status texts and journals."""
+
+import json
+import time
+
+import pytest
+
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.process.journal import JournalEntry
+from kvraft.layers.fleet.process.lifecycle import Result, State
+from kvraft.layers.fleet.process.status import Exit, Process, Status, from_json
+from kvraft.layers.fleet.process.statustext import Source, ago, describe, formatter
+
+NOW_S = 1_795_197_635.5  # Fri 2026-11-20 18:00:35 UTC
+PRE = Process("ExecStartPre", "/usr/bin/docker kill hello", 370, Exit(1))
+MAIN = Process("ExecStart", "/usr/bin/docker run hello", 379)
+
+
+@pytest.fixture(autouse=True)
+def _in_utc(monkeypatch):
+    monkeypatch.setenv("TZ", "UTC")
+    time.tzset()
+    yield
+    monkeypatch.undo()
+    time.tzset()
+
+
+def test_a_unit_that_runs():
+    found = Status(State.RUNNING, since=NOW_S - 2, main=MAIN, processes=(PRE,))
+    assert describe("hello.service - My Service", "/run/x", found, NOW_S) == (
+        """\
+● hello.service - My Service
+     Loaded: loaded (/run/x)
+     Active: active (running) since Fri 2026-11-20 18:00:33 UTC; 2s ago
+    Process: 370 ExecStartPre=/usr/bin/docker kill hello (code=exited, status=1/FAILURE)
+   Main PID: 379 (docker)
+""",
+        0,
+    )
+
+
+def test_a_unit_that_has_failed():
+    main = MAIN._replace(exit=Exit(signal=9))
+    found = Status(State.FAILED, Result.SIGNAL, since=NOW_S - 83, main=main)
+    assert describe("a.service", "/run/x", found, NOW_S) == (
+        """\
+× a.service
+     Loaded: loaded (/run/x)
+     Active: failed (Result: signal) since Fri 2026-11-20 17:59:12 UTC; 1min 23s ago
+    Process: 379 ExecStart=/usr/bin/docker run hello (code=killed, status=9/KILL)
+   Main PID: 379 (code=killed, status=9/KILL)
+""",
+        3,
+    )
+
+
+@pytest.mark.parametrize(
+    ("found", "line"),
+    [
+        (Status(), "inactive (dead)"),
+        (Status(State.WAITING), "inactive (dead)"),
+        (Status(State.START_PRE), "activating (start-pre)"),
+        (Status(State.AUTO_RESTART, Result.EXIT_CODE), "(auto-restart) (Result: exit-code)"),
+    ],
+)
+def test_states(found, line):
+    text, code = describe("a.service", "/run/x", found, NOW_S)
+    assert f"{line}\n" in text
+    assert code == 3
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [
+        (-5, "0ms ago"),
+        (0.05, "50ms ago"),
+        (2.9, "2s ago"),
+        (121, "2min 1s ago"),
+        (301, "5min ago"),
+        (7260, "2h 1min ago"),
+        (7 * 3600, "7h ago"),
+        (25 * 3600, "1 day 1h ago"),
+        (3 * 86400, "3 days ago"),
+        (15 * 86400, "2 weeks 1 day ago"),
+    ],
+)
+def test_how_long_ago(seconds, text):
+    assert ago(seconds) == text
+
+
+LINE = JournalEntry(1_795_197_633_042_417, "docker", 381, "Hello \x1b[1mWorld")
+OUTPUTS = [
+    ("short", r"Nov 20 18:00:33 node00 docker[381]: Hello \x1b[1mWorld"),
+    ("short-precise", r"Nov 20 18:00:33.042417 node00 docker[381]: Hello \x1b[1mWorld"),
+    ("short-iso", r"2026-11-20T18:00:33+0000 node00 docker[381]: Hello \x1b[1mWorld"),
+    ("cat", r"Hello \x1b[1mWorld"),
+]
+
+
+@pytest.mark.parametrize(("output", "text"), OUTPUTS)
+def test_lines_of_a_journal(output, text):
+    assert formatter(output, Source("node00", "hello.service"))(LINE) == text
+
+
+def test_a_journal_as_json():
+    assert json.loads(formatter("json", Source("node00", "hello.service"))(LINE)) == {
+        "__REALTIME_TIMESTAMP": "1795197633042417",
+        "_HOSTNAME": "node00",
+        "SYSLOG_IDENTIFIER": "docker",
+        "_PID": "381",
+        "_SYSTEMD_UNIT": "hello.service",
+        "MESSAGE": "Hello \x1b[1mWorld",
+    }
+
+
+def test_an_unknown_output_is_refused():
+    with pytest.raises(BackendError, match="Unknown output format 'odd': choose short,"):
+        formatter("odd", Source("", ""))
+
+
+def test_a_status_survives_its_file():
+    found = Status(State.STOP, Result.TIMEOUT, "b", 1, 2.5, MAIN, (PRE,), asked=True, restarts=3)
+    assert from_json(found.to_json()) == found
+
+
+def test_a_unit_that_is_refused_says_why():
+    text, code = describe("a.service", "/run/x", Status(), NOW_S, "DynamicUser=yes needs systemd")
+    assert "Loaded: bad-setting (Reason: DynamicUser=yes needs systemd)\n" in text
+    assert code == 3

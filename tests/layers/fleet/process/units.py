@@ -1,0 +1,75 @@
+"""Units for tests: real processes."""
+
+import asyncio
+import os
+import select
+from contextlib import aclosing, asynccontextmanager
+from pathlib import Path
+
+from kvraft.layers.fleet.process.backend import ProcessBackend
+from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
+from kvraft.layers.fleet.unitfile import parse
+
+PAUSE_S = 0.02
+MACHINE = "0682a8f2b6f04ae5a1bbdc6ce4a49a65"
+
+
+def service(*lines, unit=""):
+    """A service of these lines."""
+    return parse("\n".join(("[Unit]", unit, "[Service]", *lines, "")))
+
+
+def unit_in(directory, name):
+    """Where a unit of `backend_in(directory)` lives."""
+    return UnitDirectory(str(directory / "units"), name)
+
+
+async def reached(backend, name, *states):
+    """Wait until a unit is in one of these states, named as systemd does."""
+    while (state := (await backend.states([name]))[name].sub) not in states:  # noqa: ASYNC110
+        await asyncio.sleep(PAUSE_S)
+    return state
+
+
+async def at_rest(unit):
+    """Wait until a unit has no runner any more; the state in which it was left."""
+    if (runner := unit.watch()) is not None:
+        poll = select.poll()
+        poll.register(runner, 0)
+        await asyncio.to_thread(poll.poll)
+        os.close(runner)
+    return str(unit.status().state)
+
+
+def is_alive(pid):
+    """Whether a process runs; one that has ended may wait for its parent to notice."""
+    try:
+        return bool(Path(f"/proc/{pid}/environ").read_bytes())
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+@asynccontextmanager
+async def backend_in(directory, **options):
+    """Units below a directory; none is left behind."""
+    backend = ProcessBackend(str(directory / "units"), MACHINE, **options)
+    try:
+        yield backend
+    finally:
+        names = await backend.units()
+        for name in names:
+            await backend.unload(name)
+        for name in names:
+            await at_rest(unit_in(directory, name))
+
+
+async def logged(backend, name):
+    return [line async for line in backend.journal(name, 1000, output="cat")]
+
+
+async def said(backend, name, text):
+    """Wait until a unit has put out this line."""
+    async with aclosing(backend.journal(name, 1000, follow=True, output="cat")) as lines:
+        async for line in lines:
+            if line == text:
+                return

@@ -1,0 +1,225 @@
+"""Units of a fleet on a real systemd."""
+
+import asyncio
+from contextlib import aclosing, asynccontextmanager, suppress
+
+import pytest
+
+from jepsen_like.cluster import machines
+from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.systemd import backend as module
+from kvraft.layers.fleet.systemd.backend import SystemdBackend
+from kvraft.layers.fleet.unitfile import parse
+
+pytestmark = [
+    pytest.mark.skipif(bool(machines.missing()), reason=machines.missing()),
+    pytest.mark.asyncio,
+]
+
+HELLO = "hello.service"
+SLEEPER = parse(
+    "[Unit]\nDescription=Sleeper\n[Service]\n"
+    "ExecStart=/bin/sh -c 'echo Hello; echo World; exec sleep 1000'\n"
+)
+USER = """
+[Service]
+Environment=XDG_RUNTIME_DIR=/run/user/0 HOME=/run/user/0
+ExecStartPre=/bin/mkdir -p /run/user/0
+ExecStart=/usr/lib/systemd/systemd --user
+Delegate=yes
+"""
+IDLE = RunState("loaded", "inactive", "dead")
+RUNNING = RunState("loaded", "active", "running")
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("machine")
+    with machines.Machine(folder, "0682a8f2b6f04ae5a1bbdc6ce4a49a65") as machine:
+        yield machine
+
+
+@pytest.fixture(autouse=True)
+def _inside(machine, monkeypatch):
+    """What the backend reaches is the machine."""
+    monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", machine.bus)
+    monkeypatch.setenv("PATH", f"{machine.programs('systemctl', 'journalctl')}:/usr/bin:/bin")
+    monkeypatch.setattr(module, "STOPPING_INTERVAL_S", 0.02)
+
+
+@asynccontextmanager
+async def opened(machine):
+    """A backend as a new fleetd has it; all units are gone at the end."""
+    backend = SystemdBackend(str(machine.folder / "units"))
+    try:
+        yield backend
+    finally:
+        for name in await backend.units():
+            await backend.unload(name)
+        await backend.close()
+
+
+async def load(backend, name, file):
+    await backend.load(name, file)
+    await backend.reload()
+
+
+async def reached(backend, name, state):
+    """Wait until a unit is in this state."""
+    while (await backend.states([name]))[name] != state:  # noqa: ASYNC110 - only systemd knows
+        await asyncio.sleep(0.01)
+
+
+async def test_a_unit_is_loaded_started_stopped_and_unloaded(machine):
+    async with opened(machine) as backend:
+        assert await backend.units() == {}
+        await load(backend, HELLO, SLEEPER)
+        assert await backend.units() == {HELLO: SLEEPER.hash}
+        assert await backend.states([HELLO, "b.service"]) == {HELLO: IDLE, "b.service": NOT_FOUND}
+        assert machine.systemctl("is-enabled", HELLO) == "linked-runtime\n"
+        assert (machine.folder / "units" / HELLO).read_text() == SLEEPER.text
+        await backend.start(HELLO)
+        await reached(backend, HELLO, RUNNING)
+        await backend.stop(HELLO)
+        await reached(backend, HELLO, IDLE)
+        await backend.unload(HELLO)
+        assert await backend.units() == {}
+        await reached(backend, HELLO, NOT_FOUND)
+        await backend.unload(HELLO)
+    assert list((machine.folder / "units").iterdir()) == []
+
+
+async def test_units_go_on_without_a_fleetd_and_the_next_one_finds_them(machine):
+    async with opened(machine) as later:
+        earlier = SystemdBackend(str(machine.folder / "units"))
+        await load(earlier, HELLO, SLEEPER)
+        await earlier.start(HELLO)
+        await earlier.close()
+        assert await later.units() == {HELLO: SLEEPER.hash}
+        await reached(later, HELLO, RUNNING)
+
+
+async def test_a_unit_with_an_install_section_is_enabled(machine):
+    file = parse(f"{SLEEPER.text}\n[Install]\nWantedBy=multi-user.target\n")
+    wanted = machine.root / "run/systemd/system/multi-user.target.wants"
+    async with opened(machine) as backend:
+        await load(backend, HELLO, file)
+        assert machine.systemctl("is-enabled", HELLO) == "enabled-runtime\n"
+        assert (wanted / HELLO).is_symlink()
+    assert not (wanted / HELLO).is_symlink()
+
+
+async def test_a_unit_that_systemd_refuses_can_be_unloaded(machine):
+    async with opened(machine) as backend:
+        await load(backend, "bad.service", parse("[Service]\nRestart=no\n"))
+        bad = RunState("bad-setting", "inactive", "dead")
+        assert await backend.states(["bad.service"]) == {"bad.service": bad}
+        with pytest.raises(BackendError, match=r"Unit bad\.service has a bad unit file setting"):
+            await backend.start("bad.service")
+        await backend.unload("bad.service")
+        assert await backend.units() == {}
+
+
+async def test_a_name_that_no_running_unit_has_leaves_nothing(machine):
+    bad = ("x.snapshot", "a@.service", "../a.service", "a@b.mount")
+    async with opened(machine) as backend:
+        await load(backend, HELLO, SLEEPER)
+        for name in bad:
+            with pytest.raises(BackendError, match="cannot be loaded: "):
+                await backend.load(name, SLEEPER)
+        assert await backend.units() == {HELLO: SLEEPER.hash}
+        states = await backend.states([HELLO, *bad])
+        assert states == {HELLO: IDLE} | dict.fromkeys(bad, NOT_FOUND)
+
+
+async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine):
+    ended = machine.folder / "ended"
+    go = machine.folder / "go"
+    file = parse(
+        "[Service]\nExecStart=/bin/sleep 1000\n"
+        f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
+        f"ExecStopPost=/bin/touch {ended}\n"
+    )
+    async with opened(machine) as backend:
+        await load(backend, "slow.service", file)
+        await backend.start("slow.service")
+        await reached(backend, "slow.service", RUNNING)
+        await backend.unload("slow.service")
+        assert await backend.units() == {}
+        await backend.reload()  # another unit came or went
+        go.touch()
+        await reached(backend, "slow.service", NOT_FOUND)
+        assert ended.exists()
+
+
+async def test_a_unit_that_comes_back_while_it_stops_is_there_again(machine):
+    go = machine.folder / "again"
+    stop = f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
+    file = parse(f"{SLEEPER.text}{stop}")
+    async with opened(machine) as backend:
+        await load(backend, HELLO, file)
+        await backend.start(HELLO)
+        await reached(backend, HELLO, RUNNING)
+        await backend.unload(HELLO)
+        await load(backend, HELLO, SLEEPER)
+        await backend.start(HELLO)
+        go.touch()
+        await reached(backend, HELLO, RUNNING)
+        assert await backend.units() == {HELLO: SLEEPER.hash}
+
+
+async def test_a_unit_of_the_machine_itself_is_not_stopped(machine):
+    async with opened(machine) as backend:
+        await backend.unload("systemd-journald.service")
+        assert await backend.states(["systemd-journald.service"]) == {
+            "systemd-journald.service": RUNNING
+        }
+
+
+async def test_the_connection_comes_back_after_bus_and_systemd_restart(machine):
+    async with opened(machine) as backend:
+        await load(backend, HELLO, SLEEPER)
+        await backend.start(HELLO)
+        for command in ("restart dbus.service", "daemon-reexec"):
+            await asyncio.to_thread(machine.systemctl, *command.split())
+            found = None
+            while found is None:
+                with suppress(BackendError):
+                    found = await backend.states([HELLO])
+            assert found == {HELLO: RUNNING}
+
+
+async def test_what_systemctl_and_journalctl_print(machine):
+    async with opened(machine) as backend:
+        await load(backend, "talk.service", SLEEPER)
+        await backend.start("talk.service")
+        follow = backend.journal("talk.service", 10, follow=True, output="cat")
+        async with aclosing(follow) as lines:
+            while await anext(lines) != "World":
+                pass
+        said, status = await backend.status("talk.service")
+        assert (said.partition("\n")[0], status) == ("● talk.service - Sleeper", 0)
+        said, status = await backend.status("none.service")
+        assert (said, status) == ("Unit none.service could not be found.\n", 4)
+
+
+@pytest.mark.slow
+async def test_units_of_a_user_run_on_the_systemd_of_the_user(tmp_path, monkeypatch):
+    with machines.Machine(
+        tmp_path, "72bda15890c14ee89b15214c1b87d71f", {"user.service": USER}
+    ) as m:
+        monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", f"unix:path={m.root}/run/user/0/bus")
+        m.systemctl("start", "user.service")
+        backend = SystemdBackend(str(tmp_path / "units"), user=True)
+        loaded = False
+        while not loaded:
+            with suppress(BackendError):  # the bus is not there yet
+                await load(backend, HELLO, SLEEPER)
+                loaded = True
+        await backend.start(HELLO)
+        await reached(backend, HELLO, RUNNING)
+        assert (m.root / "run/user/0/systemd/user" / HELLO).is_symlink()
+        assert "not-found" in m.systemctl("show", "-P", "LoadState", HELLO)
+        await backend.unload(HELLO)
+        await backend.close()
+        assert not (m.root / "run/user/0/systemd/user" / HELLO).is_symlink()

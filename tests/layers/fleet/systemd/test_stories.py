@@ -1,0 +1,208 @@
+"""A fleet of three machines that run systemd, each with its fleetd.
+
+`pytest --slow tests/layers/fleet/systemd/test_stories.py` also says how long everything took.
+"""
+
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster import machines
+from jepsen_like.cluster.members import wait_until
+from kvraft.embedded.sync import SyncNode
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(bool(machines.missing()), reason=machines.missing()),
+]
+
+ROOT = Path(__file__).parents[4]
+IDS = ("a1" * 16, "b2" * 16, "c3" * 16)
+WAIT_S = 180.0  # on a machine that has others to do
+FLEETD = """
+[Unit]
+Requires=fleet.socket
+After=fleet.socket
+[Service]
+WorkingDirectory={root}
+Environment=PYTHONDONTWRITEBYTECODE=1 FLEET_ETCD_SERVERS={store} FLEET_PUBLIC_IP=192.168.0.1{number}
+ExecStart={python} -m kvraft.layers.fleet
+Restart=always
+RestartSec=100ms
+"""
+PATIENT = "FLEETCTL_REQUEST_TIMEOUT=60"
+SOCKET = "[Socket]\nListenStream=/run/fleet.sock\n"
+WEB = """
+[Unit]
+Description=Web server %i
+[Service]
+ExecStart=/bin/sh -c 'echo serving; exec sleep 100000'
+ExecStopPost=/bin/touch /run/%n-ended
+Restart=always
+"""
+BOUND = """
+[Unit]
+BindsTo=web@%i.service
+After=web@%i.service
+[Service]
+ExecStart=/bin/sleep 100000
+[X-Fleet]
+MachineOf=web@%i.service
+"""
+EVERYWHERE = "everywhere.service"
+GLOBAL = "[Service]\nExecStart=/bin/sleep 100000\n[X-Fleet]\nGlobal=true\n"
+
+
+class Fleet:
+    """The machines by id, and fleetctl on any of them."""
+
+    def __init__(self, started):
+        self.machines = started
+
+    def ctl(self, *words, on=IDS[0]):
+        """Run fleetctl, which has to succeed."""
+        module = [sys.executable, "-m", "kvraft.layers.fleet.ctl", *words]
+        command = self.machines[on].command("env", f"PYTHONPATH={ROOT}", PATIENT, *module)
+        ended = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert ended.returncode == 0, (words, ended)
+        return ended.stdout
+
+    def places(self, on=IDS[0]):
+        """The machines on which each unit is active."""
+        found = {}
+        fields = "--fields=unit,machine,active"
+        for line in self.ctl("list-units", "--full", "--no-legend", fields, on=on).splitlines():
+            unit, machine, active = line.split()
+            if active == "active":
+                found.setdefault(unit, []).append(machine.partition("/")[0])
+        return found
+
+    def size(self, on=IDS[0]):
+        """How many machines take part."""
+        return len(self.ctl("list-machines", "--no-legend", on=on).splitlines())
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory):
+    with SyncNode(client_url="http://127.0.0.1:0") as store, ExitStack() as running:
+        started = {}
+        for number, machine_id in enumerate(IDS, 1):
+            fleetd = FLEETD.format(
+                root=ROOT, store=store.client_url, python=sys.executable, number=number
+            )
+            units = {"fleet.service": fleetd, "fleet.socket": SOCKET}
+            folder = tmp_path_factory.mktemp("machine")
+            machine = running.enter_context(machines.Machine(folder, machine_id, units))
+            (folder / "web@.service").write_text(WEB)
+            (folder / EVERYWHERE).write_text(GLOBAL)
+            (folder / "bound@.service").write_text(BOUND)
+            machine.systemctl("start", "fleet.service")
+            started[machine_id] = machine
+        fleet = Fleet(started)
+        wait_until("all machines take part", lambda: fleet.size() == len(IDS), WAIT_S)
+        yield fleet
+
+
+@pytest.fixture(scope="module")
+def web(fleet):
+    """Three units that may run anywhere, and do."""
+    template = str(fleet.machines[IDS[0]].folder / "web@.service")
+    names = [f"web@{number}.service" for number in (1, 2, 3)]
+    fleet.ctl("submit", template)
+    said = fleet.ctl("start", *names)
+    assert all(f"Unit {name} launched on " in said for name in names)
+    wait_until("all are active", lambda: fleet.places().keys() >= set(names), WAIT_S)
+    return names
+
+
+@pytest.fixture
+def measured(record_property):
+    """Waits, and says at the end of the run how long that took."""
+
+    def wait(what, reached):
+        started_s = time.monotonic()
+        wait_until(what, reached, WAIT_S)
+        record_property(what, f"{time.monotonic() - started_s:.1f} s")
+
+    return wait
+
+
+def test_units_are_spread_over_the_machines(fleet, web):
+    places = fleet.places()
+    assert sorted(places[name] for name in web) == [[machine_id] for machine_id in IDS]
+    [own] = [name for name in web if places[name] == [IDS[0]]]
+    assert f"● {own} - Web server" in fleet.ctl("status", own)
+    assert "serving" in fleet.ctl("journal", own)
+
+
+def test_a_global_unit_runs_on_every_machine(fleet, measured):
+    fleet.ctl("start", str(fleet.machines[IDS[0]].folder / EVERYWHERE))
+    measured("a global unit runs everywhere", lambda: fleet.places()[EVERYWHERE] == list(IDS))
+    fleet.ctl("destroy", EVERYWHERE)
+    measured("it is gone everywhere", lambda: EVERYWHERE not in fleet.places())
+
+
+def test_a_bound_unit_runs_again_after_the_other_one(fleet, web, measured):
+    unit = "bound@1.service"
+    fleet.ctl("start", str(fleet.machines[IDS[0]].folder / unit))
+    wait_until("it is active", lambda: unit in fleet.places(), WAIT_S)
+    [machine] = [fleet.machines[machine_id] for machine_id in fleet.places()[unit]]
+
+    def runs():
+        shown = machine.systemctl("show", "-P", "InvocationID", "-P", "ActiveState", unit)
+        return shown if "\nactive" in f"\n{shown}" else ""
+
+    first = runs()
+    machine.systemctl("kill", "--signal=KILL", "web@1.service")
+    measured("a bound unit runs again after a crash", lambda: runs() not in ("", first))
+    second = runs()
+    fleet.ctl("restart", "web@1.service")
+    measured("a bound unit runs again after a restart", lambda: runs() not in ("", second))
+    fleet.ctl("destroy", unit)
+    gone = "not-found\n"
+    wait_until("it is gone", lambda: machine.systemctl("show", "-P", "LoadState", unit) == gone)
+
+
+def test_units_go_on_when_fleetd_is_killed_and_belong_to_the_next_one(fleet, web, measured):
+    places = fleet.places()
+    unit = next(name for name in web if places[name] == [IDS[0]])
+    machine = fleet.machines[IDS[0]]
+    before = machine.systemctl("show", "-P", "InvocationID", unit)
+    machine.systemctl("kill", "--signal=KILL", "fleet.service")
+    found = f"units of an earlier life are here: {unit}"
+    measured("a new fleetd finds its units", lambda: found in machine.journal("fleet.service"))
+    assert fleet.places()[unit] == [IDS[0]]
+    assert machine.systemctl("show", "-P", "InvocationID", unit) == before != "\n"
+
+
+def test_units_of_a_machine_without_power_run_elsewhere(fleet, web, measured):
+    victim = fleet.machines[IDS[2]]
+    victim.kill()
+    measured("the fleet misses a machine without power", lambda: fleet.size() == len(IDS) - 1)
+    measured("after that its units run elsewhere", lambda: all_run(fleet, web, without=victim.id))
+    victim.boot()
+    victim.systemctl("start", "fleet.service")
+    measured("a machine is back after its start", lambda: fleet.size() == len(IDS))
+    wait_until("it takes back what it told", lambda: all_run(fleet, web, without=victim.id), WAIT_S)
+
+
+def test_units_of_a_fleetd_that_ends_run_elsewhere(fleet, web, measured):
+    victim = fleet.machines[IDS[1]]
+    left = [name for name in web if fleet.places()[name] == [victim.id]]
+    victim.systemctl("stop", "fleet.socket", "fleet.service")
+    measured("units of a fleetd that ended", lambda: all_run(fleet, web, without=victim.id))
+    assert all((victim.root / "run" / f"{name}-ended").exists() for name in left)
+    assert list((victim.root / "run/fleet/units").iterdir()) == []
+    victim.systemctl("start", "fleet.service")
+    wait_until("it is back", lambda: fleet.size() == len(IDS), WAIT_S)
+
+
+def all_run(fleet, names, *, without):
+    """Whether each runs on one machine, and none on this one."""
+    places = fleet.places()
+    return all(len(places.get(name, ())) == 1 and places[name] != [without] for name in names)

@@ -1,0 +1,127 @@
+"""Reasons against a unit on a machine, and the units that a machine has to run."""
+
+import pytest
+
+from kvraft.layers.fleet.constraints import local_units, objections
+from tests.layers.fleet.fleets import read_fleet
+
+
+@pytest.mark.parametrize(
+    ("fleet", "reasons"),
+    [
+        ("machine m1 \n x.service", {}),
+        ("machine m1 \n x.service MachineID=m1", {}),
+        (
+            """
+            machine 0123456789abcdef
+            machine 76543210
+            x.service MachineID=01234567
+            """,
+            {"76543210": "needs the machine 01234567"},
+        ),
+        (
+            """
+            machine m1 role=web disk=ssd
+            machine m2 role=db disk=ssd
+            machine m3 role=web
+            machine m4
+            x.service MachineMetadata=role=web MachineMetadata=disk=ssd MachineMetadata=role=cache
+            """,
+            {
+                "m2": "needs role=cache or role=web",
+                "m3": "needs disk=ssd",
+                "m4": "needs role=cache or role=web",
+            },
+        ),
+        (
+            """
+            machine m1
+            machine m2
+            web.service on m1
+            x.service MachineOf=web.service
+            """,
+            {"m2": "web.service, which it has to be with, is not here"},
+        ),
+        (
+            """
+            machine m1 log=yes
+            machine m2
+            log.service Global=true MachineMetadata=log=yes
+            x.service MachineOf=log.service
+            """,
+            {"m2": "log.service, which it has to be with, is not here"},
+        ),
+        (
+            """
+            machine m1
+            machine m2
+            machine m3
+            web@1.service on m1
+            db.service on m2 Conflicts=x*
+            x.service on m3 Conflicts=web@* Conflicts=x.service
+            """,
+            {"m1": "conflicts with web@1.service", "m2": "conflicts with db.service"},
+        ),
+        (
+            """
+            machine m1
+            machine m2
+            machine m3
+            new.service on m1 Replaces=x*
+            friend.service on m2 Replaces=x*
+            x.service on m3 Replaces=friend*
+            """,
+            {"m1": "gives way to new.service"},
+        ),
+        (
+            """
+            machine m1
+            machine m2 drain=yes
+            new.service on m1 Replaces=x*
+            x.service Global=true
+            """,
+            {},
+        ),
+        (
+            """
+            machine m1 drain=yes
+            machine m2 drain=now
+            x.service on m1
+            """,
+            {"m2": "is being emptied"},
+        ),
+        (
+            """
+            machine m1
+            gone.service inactive on m1
+            x.service Conflicts=gone.service
+            """,
+            {},
+        ),
+    ],
+)
+def test_objections(fleet, reasons):
+    found = read_fleet(fleet)
+    assert objections(found, found.units["x.service"]) == reasons
+
+
+@pytest.mark.parametrize(
+    ("units", "local"),
+    [
+        ("a.service on m1 \n b.service on m2 \n c.service", "a"),
+        ("a.service loaded on m1 \n b.service inactive on m1 \n c.service unknown on m1", "a c"),
+        ("b.service Global=1 \n a.service Global=1 \n c.service inactive Global=1", "a b"),
+        ("a.service Global=1 MachineMetadata=r=a \n b.service Global=1 MachineMetadata=r=b", "a"),
+        # Of those that cannot be together the first by name is there,
+        ("b.service Global=1 Conflicts=a* \n a.service Global=1 \n c.service Global=1", "a c"),
+        ("c.service on m1 Conflicts=b* \n b.service on m1 Conflicts=a* \n a.service on m1", "a c"),
+        # but one that was given to the machine goes before global ones.
+        ("b.service on m1 \n a.service Global=1 Conflicts=b*", "b"),
+        # An engine takes care of all else: nothing is stopped before it has decided.
+        ("a.service on m1 MachineOf=x.service \n b.service on m1 MachineMetadata=r=b", "a b"),
+    ],
+)
+def test_what_a_machine_has_to_run(units, local):
+    fleet = read_fleet(f"machine m1 r=a drain=yes \n machine m2 \n {units}")
+    found = [unit.name.removesuffix(".service") for unit in local_units(fleet, "m1")]
+    assert found == local.split()

@@ -1,0 +1,103 @@
+"""Heartbeats: written when new, refreshed when due, and left to others."""
+
+import asyncio
+
+import pytest
+
+from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats, heartbeat_interval_s
+from kvraft.testing.fakekeys import FakeKeys, Fault
+from kvraft.testing.virtual import now
+
+VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
+TTL = 30
+
+
+@pytest.fixture
+def heartbeats(store):
+    return Heartbeats(store, TTL, clock=now)
+
+
+async def keep_for(heartbeats, wanted, seconds):
+    for _ in range(seconds):
+        await heartbeats.keep(wanted)
+        await asyncio.sleep(1)
+
+
+@VIRTUAL
+async def test_an_entry_that_stays_the_same_is_refreshed_when_it_is_due(store, heartbeats):
+    await keep_for(heartbeats, {"/a": Heartbeat("1")}, 100)
+    assert store.calls == ["set /a", *["refresh /a"] * 4]
+    assert store.nodes["/a"].value == "1"
+    await heartbeats.keep({"/a": Heartbeat("2")})
+    assert store.calls[-1] == "set /a"
+    await heartbeats.keep({})
+    assert store.keys() == []
+    await heartbeats.keep({})
+    assert len(store.calls) == 7
+
+
+@VIRTUAL
+async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
+    await heartbeats.keep({"/a": Heartbeat("1")})
+    store.down = True
+    await keep_for(heartbeats, {"/a": Heartbeat("1")}, 60)
+    assert store.keys() == []
+    store.down = False
+    await heartbeats.keep({"/a": Heartbeat("1")})
+    assert store.keys() == ["/a"]
+
+
+@VIRTUAL
+async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
+    wanted = {"/own": Heartbeat("1"), "/shared": Heartbeat("1", shared=True)}
+    await heartbeats.keep(wanted)
+    for key in wanted:
+        store.put("set", key, "theirs", None)
+    await keep_for(heartbeats, wanted, 40)
+    assert store.nodes["/own"].value == "1"
+    assert store.nodes["/shared"].value == "theirs"
+    await heartbeats.keep({})
+    assert store.keys() == ["/shared"]
+
+
+@VIRTUAL
+async def test_a_refresh_whose_answer_was_lost_is_known_again(store, heartbeats):
+    store.faults = {1: Fault.UNANSWERED}
+    await keep_for(heartbeats, {"/a": Heartbeat("1", shared=True)}, 60)
+    assert store.calls == ["set /a", "refresh /a", "refresh /a", "swap /a", "refresh /a"]
+
+
+@VIRTUAL
+async def test_a_store_that_is_away_is_asked_once_a_round(store, heartbeats):
+    store.down = True
+    wanted = {f"/{number}": Heartbeat("1") for number in range(100)}
+    before = now()
+    await heartbeats.keep(wanted)
+    assert now() - before < 2
+    assert len(store.calls) <= 16
+    store.down = False
+    await heartbeats.keep(wanted)
+    assert len(store.keys()) == 100
+
+
+@VIRTUAL
+async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartbeats):
+    for key in ("/ours", "/wanted", "/as-told", "/theirs"):
+        store.put("set", key, "1", None)
+    heartbeats.adopt({"/ours": None, "/wanted": None, "/as-told": "1", "/theirs": "2"})
+    await heartbeats.keep({"/wanted": Heartbeat("1")})
+    assert store.keys() == ["/theirs", "/wanted"]
+
+
+@VIRTUAL
+async def test_an_unanswered_write_is_made_again():
+    for fault in Fault:
+        store = FakeKeys({0: fault})
+        heartbeats = Heartbeats(store, TTL, clock=now)
+        await keep_for(heartbeats, {"/a": Heartbeat("1")}, 5)
+        await store.settle()
+        assert store.nodes["/a"].value == "1", fault
+
+
+def test_intervals_leave_time_for_a_second_try():
+    assert [heartbeat_interval_s(ttl) for ttl in (2, 10, 30)] == [1, 5, 24]

@@ -1,0 +1,101 @@
+"""The picture of the fleet: current, or known to be old."""
+
+import asyncio
+
+import pytest
+import pytest_asyncio
+
+from kvraft.layers.fleet import records
+from kvraft.layers.fleet.limits import SILENCE_S
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.model import Machine, Wanted
+from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.unitfile import parse
+from kvraft.testing.fakekeys import PATIENCE_S
+
+pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
+
+KEYS = records.Keys()
+FILE = parse("[Service]\nExecStart=/bin/true\n")
+
+
+@pytest_asyncio.fixture
+async def live(store):
+    live = LiveFleet(store, KEYS)
+    task = asyncio.create_task(live.run())
+    yield live
+    task.cancel()
+    await asyncio.wait((task,))
+
+
+async def test_a_waiter_sees_the_change(store, live):
+    assert not live.connected
+    await live.reached(0)
+    assert live.connected
+    assert not live.fleet().units
+    index = await Registry(store, KEYS).submit("a.service", FILE, Wanted.LOADED)
+    await live.reached(index)
+    assert live.fleet().units["a.service"].wanted == Wanted.LOADED
+
+
+async def test_a_change_during_the_work_is_not_missed(store, live):
+    await live.reached(0)
+    seen, before = live.changes, live.fleet()
+    await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    await asyncio.sleep(1)
+    await live.changed(seen)
+    assert (set(before.machines), set(live.fleet().machines)) == (set(), {"m1"})
+
+
+async def test_refreshes_are_no_changes(store, live):
+    await live.reached(0)
+    key, value = KEYS.machine("m1"), records.write_machine(Machine("m1"))
+    await live.reached((await store.set(key, value, ttl=30)).node.modified_index)
+    seen = live.changes
+    await live.reached((await store.set(key, value, ttl=30)).node.modified_index)
+    assert live.changes == seen
+    await live.changed()
+    assert not live.fleet().machines
+
+
+async def test_a_store_that_is_away_changes_nothing(store, live):
+    await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    await live.reached(0)
+    await asyncio.sleep(60)
+    assert live.connected
+    assert live.age_s() <= SILENCE_S + 1
+    store.down = True
+    await asyncio.sleep(2 * SILENCE_S + PATIENCE_S)
+    assert not live.connected
+    await asyncio.sleep(300)
+    assert live.age_s() >= 300
+    assert set(live.fleet().machines) == {"m1"}
+    store.down = False
+    await asyncio.sleep(3)
+    assert live.connected
+
+
+async def test_an_outage_is_logged_by_a_new_watch(store, live, monkeypatch):
+    """The client logs what a watch meets when it begins; one that is quiet notices nothing."""
+    begun = []
+    watch = store.watch
+
+    def counted(key, *, recursive=False, initial=False):
+        begun.append(store.down)
+        return watch(key, recursive=recursive, initial=initial)
+
+    await live.reached(0)
+    monkeypatch.setattr(store, "watch", counted)
+    store.down = True
+    await asyncio.sleep(2 * SILENCE_S + PATIENCE_S)
+    assert begun == [True]
+
+
+async def test_a_key_that_is_no_record_is_logged_once(store, live, caplog):
+    await live.reached(0)
+    for number in range(3):
+        await store.set(KEYS.machine("m1"), f"no record {number}")
+        await store.set(KEYS.machine("m2"), records.write_machine(Machine("m2")))
+    await live.reached(store.index)
+    (record,) = caplog.records
+    assert record.getMessage() == f"{KEYS.machine('m1')} is skipped: it is no JSON object"

@@ -1,0 +1,61 @@
+"""Three real fleetds on one store: units are shared out, survive their daemons, and move on."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
+from kvraft.layers.fleet.unitfile import parse
+from tests.layers.fleet.hosts import Machines
+
+SLEEPER = parse("[Service]\nExecStart=/bin/sleep 1000\n")
+ADDRESSES = dict.fromkeys(("m1", "m2", "m3"), "127.0.0.1")
+NAMES = [f"a{number}.service" for number in range(3)]
+
+
+def pids(machine, names):
+    found = (UnitDirectory(str(machine.units), name).status().main for name in names)
+    return [process.pid for process in found if process is not None and process.exit is None]
+
+
+def running(fleet):
+    """The units that run, by machine; what one that is lost has last said does not count."""
+    found = {machine["id"]: [] for machine in fleet["machines"]}
+    for state in fleet["states"]:
+        if state["systemdActiveState"] == "active" and state["machineID"] in found:
+            found[state["machineID"]].append(state["name"])
+    return found
+
+
+def all_run(fleet):
+    return sorted(name for names in running(fleet).values() for name in names) == NAMES
+
+
+@pytest.mark.timeout(240)  # eight interpreters start one after the other, on a host that is busy
+def test_units_outlive_daemons_and_machines(tmp_path):
+    # A new engine waits for half of it before it moves the units of a silent machine.
+    with Machines(tmp_path, ADDRESSES, agent_ttl="30s") as machines:
+        one, two, three = machines.all
+        with contextlib.closing(machines.driver()) as driver:
+            for name in NAMES:
+                driver.create(name, SLEEPER, Wanted.LAUNCHED)
+        machines.until("all run", all_run)
+        spread = running(machines.fleet())
+        assert [len(names) for names in spread.values()] == [1, 1, 1]
+
+        before = pids(two, spread[two.name])
+        two.kill()
+        two.start()
+        machines.until("it finds its unit", lambda _fleet: "of an earlier life" in two.log())
+        assert pids(two, spread[two.name]) == before != []
+
+        three.kill()
+        machines.expire_key(three)
+        machines.until("it is missed", lambda fleet: len(fleet["machines"]) == 2)
+        machines.until("its unit runs elsewhere", all_run)
+
+        asyncio.run(two.stop())
+        assert [machine["id"] for machine in machines.fleet()["machines"]] == [one.name]
+        machines.until("one machine has them all", all_run)

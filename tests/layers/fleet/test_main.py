@@ -1,0 +1,149 @@
+"""The process of fleetd: settings that change while it runs, and how it ends."""
+
+import asyncio
+import json
+import logging
+
+import pytest
+
+from jepsen_like.sim.layers.hosts import FakeBackend, Link, unit, until
+from kvraft.layers.fleet import main, records
+from kvraft.layers.fleet.backend import NoBackend
+from kvraft.layers.fleet.main import Parts
+from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.registry import Registry
+from kvraft.lib.program.daemon import Shutdown
+from kvraft.lib.program.refusal import StartRefused
+from kvraft.testing.fakekeys import FakeKeys
+
+pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
+
+KEYS = records.Keys()
+KEY = KEYS.machine("m1")
+
+
+class Store(Link):
+    """A client that can be closed."""
+
+    async def close(self):
+        self.cut = True
+
+
+class World:
+    """A process with a store, and units that outlive each `Daemon`."""
+
+    def __init__(self, folder):
+        self.file = folder / "fleet.conf"
+        self.units = folder / "units"
+        self.configure("a=1")
+        self.keys = FakeKeys()
+        self.backend = FakeBackend()
+        self.refusal = None
+
+    def configure(self, metadata, *more):
+        lines = (f"metadata={metadata}", "public_ip=10.0.0.1", "disable_engine=true", *more)
+        lines += (f"units_directory={self.units}",)
+        self.file.write_text("\n".join(lines))
+
+    def prepare(self, given):
+        if self.refusal is not None:
+            raise self.refusal
+        return Parts(given, "m1", Store(self.keys), self.backend)
+
+    async def start(self):
+        words = ["-config", str(self.file)]
+        given = main.settings.parse(words, {}, main._load)
+        self.shutdown = Shutdown()
+        self.host = await main.start(words, given, self.shutdown)
+
+    @property
+    def metadata(self):
+        self.keys.expire()
+        node = self.keys.nodes.get(KEY)
+        return {} if node is None else dict(records.read_machine(node.value).metadata)
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    made = World(tmp_path)
+    monkeypatch.setattr(main, "prepare", made.prepare)
+    return made
+
+
+async def test_new_settings_count_at_once_and_no_unit_notices(world):
+    await world.start()
+    await until(lambda: world.metadata == {"a": "1"})
+    registry = Registry(world.keys, KEYS)
+    for name in ("a.service", "ended.service"):
+        await registry.submit(name, unit(), Wanted.LAUNCHED)
+        await registry.schedule(name, "m1")
+    await registry.submit("everywhere.service", unit("Global=true"), Wanted.LAUNCHED)
+    await until(lambda: len(world.backend.running) == 3)
+    for name in ("ended.service", "everywhere.service"):
+        await world.backend.stop(name)
+    world.backend.calls.clear()
+    world.configure("a=2")
+    world.host.reload()
+    await until(lambda: world.metadata == {"a": "2"})
+    await asyncio.sleep(10)
+    assert world.backend.calls == ["close"]
+    await world.host.stop()
+    assert not world.backend.files
+    assert world.metadata == {}
+    assert not world.shutdown.future.done()
+
+
+async def test_bad_settings_leave_the_old_ones(world, caplog):
+    await world.start()
+    await until(world.host.ready)
+    world.configure("a=2", "agent_ttl=soon")
+    world.host.reload()
+    world.configure("a=3")
+    world.refusal = NoBackend("no systemd")
+    world.host.reload()
+    await asyncio.sleep(1)
+    assert world.metadata == {"a": "1"}
+    assert world.host.ready()
+    await world.host.stop()
+    told = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+    kept = "the settings stay as they were"
+    reason = 'agent_ttl: invalid value "soon": time: invalid duration "soon"'
+    assert told == [f"{kept}: {world.file}:4: {reason}", f"{kept}: no systemd"]
+
+
+async def test_a_daemon_that_is_stopped_while_settings_change_leaves_in_order(world):
+    """However far the change has come."""
+    registry = Registry(world.keys, KEYS)
+    await registry.submit("a.service", unit("Global=true"), Wanted.LAUNCHED)
+    for turns in (*range(12), 20, 50, 100):
+        await world.start()
+        await until(lambda: KEYS.state("a.service", "m1") in world.keys.nodes)
+        world.host.reload()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await world.host.stop()
+        assert not world.backend.files, turns
+        assert not [key for key in world.keys.nodes if "m1" in key], turns
+
+
+async def test_the_daemon_shows_its_state(world, capsys):
+    await world.start()
+    await until(world.host.ready)
+    world.host._show()
+    await world.host.stop()
+    shown = json.loads(capsys.readouterr().out)
+    assert (shown["machine"], shown["registered"], shown["units"]) == ("m1", True, {})
+
+
+async def test_an_address_that_cannot_be_served_ends_the_process(world):
+    world.configure("a=1", "api_listen=unix:///nosuch/directory/fleet.sock")
+    await world.start()
+    assert await world.shutdown.future == 1
+    await world.host.stop()
+
+
+async def test_a_machine_that_cannot_run_units_is_refused(world):
+    world.refusal = NoBackend("no systemd")
+    with pytest.raises(StartRefused) as refusal:
+        await world.start()
+    assert [line.text for line in refusal.value.lines] == ["no systemd"]

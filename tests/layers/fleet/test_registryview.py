@@ -1,0 +1,156 @@
+"""The fleet that the keys of a registry make."""
+
+from kvraft.client.model import KeyNode, Resync, WatchEvent
+from kvraft.layers.fleet import records
+from kvraft.layers.fleet.model import Machine, UnitState, Wanted
+from kvraft.layers.fleet.registryview import RegistryView
+from kvraft.layers.fleet.unitfile import parse
+
+KEYS = records.Keys()
+SLEEP = parse("[Service]\nExecStart=/bin/sleep 9\n[X-Fleet]\nMachineOf=%p@1.service\n")
+STATE = UnitState("a@2.service", "m1", "loaded", "active", "running", SLEEP.hash)
+
+
+class Registry:
+    """Puts keys as the store would, one event each."""
+
+    def __init__(self):
+        self.view = RegistryView(KEYS)
+        self.index = 0
+
+    def put(self, key, value):
+        self.index += 1
+        node = KeyNode(key, value, modified_index=self.index, created_index=self.index)
+        return self.view.take(WatchEvent("set", node, None, self.index))
+
+    def remove(self, key):
+        self.index += 1
+        node = KeyNode(key, modified_index=self.index)
+        return self.view.take(WatchEvent("delete", node, None, self.index))
+
+    def submit(self, name):
+        self.put(KEYS.content(SLEEP.hash), records.write_content(SLEEP))
+        self.put(KEYS.job(name, "object"), records.write_job(name, SLEEP.hash))
+
+
+def test_a_unit_from_its_keys():
+    registry = Registry()
+    registry.submit("a@2.service")
+    (unit,) = registry.view.fleet().units.values()
+    assert (unit.name, unit.file, unit.wanted) == ("a@2.service", SLEEP, Wanted.INACTIVE)
+    assert unit.needs.peers == ("a@1.service",)
+    assert registry.view.fleet().reached(unit) == Wanted.INACTIVE
+
+    for part, value in (("target-state", "launched"), ("target", "m1"), ("job-state", "m1")):
+        assert registry.put(KEYS.job(unit.name, part), value) == {"job"}
+    registry.put(KEYS.state(unit.name, "m1"), records.write_state(STATE))
+    assert not registry.view.fleet().states, "what a machine has said counts while it is there"
+    registry.put(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    fleet = registry.view.fleet()
+    unit = fleet.units[unit.name]
+    assert (unit.wanted, unit.target, unit.started_by) == (Wanted.LAUNCHED, "m1", "m1")
+    assert fleet.states == {(unit.name, "m1"): STATE}
+    assert fleet.reached(unit) == Wanted.LAUNCHED
+
+    registry.remove(KEYS.job(unit.name))
+    assert not registry.view.fleet().units
+
+
+def test_a_unit_whose_content_comes_late():
+    registry = Registry()
+    registry.put(KEYS.job("a.service", "object"), records.write_job("a.service", SLEEP.hash))
+    assert not registry.view.fleet().units
+    assert list(registry.view.skipped) == [KEYS.job("a.service", "object")]
+    registry.put(KEYS.content(SLEEP.hash), records.write_content(SLEEP))
+    assert list(registry.view.fleet().units) == ["a.service"]
+    assert not registry.view.skipped
+
+
+def test_metadata_that_was_set_later_counts_and_outlives_the_machine():
+    registry = Registry()
+    machine = Machine("m1", "10.0.0.1", {"role": "web", "disk": "ssd"}, {"GRPC": False}, "1.0.0")
+    registry.put(KEYS.machine("m1"), records.write_machine(machine))
+    registry.put(KEYS.metadata("m1", "role"), "db")
+    registry.put(KEYS.metadata("m1", "disk"), "")
+    assert registry.view.fleet().machines["m1"].metadata == {"role": "db"}
+    registry.remove(KEYS.machine("m1"))
+    assert not registry.view.fleet().machines
+    registry.put(KEYS.machine("m1"), records.write_machine(machine))
+    assert registry.view.fleet().machines["m1"].metadata == {"role": "db"}
+    registry.remove(KEYS.metadata("m1", "disk"))
+    assert registry.view.fleet().machines["m1"].metadata == {"role": "db", "disk": "ssd"}
+
+
+def test_bad_records_are_skipped():
+    registry = Registry()
+    registry.submit("a.service")
+    junk = {
+        KEYS.machine("m1"): "junk",
+        KEYS.state("a.service", "m1"): "{}",
+        KEYS.job("b.service", "object"): '{"UnitHash":[1,2]}',
+        KEYS.job("c.service", "job-state"): "m1",
+        f"{KEYS.root}/other": "thing",
+    }
+    for key, value in junk.items():
+        registry.put(key, value)
+    registry.put(KEYS.job("a.service", "target-state"), "running")
+    fleet = registry.view.fleet()
+    assert list(fleet.units) == ["a.service"]
+    assert fleet.units["a.service"].wanted is None
+    assert not fleet.machines
+    assert set(registry.view.skipped) == set(list(junk)[:3])
+
+
+def test_a_lost_watch_changes_nothing():
+    registry = Registry()
+    registry.submit("a.service")
+    registry.submit("b.service")
+    registry.put(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    before = registry.view.fleet()
+    nodes = tuple(
+        KeyNode(key, value, modified_index=number)
+        for number, (key, value) in enumerate(
+            [
+                (KEYS.content(SLEEP.hash), records.write_content(SLEEP)),
+                (KEYS.job("a.service", "object"), records.write_job("a.service", SLEEP.hash)),
+                (KEYS.job("b.service", "object"), records.write_job("b.service", SLEEP.hash)),
+                (KEYS.machine("m1"), records.write_machine(Machine("m1"))),
+            ],
+            100,
+        )
+    )
+    registry.view.take(Resync(KeyNode(KEYS.root, dir=True, nodes=nodes), 200, "lost"))
+    assert registry.view.fleet() == before
+    registry.view.take(Resync(None, 201, "lost"))
+    assert not registry.view.fleet().units
+
+
+def test_the_leader():
+    registry = Registry()
+    assert registry.view.fleet().leader == ""
+    registry.put(KEYS.lease, records.write_lease("m1"))
+    assert registry.view.fleet().leader == "m1"
+
+
+def test_values_as_other_fleets_write_them():
+    state = (
+        '{"loadState":"loaded","activeState":"active","subState":"running","machineState":'
+        '{"ID":"0682","PublicIP":"","Metadata":null,"Capabilities":null,"Version":""},'
+        '"unitHash":"a18c"}'
+    )
+    read = records.read_state("a.service", state)
+    assert read == UnitState("a.service", "0682", "loaded", "active", "running", "a18c")
+    assert records.write_state(read) == state
+    machine = (
+        '{"ID":"0682","PublicIP":"192.168.0.10","Metadata":{"role":"worker"},'
+        '"Capabilities":{"DISABLE_ENGINE":false,"GRPC":false},"Version":"1.0.0"}'
+    )
+    assert records.write_machine(records.read_machine(machine)) == machine
+    ours = machine.removesuffix("}") + ',"API":"unix:///run/fleet.sock"}'
+    assert records.write_machine(records.read_machine(ours)) == ours
+    assert records.write_lease("72bd") == '{"MachineID":"72bd","Version":1}'
+    assert records.read_lease('{"MachineID":"72bd","Version":1}') == ("72bd", 1)
+    assert records.read_lease("72bd") == ("72bd", 0)
+    assert records.write_content(parse("[S]\nA=<b> && c")) == (
+        '{"Raw":"[S]\\nA=\\u003cb\\u003e \\u0026\\u0026 c\\n"}'
+    )

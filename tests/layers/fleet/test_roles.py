@@ -1,0 +1,41 @@
+"""Roles as THREAT_MODEL.md advises them: each layer writes its own keys only."""
+
+import pytest
+
+from kvraft.client.errors import Unauthorized
+from kvraft.embedded.node import Node
+from kvraft.layers.fleet import records
+from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.unitfile import parse
+
+TREES = {"fleet": "/_coreos.com/fleet", "flannel": "/coreos.com/network", "app": "/app"}
+FILE = parse("[Service]\nExecStart=/bin/true\n")
+
+
+@pytest.mark.asyncio
+async def test_each_layer_has_its_keys_to_itself():
+    async with Node() as node, node.client() as guest:
+        await guest.auth.add_user("root", "secret")
+        for name, tree in TREES.items():
+            await guest.auth.add_role(name, read=[f"{tree}*"], write=[f"{tree}*"])
+            await guest.auth.add_user(name, "secret", [name])
+        await guest.auth.enable()
+        async with node.client(username="root", password="secret") as root:
+            await root.auth.revoke("guest", read=["/*"], write=["/*"])
+        for name, tree in TREES.items():
+            async with node.client(username=name, password="secret") as user:
+                await user.set(f"{tree}/key", "value")
+                assert (await user.get(tree, recursive=True, quorum=True)).node.nodes
+                async with user.watch(tree, recursive=True, initial=True) as events:
+                    await anext(events)
+                for other in TREES.values():
+                    if other != tree:
+                        with pytest.raises(Unauthorized):
+                            await user.set(f"{other}/key", "value")
+            with pytest.raises(Unauthorized):
+                await guest.set(f"{tree}/key", "value")
+        async with node.client(username="fleet", password="secret") as store:
+            await Registry(store, records.Keys()).submit("a.service", FILE, Wanted.LAUNCHED)
+        with pytest.raises(Unauthorized):
+            await Registry(guest, records.Keys()).submit("b.service", FILE, Wanted.LAUNCHED)

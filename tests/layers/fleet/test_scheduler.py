@@ -1,0 +1,530 @@
+"""Plans of the engine, which do no more than needed."""
+
+import functools
+import random
+from dataclasses import replace
+from itertools import permutations
+
+import pytest
+
+from kvraft.layers.fleet import requirements
+from kvraft.layers.fleet.constraints import local_units, objections
+from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.scheduler import (
+    Move,
+    Patience,
+    Schedule,
+    Unschedule,
+    plan,
+    rebalance,
+    starting,
+)
+from tests.layers.fleet.fleets import bring_up, carry_out, make_machine, read_fleet
+
+SCENARIOS = {
+    "units go where there are fewest": (
+        """
+        machine m1
+        machine m2
+        a.service on m1
+        b.service
+        c.service
+        d.service loaded
+        """,
+        """
+        b.service to m2: is to be launched
+        c.service to m1: is to be launched
+        d.service to m2: is to be loaded
+        """,
+    ),
+    "global units count, too": (
+        """
+        machine m1 log=yes
+        machine m2
+        log.service Global=true MachineMetadata=log=yes
+        a.service
+        """,
+        "a.service to m2: is to be launched",
+    ),
+    "a unit that is to be nowhere leaves": (
+        """
+        machine m1
+        a.service inactive on m1
+        b.service inactive on gone
+        c.service inactive
+        """,
+        """
+        a.service from m1: is to be inactive
+        b.service from gone: is to be inactive
+        """,
+    ),
+    "a unit with an unknown wanted state is left alone": (
+        "machine m1 \n a.service unknown \n b.service unknown on gone",
+        "",
+    ),
+    "what no machine can take waits": (
+        "machine m1 \n a.service MachineMetadata=role=web \n b.service MachineOf=a.service",
+        "",
+    ),
+    "a lost machine's units go on elsewhere": (
+        """
+        machine m2
+        a.service on m1
+        b.service on m1 MachineMetadata=role=web
+        c.service on m2
+        """,
+        """
+        a.service from m1: m1 is gone
+        a.service to m2: m1 is gone
+        """,
+    ),
+    "a machine that no longer suits is left, whatever becomes of the unit": (
+        """
+        machine m1
+        machine m2 role=web
+        a.service on m1 MachineMetadata=role=web
+        b.service on m1 MachineMetadata=role=db
+        """,
+        """
+        a.service from m1: needs role=web
+        a.service to m2: needs role=web
+        b.service from m1: needs role=db
+        """,
+    ),
+    "a follower moves with its leader": (
+        """
+        machine m1
+        machine m2 role=web
+        a.service on m1 MachineOf=b.service
+        b.service on m1 MachineMetadata=role=web
+        c.service on m1
+        """,
+        """
+        a.service from m1: b.service, which it has to be with, is not here
+        a.service to m2: b.service, which it has to be with, is not here
+        b.service from m1: needs role=web
+        b.service to m2: needs role=web
+        """,
+    ),
+    "a follower leaves when its leader is stopped": (
+        "machine m1 \n a.service on m1 MachineOf=b.service \n b.service inactive on m1",
+        """
+        a.service from m1: b.service, which it has to be with, is not here
+        b.service from m1: is to be inactive
+        """,
+    ),
+    "a leader goes where its followers can be, too": (
+        """
+        machine m1
+        machine m2 role=web
+        a.service
+        b.service MachineOf=a.service
+        c.service MachineOf=b.service MachineMetadata=role=web
+        """,
+        """
+        a.service to m2: is to be launched
+        b.service to m2: is to be launched
+        c.service to m2: is to be launched
+        """,
+    ),
+    "two leaders of one follower come together": (
+        """
+        machine m1
+        machine m2
+        a.service
+        b.service
+        c.service MachineOf=a.service MachineOf=b.service
+        """,
+        """
+        a.service to m1: is to be launched
+        b.service to m1: is to be launched
+        c.service to m1: is to be launched
+        """,
+    ),
+    "of units that conflict the first by name stays": (
+        """
+        machine m1
+        machine m2
+        a.service on m1
+        b.service on m1 Conflicts=a.service
+        c.service on m1 Conflicts=b.service
+        """,
+        """
+        b.service from m1: conflicts with a.service
+        b.service to m2: conflicts with a.service
+        """,
+    ),
+    "instances that conflict have a machine each": (
+        """
+        machine m1
+        machine m2
+        a@1.service Conflicts=a@*
+        a@2.service Conflicts=a@*
+        a@3.service Conflicts=a@*
+        """,
+        """
+        a@1.service to m1: is to be launched
+        a@2.service to m2: is to be launched
+        """,
+    ),
+    "a unit stays where its rival leaves": (
+        """
+        machine m1
+        a.service on m1 MachineMetadata=role=web
+        b.service on m1 Conflicts=a.service
+        """,
+        "a.service from m1: needs role=web",
+    ),
+    "units that avoid each other are together only if they have to": (
+        """
+        machine m1
+        machine m2
+        a@1.service on m1 Avoid=a@*
+        a@2.service Avoid=a@*
+        a@3.service Avoid=a@*
+        b@1.service on m2
+        b@2.service on m2
+        """,
+        """
+        a@2.service to m2: is to be launched
+        a@3.service to m1: is to be launched
+        """,
+    ),
+    "a unit takes the place of the one that it replaces": (
+        """
+        machine m1
+        machine m2
+        machine m3 role=db
+        new.service Replaces=old.service
+        old.service on m1 MachineMetadata=role=db
+        other.service on m2
+        other2.service on m2
+        old2.service on m3 Replaces=new*
+        """,
+        """
+        new.service to m1: is to be launched
+        old.service from m1: needs role=db
+        old.service to m3: needs role=db
+        """,
+    ),
+    "who is replaced needs a machine that suits": (
+        """
+        machine m1 role=db
+        machine m2
+        new.service on m1 Replaces=old.service
+        old.service on m1 MachineMetadata=role=db
+        """,
+        "old.service from m1: gives way to new.service",
+    ),
+    "units that replace each other stay": (
+        """
+        machine m1
+        a.service on m1 Replaces=b.service
+        b.service on m1 Replaces=c.service
+        c.service on m1 Replaces=a.service
+        """,
+        "",
+    ),
+    "one unit after another leaves a machine that is being emptied": (
+        """
+        machine m1 drain=yes role=web
+        machine m2
+        a.service on m1 MachineMetadata=role=web
+        b.service on m1 MachineOf=c.service
+        c.service on m1
+        d.service on m1
+        log.service Global=true
+        """,
+        """
+        b.service from m1: m1 is being emptied
+        b.service to m2: m1 is being emptied
+        c.service from m1: m1 is being emptied
+        c.service to m2: m1 is being emptied
+        """,
+    ),
+    "who has to be with one that is left alone stays, too": (
+        """
+        machine m1 drain=yes
+        machine m2
+        a.service unknown on m1 MachineOf=b.service
+        b.service on m1
+        """,
+        "",
+    ),
+    "the next one waits for the one before it": (
+        "machine m1 drain=yes \n machine m2 \n a.service starting on m2 \n b.service on m1",
+        "",
+    ),
+}
+
+
+def as_lines(tasks):
+    words = {Schedule: "to", Unschedule: "from"}
+    return [f"{task.unit} {words[type(task)]} {task.machine}: {task.reason}" for task in tasks]
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_plan(name):
+    fleet, expected = SCENARIOS[name]
+    lines = (line.strip() for line in expected.splitlines())
+    assert as_lines(plan(read_fleet(fleet))) == [line for line in lines if line]
+
+
+def test_units_stay_on_a_machine_that_is_silent_for_now():
+    fleet = read_fleet(
+        """
+        machine m2
+        a.service on m1
+        b.service on m1 MachineOf=a.service
+        c.service MachineOf=a.service
+        d.service inactive on m1
+        """
+    )
+    assert as_lines(plan(fleet, absent={"m1"})) == ["d.service from m1: is to be inactive"]
+    silent_but_listed = read_fleet("machine m1 \n a.service on m1 \n b.service")
+    assert plan(silent_but_listed, absent={"m1"}) == []
+
+
+@pytest.mark.parametrize(
+    ("weight", "units"), [("2", 4), ("0.5", 2), ("0", 3), ("-1", 3), ("nan", 3), ("much", 3)]
+)
+def test_a_machine_takes_units_by_its_weight(weight, units):
+    fleet = read_fleet(f"machine m1 weight={weight} \n machine m2")
+    fleet = replace(fleet, units=read_fleet("\n".join(f"{n}.service" for n in range(6))).units)
+    assert sum(task.machine == "m1" for task in plan(fleet, weighted=True)) == units
+    assert sum(task.machine == "m1" for task in plan(fleet)) == 3
+
+
+def test_a_machine_is_emptied_while_no_more_than_one_unit_is_on_its_way():
+    fleet = read_fleet(
+        """
+        machine m1 drain=yes
+        machine m2
+        a.service on m1
+        b.service starting on m1
+        c.service on m1 MachineID=m1
+        """
+    )
+    left = []
+    while tasks := plan(fleet):
+        left.append([task.unit for task in tasks if isinstance(task, Unschedule)])
+        fleet = carry_out(fleet, tasks)
+        assert plan(fleet) == []
+        fleet = bring_up(fleet, left[-1])
+    assert left == [["a.service"], ["b.service"]]
+
+
+def test_a_unit_that_never_starts_keeps_no_machine_from_being_emptied():
+    fleet = read_fleet(
+        """
+        machine m1 drain=yes
+        machine m2
+        bad.service starting on m2
+        a.service starting on m1
+        b.service starting on gone MachineID=gone
+        c.service starting inactive
+        """
+    )
+    assert starting(fleet) == {"bad.service"}
+    assert plan(fleet) == []
+    assert len(plan(fleet, given_up={"bad.service"})) == 2
+
+
+def test_each_unit_has_its_own_time_to_start():
+    patience = Patience(90)
+    one = read_fleet("machine m1 \n a.service starting on m1")
+    both = read_fleet("machine m1 \n a.service starting on m1 \n b.service starting on m1")
+    assert patience.exceeded(starting(one), 5) == set()
+    assert patience.exceeded(starting(both), 94) == set()
+    assert patience.exceeded(starting(both), 95) == {"a.service"}
+    assert patience.exceeded(starting(both), 184) == {"a.service", "b.service"}
+    assert patience.exceeded(starting(Fleet()), 185) == set()
+    assert patience.exceeded(starting(one), 186) == set()
+
+
+@pytest.mark.parametrize(
+    ("active", "sub", "expected"),
+    [
+        ("activating", "start-pre", True),
+        ("activating", "auto-restart", False),
+        ("active", "running", False),
+        ("inactive", "dead", False),
+        ("failed", "failed", False),
+    ],
+)
+def test_a_unit_is_starting_until_systemd_says_so(active, sub, expected):
+    fleet = read_fleet("machine m1 \n a.service on m1")
+    ((key, state),) = fleet.states.items()
+    fleet = replace(fleet, states={key: state._replace(active=active, sub=sub)})
+    assert bool(starting(fleet)) == expected
+
+
+@pytest.mark.parametrize(
+    ("fleet", "moves"),
+    [
+        ("machine m1 \n machine m2 \n a.service on m1 \n b.service on m1", "a m1 m2"),
+        (
+            "machine m1 \n machine m2 \n a.service on m1 \n b.service on m1 \n c.service on m1",
+            "a m1 m2",
+        ),
+        ("machine m1 \n machine m2 drain=1 \n a.service on m1 \n b.service on m1", ""),
+        (
+            """
+            machine m1
+            machine m2
+            a.service on m1 MachineOf=b.service
+            b.service on m1
+            c.service on m1 MachineID=m1
+            d.service on m1
+            """,
+            "d m1 m2",
+        ),
+        (
+            """
+            machine m1
+            machine m2
+            a.service on m1 MachineOf=b.service
+            b.service on m1
+            c.service on m1 MachineOf=d.service
+            d.service on m1
+            """,
+            "b m1 m2",
+        ),
+        (
+            """
+            machine m1
+            machine m2
+            machine m3
+            a.service on m1 Conflicts=d*
+            b.service on m1 Conflicts=d*
+            c.service on m1
+            d.service on m2
+            """,
+            "a m1 m3",
+        ),
+        (
+            """
+            machine m1
+            machine m2
+            a.service unknown on m1 MachineOf=b.service
+            b.service on m1
+            c.service on m1
+            d.service on m1
+            e.service on m1 MachineOf=c.service MachineOf=d.service
+            """,
+            "",
+        ),
+    ],
+)
+def test_rebalance(fleet, moves):
+    found = rebalance(read_fleet(fleet), 10)
+    assert ", ".join(" ".join(move).replace(".service", "") for move in found) == moves
+
+
+def test_rebalance_makes_no_more_moves_than_it_may():
+    units = [f"{number}.service on m1" for number in range(9)]
+    fleet = read_fleet("\n".join(["machine m1", "machine m2", "machine m3", *units]))
+    assert len(rebalance(fleet, 10)) == 6
+    assert rebalance(fleet, 2) == [Move("0.service", "m1", "m2"), Move("1.service", "m1", "m3")]
+
+
+NAMES = ["a@1.service", "a@2.service", "b@1.service", "b@2.service", "c.service", "d.service"]
+OPTIONS = [
+    *("MachineMetadata=role=a", "MachineMetadata=role=b", "MachineID=m1", "Global=true"),
+    *("MachineOf=c.service", "MachineOf=d.service", "MachineOf=a@%i.service"),
+    *("Conflicts=%p@*", "Conflicts=c*", "Conflicts=a@1*", "Avoid=*"),
+    *("Replaces=b@*", "Replaces=c*", "Replaces=d*", "Replaces=a@1*"),
+]
+
+
+def random_fleet(seed):
+    choose = random.Random(seed)
+    machines = [name for name in ("m1", "m2", "m3") if choose.random() < 0.7]
+    lines = [f"machine {name} {choose.choice(['', 'role=a', 'role=b'])}" for name in machines]
+    for name in NAMES:
+        wanted = choose.choice(["", "", "", "loaded", "inactive"])
+        target = choose.choice(["", "on m1", "on m2", "on m3"])
+        options = choose.sample(OPTIONS, choose.randrange(4))
+        lines.append(" ".join([name, wanted, target, *options]))
+    fleet = read_fleet("\n".join(lines))
+    return replace(fleet, units={n: unit for n, unit in fleet.units.items() if is_possible(unit)})
+
+
+def is_possible(unit):
+    try:
+        requirements.check(unit.file)
+    except requirements.RequirementsError:
+        return False
+    return True
+
+
+@functools.cache
+def random_fleets():
+    return {f"seed {seed}": random_fleet(seed) for seed in range(150)}
+
+
+def test_after_a_plan_there_is_nothing_to_plan():
+    for seed, fleet in random_fleets().items():
+        assert plan(carry_out(fleet, plan(fleet))) == [], seed
+
+
+def test_a_plan_does_not_depend_on_the_order_of_units_and_machines():
+    for seed, fleet in random_fleets().items():
+        units, machines = (dict(reversed(each.items())) for each in (fleet.units, fleet.machines))
+        assert plan(Fleet(units, machines, fleet.states)) == plan(fleet), seed
+
+
+def test_all_run_that_can_and_no_two_conflict():
+    for seed, before in random_fleets().items():
+        fleet = carry_out(before, plan(before))
+        there = [unit for unit in fleet.units.values() if unit.target in fleet.machines]
+        for unit in fleet.units.values():
+            if unit.wanted is not Wanted.INACTIVE and unit not in there:
+                reasons = objections(fleet, unit)
+                assert unit.needs.everywhere or reasons.keys() == fleet.machines.keys(), seed
+        for one, other in permutations(there, 2):
+            if one.target == other.target:
+                assert not any(glob.fits(other.name) for glob in one.needs.conflicts), seed
+
+
+def settled(fleet):
+    """The fleet once its engine and its machines have nothing left to do."""
+    while tasks := plan(fleet, weighted=True):
+        fleet = carry_out(fleet, tasks)
+        fleet = bring_up(replace(fleet, states={}), fleet.units)
+    return fleet
+
+
+def suitable_machines(fleet, unit):
+    """The machines where a unit can run. A global one may stay beside a unit that replaces it."""
+    against = objections(fleet, unit)
+    if unit.needs.everywhere:
+        against = {name: why for name, why in against.items() if not why.startswith("gives way")}
+    return fleet.machines.keys() - against.keys()
+
+
+def test_when_an_emptied_machine_is_back_all_run_that_can():
+    """Once, and global ones everywhere."""
+    back = make_machine("m1", "role=a", "weight=3")
+    for seed, before in random_fleets().items():
+        emptied = {**before.machines, "m1": make_machine("m1", "drain=yes")}
+        fleet = settled(replace(before, machines=emptied))
+        fleet = settled(replace(fleet, machines={**emptied, "m1": back}))
+        local = {name: local_units(fleet, name) for name in fleet.machines}
+        for unit in fleet.units.values():
+            there = {name for name, units in local.items() if unit in units}
+            if unit.wanted is Wanted.INACTIVE:
+                assert not there, seed
+            elif unit.needs.everywhere:
+                assert there == suitable_machines(fleet, unit), seed
+            else:
+                assert len(there) == min(1, len(suitable_machines(fleet, unit))), seed
+
+
+def test_no_unit_moves_without_a_reason():
+    """A fleet at rest stays as it is when units come that need no others."""
+    new = read_fleet("x.service \n y.service \n z.service Global=true").units
+    for seed, before in random_fleets().items():
+        fleet = carry_out(before, plan(before))
+        tasks = plan(replace(fleet, units={**fleet.units, **new}))
+        assert {task.unit for task in tasks} <= new.keys(), seed

@@ -1,0 +1,132 @@
+"""Settings of fleetd: files as people save them, variables, flags, and what is refused."""
+
+import pytest
+
+from kvraft.layers.fleet.settings import DEFAULT_FILE, Exit, FleetSettings, parse
+
+
+def read(text="", argv=(), environ=None):
+    def load(path):
+        if isinstance(text, OSError):
+            raise text
+        return text if isinstance(text, bytes) else text.encode()
+
+    return parse(argv, environ or {}, load)
+
+
+def options(*args, **more):
+    found = read(*args, **more)
+    assert isinstance(found, FleetSettings), found
+    return found
+
+
+def refusal(*args, **more):
+    found = read(*args, **more)
+    assert isinstance(found, Exit)
+    assert found.code == 1
+    return found.text
+
+
+def notes(found):
+    return [line.text for line in found.lines]
+
+
+def test_defaults_are_those_of_fleet():
+    found = options(FileNotFoundError())
+    assert found.access.endpoints == ("http://127.0.0.1:2379", "http://127.0.0.1:4001")
+    assert found.etcd_key_prefix == "/_coreos.com/fleet/"
+    assert found.units_directory == "/run/fleet/units/"
+    assert (found.ttl, found.engine_reconcile_interval, found.token_limit) == (30, 2.0, 100)
+    assert (found.access.attempt_timeout_s, found.metadata, found.unit_backend) == (1.0, {}, "auto")
+    assert notes(found) == []
+
+
+FILE = """\
+# where the store is
+etcd_servers=["http://10.0.0.1:2379", "https://10.0.0.2:2379"]
+metadata="a=b , c = d,e,f=g=h"
+public_ip=10.9.8.7
+agent_ttl="1m"
+
+verbosity=1"""
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        FILE.encode(),
+        FILE.encode() + b"\n\n",
+        b"\xef\xbb\xbf" + FILE.replace("\n", "\r\n").encode(),
+        FILE.replace("\n", "  \t\n").replace("=", " = ", 1).encode(),
+        FILE.replace('"', "'").encode(),
+    ],
+    ids=["clean", "blank lines", "Windows", "trailing blanks", "single quotes"],
+)
+def test_a_file_is_read_however_it_was_saved(saved):
+    found = options(saved)
+    assert found.access.endpoints == ("http://10.0.0.1:2379", "https://10.0.0.2:2379")
+    assert found.metadata == {"a": "b", "c": "d", "f": "g=h"}
+    assert (found.public_ip, found.ttl, found.verbosity) == ("10.9.8.7", 60, 1)
+    assert notes(found) == []
+
+
+def test_settings_that_fleet_ignores_are_ignored_and_logged():
+    text = "bogus_option=1\nengine_reconcile_interval=abc\nenable_grpc=true\n[more]\nmetadata=x=y\n"
+    found = options(text)
+    assert (found.engine_reconcile_interval, found.metadata) == (2.0, {})
+    interval = f"{DEFAULT_FILE}:2: engine_reconcile_interval"
+    assert notes(found) == [
+        f"{DEFAULT_FILE}:1: bogus_option is no setting and is ignored",
+        (
+            f'{interval}: invalid value "abc": expected a duration such as 500ms, 30s, 1h30m or '
+            "1d; it is ignored"
+        ),
+        'flag "-enable-grpc" is no longer supported - ignoring.',
+        "metadata is ignored: it stands in the section [more]",
+    ]
+
+
+def test_a_flag_counts_before_a_variable_and_that_before_the_file():
+    text = "agent_ttl=10s\nlog_tail=1\nmove_after=1m\n"
+    environ = {"FLEET_AGENT_TTL": "20s", "FLEET_LOG_TAIL": "2", "FLEET_ETCD_PASSWORD": "hush"}
+    found = options(text, ["--log-tail", "3"], environ)
+    assert (found.ttl, found.log_tail, found.move_after) == (20, 3, 60.0)
+    assert found.access.password == "hush"
+    assert "hush" not in " ".join(notes(found))
+    listed = options("present_units=db.service, *.timer\n")
+    assert listed.present_units == ("db.service", "*.timer")
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("agent_ttl=30", '/etc/fleet/fleet.conf:1: agent_ttl: invalid value "30": time: missing '),
+        ("agent_ttl=1s", "agent_ttl is 1s; it may be 2s to 86400s"),
+        ("\nmetadata", "iniparser: syntax error at ':2'"),
+        ('etcd_servers=["127.0.0.1:2379"]', 'Failed creating Server: etcd_servers: "127.0.0.1:2'),
+        ("etcd_servers=[]", "Failed creating Server: etcd_servers names no server"),
+        ("unit_backend=docker", 'unit_backend: invalid value "docker"'),
+        ("max_lost=101", "max_lost is a percentage, not 101"),
+        (FILE.encode("utf-16"), "it is no UTF-8 text (at byte 0); save it as such"),
+    ],
+)
+def test_a_bad_file_is_refused_by_name(text, reason):
+    assert reason in refusal(text)
+
+
+def test_a_file_that_was_asked_for_has_to_be_there():
+    path = ["--config", "/nosuch"]
+    missing = "Unable to use config file /nosuch: stat /nosuch: no such file or directory\n"
+    assert refusal(FileNotFoundError(), path) == missing
+    directory = "Provided config /nosuch is a directory, not a file\n"
+    assert refusal(IsADirectoryError(), path) == directory
+    denied = refusal(PermissionError(13, "Permission denied"))
+    assert denied == f"Unable to use config file {DEFAULT_FILE}: Permission denied\n"
+
+
+def test_other_words_are_meant_for_fleetctl():
+    assert refusal("", ["list-units"]).startswith("fleetd takes no arguments. Did you mean")
+    for word in ("version", "--version", "--help"):
+        found = read("", [word])
+        assert isinstance(found, Exit)
+        assert (found.code, found.on_stdout) == (0, True)

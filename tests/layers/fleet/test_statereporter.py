@@ -1,0 +1,58 @@
+"""Keys in a real store: none are left of units that are gone, whatever others write."""
+
+import pytest
+
+from jepsen_like.sim.layers.hosts import DEAD, FakeBackend
+from kvraft.embedded.node import Node
+from kvraft.layers.fleet.agent import Agent
+from kvraft.layers.fleet.backend import BAD
+from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
+from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.model import Machine
+from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.statereporter import StateReporter, heartbeats_of
+from tests.layers.fleet.fleets import a_fleet, a_unit
+
+KEYS = Keys()
+
+
+def fleet(*names):
+    return a_fleet(Machine("m1"), *(a_unit(name, target="m1") for name in names))
+
+
+async def found(store):
+    """All there is below the states, directories too."""
+    tree = (await store.get(KEYS.root, recursive=True)).node
+    return sorted(
+        node.key.removeprefix(f"{KEYS.root}/states/")
+        for node in tree.walk()
+        if node.key.startswith(f"{KEYS.root}/states/")
+    )
+
+
+@pytest.mark.asyncio
+async def test_no_directory_is_left_but_those_that_others_use():
+    async with Node() as store:
+        backend = FakeBackend()
+        agent = Agent("m1", backend)
+        live = LiveFleet(store, KEYS)
+        reporter = StateReporter("m1", KEYS, store, Heartbeats(store, 30), agent, backend, live)
+        await agent.reconcile(fleet("a.service", "b.service", "c.service"))
+        await reporter.report()
+        await store.set(KEYS.state("b.service", "m2"), "theirs")
+        assert len(await found(store)) == 7
+        await agent.reconcile(fleet("c.service"))
+        await reporter.report()
+        c = ["c.service", "c.service/m1"]
+        assert await found(store) == ["b.service", "b.service/m2", *c]
+        await reporter.leave()
+        assert await found(store) == ["b.service", "b.service/m2"]
+
+
+def test_a_unit_that_can_never_run_counts_as_started():
+    agent = Agent("m1", FakeBackend())
+    agent.loaded = {"a.service": "a1", "b.service": "b1"}
+    agent.belonging = fleet("a.service", "b.service").units
+    heartbeats = heartbeats_of(KEYS, "m1", agent, {"a.service": BAD, "b.service": DEAD})
+    assert heartbeats[KEYS.job("a.service", "job-state")] == Heartbeat("m1", shared=True)
+    assert KEYS.job("b.service", "job-state") not in heartbeats

@@ -1,0 +1,146 @@
+"""URLs as Go reads them."""
+
+import posixpath
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.lib.cli.endpoints import (
+    UrlError,
+    clean_path,
+    encode_form,
+    escape_path,
+    parse_url,
+    with_scheme,
+)
+from kvraft.lib.cli.errors import ConfigError
+
+
+@pytest.mark.parametrize(
+    ("text", "url", "address"),
+    [
+        ("http://127.0.0.1:2379", "http://127.0.0.1:2379", ("127.0.0.1", 2379)),
+        ("127.0.0.1", "http://127.0.0.1", ("127.0.0.1", 80)),
+        ("//h:1", "http://h:1", ("h", 1)),
+        ("HTTPS://h", "https://h", ("h", 443)),
+        ("http://h:/", "http://h:/", ("h", 80)),
+        ("http://[::1]:2379/p", "http://[::1]:2379/p", ("::1", 2379)),
+        ("http://[::1]", "http://[::1]", ("::1", 80)),
+        ("http://[fe80::1%25eth0]:1", "http://[fe80::1%25eth0]:1", ("fe80::1%eth0", 1)),
+        ("http://[fe80::1%25eth%30]", "http://[fe80::1%25eth0]", ("fe80::1%eth0", 80)),
+        ("http://%c3%a9:1", "http://é:1", ("é", 1)),
+        ("http://:1", "http://:1", ("localhost", 1)),
+        ("http://u:p@h:1/a%20b", "http://u:p@h:1/a%20b", ("h", 1)),
+        ("localhost:2379", "localhost:2379", ("", 0)),
+        ("", "http:", ("", 80)),
+    ],
+)
+def test_endpoints_as_given(text, url, address):
+    found = with_scheme(text)
+    assert str(found) == url
+    assert found.address == address
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        (" http://x", 'parse " http://x": first path segment in URL cannot contain colon'),
+        ("127.0.0.1:1", 'parse "127.0.0.1:1": first path segment in URL cannot contain colon'),
+        ("http://a b", 'parse "http://a b": invalid character " " in host name'),
+        ("http://h:x", 'parse "http://h:x": invalid port ":x" after host'),
+        ("http://[::1", "parse \"http://[::1\": missing ']' in host"),
+        ("http://[::1]x", 'parse "http://[::1]x": invalid port "x" after host'),
+        (":x", 'parse ":x": missing protocol scheme'),
+        ("http://h/%zz", 'parse "http://h/%zz": invalid URL escape "%zz"'),
+        ("http://h/%2", 'parse "http://h/%2": invalid URL escape "%2"'),
+        ("http://h\n", 'parse "http://h\\n": net/url: invalid control character in URL'),
+        ("http://%zz", 'parse "http://%zz": invalid URL escape "%zz"'),
+        ("http://%6cocalhost", 'parse "http://%6cocalhost": invalid URL escape "%6c"'),
+        ("http://h:1 ", 'parse "http://h:1 ": invalid port ":1 " after host'),
+        ("http://h:-1", 'parse "http://h:-1": invalid port ":-1" after host'),
+        ("http://h/%é1", 'parse "http://h/%é1": invalid URL escape "%é"'),
+        ("http://h/#%zz", 'parse "http://h/#%zz": invalid URL escape "%zz"'),
+        ("http://h x/#%zz", 'parse "http://h x/": invalid character " " in host name'),
+        ("http://[::1%lo]:1", 'parse "http://[::1%lo]:1": invalid URL escape "%lo"'),
+        ("http://[::1%2]:1", 'parse "http://[::1%2]:1": invalid URL escape "%2]"'),
+        ("http://[::1%25%zz]", 'parse "http://[::1%25%zz]": invalid URL escape "%zz"'),
+        ("http://[::1%25%5c]", 'parse "http://[::1%25%5c]": invalid URL escape "%5c"'),
+        ("http://u%zz@h", 'parse "http://u%zz@h": invalid URL escape "%zz"'),
+        ("http://u p@h", 'parse "http://u p@h": net/url: invalid userinfo'),
+        ("http://é@h", 'parse "http://é@h": net/url: invalid userinfo'),
+        ("%zz", 'parse "%zz": invalid URL escape "%zz"'),
+    ],
+)
+def test_invalid_urls(text, error):
+    with pytest.raises(UrlError) as caught:
+        parse_url(text)
+    assert str(caught.value) == error
+    with pytest.raises(ConfigError) as refused:
+        with_scheme(text)
+    assert (refused.value.text, refused.value.code) == (error + "\n", 1)
+
+
+def test_urls_that_are_invalid_only_with_a_scheme():
+    for text, shown in (("%41", "%41"), (" ", "%20")):
+        with pytest.raises(ConfigError) as refused:
+            with_scheme(text)
+        assert refused.value.message == f'parse "http://{shown}": invalid URL escape "{shown}"'
+
+
+def test_a_foreign_spelling_of_a_path_is_kept():
+    assert str(parse_url("http://h/a%2Fb%61?x=%41")) == "http://h/a%2Fb%61?x=%41"
+    assert parse_url("http://h/a%2Fb").path == "/a/b"
+    assert parse_url("/else?a=b").target == "/else?a=b"
+    assert parse_url("http://h").target == "/"
+
+
+def test_paths_are_escaped_as_go_does():
+    assert escape_path("/a!*'()[]$&+,:;=@ü~ %?#\udcff") == (
+        "/a%21%2A%27%28%29%5B%5D$&+,:;=@%C3%BC~%20%25%3F%23%FF"
+    )
+
+
+def test_forms():
+    assert encode_form([("ttl", "5"), ("value", "a b&c=d+%~-._é\udc80")]) == (
+        "ttl=5&value=a+b%26c%3Dd%2B%25~-._%C3%A9%80"
+    )
+    assert encode_form([("value", "")]) == "value="
+    assert encode_form([]) == ""
+
+
+@pytest.mark.parametrize(
+    ("path", "cleaned"),
+    [
+        ("", "/"),
+        ("/", "/"),
+        ("//", "/"),
+        ("a", "/a"),
+        ("/v2/keys//a/./b/../c/", "/v2/keys/a/c/"),
+        ("/v2/keys/../../x", "/x"),
+        ("/v2/keys/..", "/v2"),
+        ("/../..", "/"),
+        ("/a/.", "/a"),
+        ("/...", "/..."),
+    ],
+)
+def test_paths_are_cleaned(path, cleaned):
+    assert clean_path(path) == cleaned
+
+
+@given(st.text("./ab", max_size=12))
+def test_cleaning_agrees_with_posix(path):
+    expected = "/" + posixpath.normpath("/" + path).lstrip("/")
+    if path.endswith("/") and expected != "/":
+        expected += "/"
+    assert clean_path(path) == expected
+
+
+@given(st.text(max_size=30))
+def test_nothing_makes_the_parser_stumble(text):
+    try:
+        url = parse_url(text)
+    except UrlError:
+        return
+    assert isinstance(str(url), str)
+    assert isinstance(url.address[1], int)

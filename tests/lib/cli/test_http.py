@@ -1,0 +1,186 @@
+"""Single exchanges: time limits, kept connections, and what may go wrong on the way."""
+
+import asyncio
+import socket
+import time
+
+import pytest
+
+from kvraft.lib.cli import http
+from kvraft.lib.cli.endpoints import Url, parse_url
+from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
+from kvraft.lib.cli.http import Transport
+from tests.support.scripted import Stub, answer, head
+
+
+def no_tls():
+    raise AssertionError("not asked for")
+
+
+@pytest.fixture
+def transport():
+    return Transport(no_tls)
+
+
+def get(transport, url, **limits):
+    return transport.exchange("GET", parse_url(url), **limits)
+
+
+def failing(call):
+    with pytest.raises(TransportError) as caught:
+        call()
+    return caught.value
+
+
+def test_a_request_and_its_answer(transport):
+    with Stub(lambda _: answer(201, b"\xff", X_Etcd_Index="5")) as stub:
+        reply = transport.exchange(
+            "PUT",
+            parse_url(f"{stub.url}/a%20b?x=1"),
+            headers=[("Content-Type", "text/x")],
+            body=b"\x00v",
+        )
+        transport.close()
+    assert (reply.status, dict(reply.headers), reply.body) == (
+        201,
+        {"content-length": "1", "x-etcd-index": "5"},
+        b"\xff",
+    )
+    (asked,) = stub.seen
+    assert (asked.method, asked.target, asked.body) == ("PUT", "/a%20b?x=1", b"\x00v")
+    assert asked.headers["host"] == stub.host
+    assert asked.headers["content-type"] == "text/x"
+
+
+def test_a_connection_is_kept(transport):
+    with Stub(lambda _: answer(200)) as stub:
+        for _ in range(3):
+            get(transport, stub.url)
+        transport.close()
+    assert stub.connections == 1
+    assert len(stub.seen) == 3
+
+
+def test_a_connection_that_the_server_closed_is_replaced(transport):
+    with Stub(lambda _: answer(200, Connection="close")) as stub:
+        get(transport, stub.url)
+        get(transport, stub.url)
+    assert stub.connections == 2
+
+    with Stub(lambda _: answer(200)) as stub:
+        get(transport, stub.url)
+        # behind our back: the next request has to notice before it sends anything
+        for writer in [*stub.serving.values()]:  # its thread changes the original
+            writer.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+        get(transport, stub.url)
+        transport.close()
+    assert stub.connections == 2
+
+
+def test_an_answer_has_a_bound(transport, monkeypatch):
+    monkeypatch.setattr(http, "MAX_ANSWER_BYTES", 10)
+    with Stub(lambda _: answer(200, "x" * 11)) as stub:
+        assert failing(lambda: get(transport, stub.url)).text == "the answer is too large"
+
+
+def test_hosts_and_schemes_that_lead_nowhere(transport):
+    assert failing(lambda: get(transport, "http:///x")).text == "http: no Host in request URL"
+    assert failing(lambda: get(transport, "")).text == 'unsupported protocol scheme ""'
+    assert failing(lambda: get(transport, "ftp://h")).text == 'unsupported protocol scheme "ftp"'
+    refused = failing(lambda: get(transport, "http://127.0.0.1:99999"))
+    assert refused.text == "dial tcp: address 99999: invalid port"
+
+
+def test_no_limit_counts_a_look_up(transport, monkeypatch):
+    """The first name server is dead: each question takes 5 s, and is asked once."""
+    asked = []
+    passed_s = 0.0
+    real_s = time.monotonic
+    monkeypatch.setattr(time, "monotonic", lambda: real_s() + passed_s)
+
+    def slow(host, port, _limit_s):
+        nonlocal passed_s
+        asked.append(host)
+        passed_s += 500
+        return socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)
+
+    monkeypatch.setattr("kvraft.lib.net.lookup.look_up", slow)
+    with Stub(lambda _: answer(200, "here")) as stub:
+        url = f"http://slow.invalid:{stub.host.rpartition(':')[2]}"
+        deadline = time.monotonic() + 100
+        for _ in range(2):
+            assert get(transport, url, header_timeout_s=60, deadline=deadline).body == b"here"
+            transport.close()
+    assert transport.now_s() < deadline
+    assert transport.twin().now_s() < deadline
+    assert asked == ["slow.invalid"]
+
+
+@pytest.mark.parametrize(
+    ("host", "sent"),
+    [
+        ("[fe80::1%eth0]:2379", "[fe80::1]:2379"),
+        ("[fe80::1%eth0]", "[fe80::1]"),
+        ("[::1]:2379", "[::1]:2379"),
+        ("m0.:2379", "m0.:2379"),
+    ],
+)
+def test_the_host_header_holds_no_zone(host, sent):
+    head = http._request_bytes("GET", Url("http", host), (), None)
+    assert f"\r\nHost: {sent}\r\n".encode() in head
+
+
+def test_an_answer_has_to_begin_in_time(transport):
+    with Stub(lambda _: b"") as stub, pytest.raises(HeaderTimeout):
+        get(transport, stub.url, header_timeout_s=0.05, deadline=time.monotonic() + 60)
+
+
+def test_everything_has_to_end_in_time(transport):
+    with Stub(lambda _: b"") as stub, pytest.raises(DeadlineExceeded):
+        get(transport, stub.url, header_timeout_s=60, deadline=time.monotonic() + 0.05)
+    with pytest.raises(DeadlineExceeded):
+        get(transport, stub.url, deadline=time.monotonic() - 1)
+
+
+def test_only_the_beginning_of_an_answer_is_bound_by_the_header_timeout(transport):
+    async def dribble(_, writer):
+        writer.write(head(200, 1))
+        await asyncio.sleep(0.2)
+        writer.write(b"x")
+
+    with Stub(lambda _: None) as stub:
+        stub.act = dribble
+        assert get(transport, stub.url, header_timeout_s=0.15).body == b"x"
+        transport.close()
+
+
+def test_credentials_of_the_url(transport):
+    with Stub(lambda _: answer(200)) as stub:
+        get(transport, stub.url.replace("//", "//al:pw@"))
+        transport.close()
+    assert stub.seen[0].headers["authorization"] == "Basic YWw6cHc="
+
+
+def test_only_a_read_is_repeated_when_an_idle_connection_closes(transport):
+    with Stub(lambda _: None if len(stub.seen) % 2 == 0 else answer(200)) as stub:
+        assert [get(transport, stub.url).status for _ in range(2)] == [200, 200]
+        failing(lambda: transport.exchange("PUT", parse_url(stub.url)))
+    assert [seen.method for seen in stub.seen] == ["GET", "GET", "GET", "PUT"]
+
+
+def test_addresses_outlast_a_resolver_outage_but_not_their_name(transport, monkeypatch):
+    def resolve(host, port, flags=0, **how):
+        if flags or errors:
+            raise socket.gaierror(socket.EAI_NONAME if flags else errors.pop(), "failed")
+        return system("127.0.0.1", port, **how)
+
+    system, errors = socket.getaddrinfo, []
+    with Stub(lambda _: answer(200, Connection="close")) as stub:
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
+        monkeypatch.setattr(http, "NAME_FRESH_S", 0)
+        url = f"http://store.invalid:{stub.port}"
+        assert get(transport, url).status == 200
+        errors.append(socket.EAI_AGAIN)
+        assert get(transport, url).status == 200
+        errors.append(socket.EAI_NONAME)
+        assert "no such host" in failing(lambda: get(transport, url)).text

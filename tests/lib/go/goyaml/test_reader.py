@@ -1,0 +1,113 @@
+"""Trees with their lines, and the errors in wrong documents."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from kvraft.lib.go.goyaml import limits
+from kvraft.lib.go.goyaml.reader import DocumentError, Mapping, Scalar, decode, read
+
+MAX = 1000
+
+
+def plain(node):
+    """The tree as lists, dictionaries and values."""
+    if isinstance(node, Scalar):
+        return node.value
+    if isinstance(node, Mapping):
+        return {key.text: plain(value) for key, value in node.items}
+    return [plain(each) for each in node.items]
+
+
+def refusal(text):
+    with pytest.raises(DocumentError) as refused:
+        read(text, yaml, MAX)
+    return str(refused.value)
+
+
+def test_what_go_yaml_reads():
+    """Recorded from go-yaml 2.2.1, except the keys, which stay as they were written."""
+    for text, value in (
+        ("a: {b: [1, x]}\nc: '1'\nd: |\n  e\n", {"a": {"b": [1, "x"]}, "c": "1", "d": "e\n"}),
+        ("a: &x {b: 1}\nc: [*x, *x]", {"a": {"b": 1}, "c": [{"b": 1}, {"b": 1}]}),
+        ("a: &x 1\nb: &x 2\nc: *x", {"a": 1, "b": 2, "c": 2}),
+        # of two equal keys the later one counts, and `<<` counts at its position
+        ("a: {b: 1}\na: {c: 2}", {"a": {"c": 2}}),
+        ("a: &x {b: 1, c: 1}\nd: {<<: *x, b: 2}", {"a": {"b": 1, "c": 1}, "d": {"b": 2, "c": 1}}),
+        ("a: &x {b: 1}\nd: {b: 2, <<: *x}", {"a": {"b": 1}, "d": {"b": 1}}),
+        ("<<: [{a: 1}, {a: 2, b: 2}]", {"a": 1, "b": 2}),
+        ("'<<': 1", {"<<": 1}),
+        ("a: !!set {b}\nc: !x [y]", {"a": {"b": None}, "c": [True]}),
+        ("a: ! 5\nb: !vault 5\nc: !!int '5'", {"a": "5", "b": "5", "c": 5}),
+        ("y: 1\n0644: 2", {"y": 1, "0644": 2}),
+        ("a: 1\n---\nb: [", {"a": 1}),
+        ("a: b:\xa01", {"a": "b:\xa01"}),
+        (r'{"a": "\ud83d\uDE00 \\ud83d"}', {"a": "\U0001f600 \\ud83d"}),
+        (r"a: \ud83d\ude00", {"a": r"\ud83d\ude00"}),
+        ("", None),
+    ):
+        assert plain(read(text, yaml, MAX).root) == value, text
+
+
+def test_lines():
+    document = read("a:\n- 1\n\n- b: 2\n---\n", yaml, MAX)
+    ((key, value),) = document.root.items
+    assert (key.line, [each.line for each in value.items]) == (1, [2, 4])
+    assert document.next_line == 5
+    assert read("a: 1\n", yaml, MAX).next_line == 0
+
+
+def test_wrong_documents():
+    for text, reason in (
+        ("a:\n  b: 1\n c: 2", "line 3: did not find expected key"),
+        ("a:\n\tb: 1", "line 2: a tab indents this line, where YAML wants blanks"),
+        (
+            "a: [1\n\nb: 2",
+            "line 3: did not find expected ',' or ']' while parsing a flow sequence of line 1",
+        ),
+        ("a:\xa01", "line 1: a no-break space stands where YAML wants a blank"),
+        ("a:\n  b:\xa01", "line 2: a no-break space stands where YAML wants a blank"),
+        ("a:\n  \xa0b: 1", "line 2: a no-break space stands where YAML wants a blank"),
+        ("a: 1\nb:\xa01\nc: 1", "line 2: a no-break space stands where YAML wants a blank"),
+        ("a: 1\nb: \0", 'line 2: YAML has no character "\\x00"'),
+        ("a:\n- *b", "line 2: no anchor &b stands before this *"),
+        ("a: &b [*b]", "line 1: the value of &b contains itself"),
+        ("a: 1\n<<: 2", "line 2: << takes a map, or a list of maps"),
+        ("a: 1\n? [b]\n: 2", "line 2: a key is one word"),
+        ("a: @b", 'line 1: "@" cannot begin a value without quotes'),
+        ("a:\n- !!int b", "line 2: b is no !!int"),
+    ):
+        assert refusal(text) == reason
+
+
+def test_values_are_counted_while_they_are_read():
+    """Each of these would fill the memory or the stack if it was read to its end."""
+    many = "a: [\n" + "a,\n" * 2_000_000 + "]"
+    assert refusal(many) == f"line {MAX - 1}: the document has more than {MAX} values"
+    bomb = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
+    bomb += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]
+    assert refusal("\n".join(bomb)) == f"line 3: the document has more than {MAX} values"
+    text = f"a: &a {'x' * 100 * limits.CHARS_A_VALUE}\nb: [{'*a, ' * 50}]"
+    assert refusal(text) == f"line 2: the document has more than {MAX} values"
+    deep = f"line 1: nested more than {limits.MAX_DEPTH} levels deep"
+    assert refusal("[" * 1_000_000) == deep
+    assert refusal("- " * 1_000_000) == deep
+    assert plain(read(f"a:\n  {'-' * 500_000}b", yaml, MAX).root) == {"a": f"{'-' * 500_000}b"}
+    half = limits.MAX_DEPTH // 2
+    nested = f"- &a {'[' * half}{']' * half}\n- {'[' * half}*a{']' * half}"
+    assert refusal(nested) == deep.replace("line 1", "line 2")
+
+
+def test_files_as_they_are_saved():
+    text = "a: é\nb: 1\n"
+    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
+        assert decode(text.encode(encoding)) == text, encoding
+    assert decode(b"") == ""
+    for data, reason in (
+        (text.encode("latin-1"), "line 1: this is not UTF-8; save the file as UTF-8"),
+        (text.encode("utf-16")[:-1], "line 2: this is not UTF-16; save the file as UTF-8"),
+    ):
+        with pytest.raises(DocumentError) as refused:
+            decode(data)
+        assert str(refused.value) == reason

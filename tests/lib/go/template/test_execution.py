@@ -1,0 +1,209 @@
+"""The execution of templates."""
+
+from __future__ import annotations
+
+import sys
+from types import MappingProxyType
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvraft.lib.go.template import Template, TemplateError
+from kvraft.lib.go.template.signatures import FunctionError, function
+from kvraft.lib.go.template.values import ANYTHING, INTEGERS, STRINGS, Slice, Struct
+
+
+class Pair(Struct):
+    """A value with two fields and a method."""
+
+    type_name = "test.Pair"
+
+    def __init__(self, key, value):
+        self.key = key
+        self.value = value
+
+    def fields(self):
+        return {"Key": self.key, "Value": self.value}
+
+    def methods(self):
+        return {"Times": function("(int) string")(lambda count: self.key * count)}
+
+
+def fail():
+    raise FunctionError("as asked")
+
+
+def fold(count):
+    """Nested maps."""
+    folded = "x"
+    for _ in range(count):
+        folded = {"a": folded}
+    return folded
+
+
+FUNCTIONS = MappingProxyType(
+    {
+        "fail": function("() (string, error)")(fail),
+        "fold": function("(int) interface {}")(fold),
+        "join": function("([]string) string")("".join),
+        "pair": function("(string, interface {}) test.Pair")(Pair),
+        "seq": function("(int) []int")(lambda end: Slice(INTEGERS, range(end))),
+        "words": function("(...string) []string")(lambda *words: Slice(STRINGS, words)),
+    }
+)
+DATA = MappingProxyType(
+    {
+        "a": {"b": {"c": "deep"}},
+        "list": Slice(ANYTHING, ["x", 1.5, None]),
+        "nil": None,
+        "text": "t",
+        "n": 2,
+    }
+)
+
+
+def render(text):
+    return Template.parse("t", text, FUNCTIONS).render(dict(DATA))
+
+
+def refusal(text):
+    template = Template.parse("t", text, FUNCTIONS)
+    with pytest.raises(TemplateError) as caught:
+        template.render(dict(DATA))
+    return str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("{{.a.b.c}} {{$.a.b.c}} {{(.a).b.c}}", "deep deep deep"),
+        ("{{.x}} {{.x.y.z}} {{.nil}}", "<no value> <no value> <no value>"),
+        ("{{.a}} {{.list}}", "map[b:map[c:deep]] [x 1.5 <nil>]"),
+        ("{{range .list}}{{.}},{{end}}", "x,1.5,<no value>,"),
+        ("{{$v := 0}}{{range $v = seq 3}}{{end}}{{$v}}", "2"),
+        ("{{$v := 0}}{{range $v := seq 3}}{{$v := 9}}{{end}}{{$v}}", "0"),
+        (
+            "{{range seq 2}}{{range seq 9}}{{if eq . 2}}{{break}}{{end}}{{.}}{{end}};{{end}}",
+            "01;01;",
+        ),
+        ("{{range $i := seq 3}}{{range words}}{{else}}{{continue}}{{end}}{{$i}}{{end}}", ""),
+        ("{{with $x := .text}}{{$x}}{{.}}{{end}}{{with 0}}{{else}}{{.text}}{{end}}", "ttt"),
+        ("{{if $x := 0}}{{else if $y := 1}}{{$x}}{{$y}}{{end}}", "01"),
+        ("{{template `u` .text}}{{template `u`}}{{define `u`}}{{$}};{{end}}", "t;<no value>;"),
+        ("{{(pair `k` 1).Value}} {{(pair `k` 1).Times 3}} {{3 | (pair `k` 1).Times}}", "1 kkk kkk"),
+        ("{{and 1 0 fail}} {{or 0 1 fail}} {{2 | and 1}} {{2 | or 0}}", "0 1 2 2"),
+        ("{{join nil}}{{join .none}}{{join (words `a` `b`)}}", "ab"),
+    ],
+)
+def test_what_templates_do(text, expected):
+    assert render(text) == expected
+
+
+def test_a_template_is_rendered_as_often_as_wanted():
+    template = Template.parse("t", "{{$x := .}}{{range seq 2}}{{$x}}{{end}}", FUNCTIONS)
+    assert [template.render("a"), template.render("b")] == ["aa", "bb"]
+
+
+def test_functions_replace_those_of_the_language():
+    own = {"or": function("(int, int) int")(lambda first, second: first | second)}
+    assert Template.parse("t", "{{or 1 2}}", own).render() == "3"
+
+
+@pytest.mark.parametrize(
+    ("text", "place"),
+    [
+        ("{{fail}}", '1:2: executing "t" at <fail>: error calling fail: as asked'),
+        ("é\né {{join (words 1)}}", '2:17: executing "t" at <1>: expected string; found 1'),
+        ("{{define `u`}}{{fail}}{{end}}{{template `u`}}", '1:16: executing "u" at <fail>'),
+        ("{{template `u` .text}}", '1:11: executing "t" at <{{template "u" .text}}>'),
+        ("{{(fail | join).a}}", '1:3: executing "t" at <fail>'),
+    ],
+)
+def test_errors_say_where(text, place):
+    assert refusal(text).startswith(f"template: t:{place}")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("{{template `u`}}", 'template "u" not defined'),
+        ("{{if 0}}{{$x := 1}}{{else}}{{$x}}{{end}}", "undefined variable: $x"),
+        ("{{nil}}", "nil is not a command"),
+        ("{{2 | .text}}", "text is not a method but has arguments"),
+        ("{{.nil.x}}", "nil pointer evaluating interface {}.x"),
+        ("{{join 1}}", "can't handle 1 for arg of type []string"),
+        ("{{range 3}}{{end}}", "range can't iterate over 3"),
+        ("{{fold 9999}}", "a value is nested too deeply"),
+    ],
+)
+def test_why_templates_stop(text, message):
+    assert refusal(text).endswith(f">: {message}")
+
+
+def test_templates_may_call_themselves_within_a_bound(monkeypatch):
+    recursive = "{{define `u`}}{{if .}}{{template `u` (slice . 1)}}{{end}}{{end}}{{template `u` .}}"
+    assert Template.parse("t", recursive, FUNCTIONS).render("x" * 3000) == ""
+    monkeypatch.setattr("kvraft.lib.go.template.execution.MAX_TEMPLATE_DEPTH", 50)
+    endless = "{{define `u`}}{{template `u`}}{{end}}{{template `u`}}"
+    assert refusal(endless).endswith("exceeded maximum template depth (50)")
+
+
+def calls_in(work):
+    """The number of function calls: a measure of time that does not depend on other processes."""
+    calls = 0
+
+    def count(frame, event, argument):
+        nonlocal calls
+        calls += event in ("call", "c_call")
+
+    before = sys.getprofile()
+    sys.setprofile(count)
+    try:
+        work()
+    finally:
+        sys.setprofile(before)
+    return calls
+
+
+@pytest.mark.parametrize(
+    "piece",
+    [
+        "text {{.text}}\n",
+        "{{$x := .n}}{{if eq $x 1}}a{{else if $x}}b{{end}}",
+        "{{range seq 3}}{{.}}{{end}}",
+        "{{if 1}}{{end}}{{- /* c */ -}}",
+        "{{define `u`}} {{end}}{{template `u`}}",
+    ],
+)
+def test_ten_times_the_text_takes_ten_times_the_time(piece):
+    assert calls_in(lambda: render(piece * 500)) < 11 * calls_in(lambda: render(piece * 50))
+
+
+def test_ten_times_the_items_take_ten_times_the_time():
+    template = Template.parse("t", "{{range $i, $x := .}}{{$i}}{{len $x}}{{end}}", FUNCTIONS)
+    short, long = (Slice(STRINGS, ["x"] * count) for count in (100, 1000))
+    assert calls_in(lambda: template.render(long)) < 11 * calls_in(lambda: template.render(short))
+
+
+PIECES = (
+    "{{ }} {{- -}} if else end range with define template block break continue nil . $ $x $y := "
+    "= | ( ) , .Key .a.b true 1 2.5 0x 'a' \"b\" `u` \" ' ` /* */ and or eq len index printf seq "
+    "pair fail words {{if {{end}} {{else}} {{range {{define {{$x:= @ é \x00"
+).split()
+
+
+@settings(max_examples=200)
+@given(st.lists(st.sampled_from([*PIECES, " ", "\n"]), max_size=25))
+def test_any_text_gives_a_text_or_one_error(pieces):
+    for text in ("".join(pieces), "{{" + " ".join(pieces) + "}}"):
+        try:
+            made = Template.parse("t", text, FUNCTIONS).render(Pair("k", dict(DATA)))
+        except TemplateError as error:
+            made = str(error)
+        assert isinstance(made, str)
+
+
+@given(st.text().filter(lambda text: "{{" not in text))
+def test_text_without_actions_stays_as_it_is(text):
+    assert render(text) == text

@@ -1,0 +1,91 @@
+"""Patterns of keys against a search that tries everything, and against hostile ones."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvraft.lib.go.globs import PatternError, literal_start, translate
+
+PARTS = {"a": "a", "b": "b", "/": "/", "?": "ab", "[ab]": "ab", "[^a]": "bc", "\\*": "*"}
+
+
+def fits(pattern: str, key: str) -> bool:
+    return translate(pattern).fullmatch(key) is not None
+
+
+def fits_somehow(parts: list[str], key: str) -> bool:
+    """By trying each length for each star."""
+    if not parts:
+        return not key
+    if parts[0] == "*":
+        return any(
+            "/" not in key[:length] and fits_somehow(parts[1:], key[length:])
+            for length in range(len(key) + 1)
+        )
+    return bool(key) and key[0] in PARTS[parts[0]] and fits_somehow(parts[1:], key[1:])
+
+
+@pytest.mark.parametrize(
+    ("pattern", "fitting", "others"),
+    [
+        ("/a/*", ["/a/b", "/a/"], ["/a", "/a/b/c", "/b/b"]),
+        ("/a/*/c", ["/a/b/c", "/a//c"], ["/a/b/d/c", "/a/c"]),
+        ("/?", ["/a", "/é", "/\udcff"], ["/", "/ab", "//"]),
+        ("[a-c]", ["a", "b", "c"], ["d", "", "ab"]),
+        ("[^a-c]", ["d", "/"], ["a"]),
+        ("[!a]", ["!", "a"], ["b"]),
+        ("[a^]", ["a", "^"], ["b"]),
+        ("[\\]\\-]", ["]", "-"], ["\\"]),
+        ("[c-a]", [], ["a", "b", "c"]),
+        ("[^c-a]", ["b", "/"], []),
+        ("\\*\\a", ["*a"], ["xa", "\\*a"]),
+        ("a.c", ["a.c"], ["abc"]),
+        ("", [""], ["a"]),
+        ("**a", ["a", "xa"], ["/a"]),
+    ],
+)
+def test_patterns(pattern: str, fitting: list[str], others: list[str]) -> None:
+    assert [key for key in fitting + others if fits(pattern, key)] == fitting
+
+
+@pytest.mark.parametrize(
+    "pattern", ["[", "[]", "[]a]", "[^]", "[a", "[a-", "[a-]", "[-a]", "\\", "a\\"]
+)
+def test_bad_patterns(pattern: str) -> None:
+    with pytest.raises(PatternError, match=r"^syntax error in pattern$"):
+        translate("/x/" + pattern)
+
+
+@settings(max_examples=50)
+@given(
+    st.lists(st.sampled_from([*(part for part in PARTS if part != "[^a]"), "*", "*"]), max_size=7),
+    st.text("ab/*", max_size=9),
+)
+def test_patterns_fit_what_a_search_finds(parts: list[str], key: str) -> None:
+    # `?` may be any character, and the search knows some
+    searched = key if "?" not in parts else key.replace("*", "a")
+    assert fits("".join(parts), searched) == fits_somehow(parts, searched)
+
+
+@settings(max_examples=50)
+@given(st.lists(st.sampled_from(["a", "[^a]", "*"]), max_size=7), st.text("abc", max_size=9))
+def test_all_but_some_characters(parts: list[str], key: str) -> None:
+    assert fits("".join(parts), key) == fits_somehow(parts, key)
+
+
+def test_many_stars_cost_no_more_than_their_number() -> None:
+    """One that tries all lengths would not end."""
+    assert not fits("*a" * 60 + "b", "a" * 3000)
+    assert fits("*a" * 60, "a" * 3000)
+
+
+def test_what_keys_begin_with() -> None:
+    assert [literal_start(pattern) for pattern in ("/a/*", "/a?", "/[a]", "/a\\*", "/a")] == [
+        "/a/",
+        "/a",
+        "/",
+        "/a",
+        "/a",
+    ]

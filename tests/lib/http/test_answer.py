@@ -1,0 +1,22 @@
+"""Old forms of headers, which all clients accept."""
+
+from contextlib import closing
+
+import pytest
+
+from kvraft.lib.http.answer import AnswerReader
+
+BODY = b"a\r\n b\n\n"
+
+
+@pytest.mark.parametrize("end", [b"\r\n", b"\n"])
+def test_folded_headers_wherever_the_data_is_split(end):
+    lines = [b"HTTP/1.1 100 Continue", b"", b"HTTP/1.1 200 OK", b"X: a", b"\tb", b" c"]
+    data = end.join([*lines, b"Content-Length:", b" %d" % len(BODY), b"", BODY])
+    splits = [[data[:at], data[at:]] for at in range(len(data))]
+    for pieces in [*splits, [bytes([byte]) for byte in data]]:
+        with closing(AnswerReader()) as reader:
+            for piece in pieces:
+                reader.feed(piece)
+            assert reader.complete
+            assert (reader.fields[0], reader.take_body()) == ((b"X", b"a b c"), BODY)

@@ -1,0 +1,200 @@
+"""Connections to members: when they are used again, how long an answer may take, how it may end."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kvraft.lib.http.connection import Broken, Silent
+from kvraft.lib.http.limits import SMALL_ANSWER_BYTES
+from kvraft.lib.http.pool import Pool
+from kvraft.lib.net.tls import usual_context
+from tests.server.proxy.fakes import OK, TIMEOUT_S, say_nothing
+from tests.support.loops import until
+from tests.support.scripted import breaks, sends
+
+pytestmark = pytest.mark.asyncio
+REQUEST = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
+
+
+class Asker:
+    """Notes what it hears."""
+
+    def __init__(self):
+        self.connection = None
+        self.head = None
+        self.pieces = []
+        self.error = None
+        self.over = asyncio.Event()
+
+    def begins(self, status, headers, sized, body, complete):
+        assert self.head is None
+        self.head = status, headers, sized
+        self.goes_on(body, complete)
+
+    def goes_on(self, data, complete):
+        assert not self.over.is_set()
+        self.pieces.append(data)
+        if complete:
+            self.over.set()
+
+    def fails(self, error):
+        assert not self.over.is_set()
+        self.error = error
+        self.over.set()
+
+    async def end(self):
+        async with asyncio.timeout(TIMEOUT_S):
+            await self.over.wait()
+        if self.error is not None:
+            raise self.error
+        return b"".join(self.pieces)
+
+
+@asynccontextmanager
+async def pool(answer_timeout_ms=0):
+    opened = Pool(usual_context, answer_timeout_ms=answer_timeout_ms)
+    yield opened
+    await opened.close()
+    assert not opened.connections
+
+
+async def test_only_a_watch_may_take_longer_than_members_do(member):
+    member.act = say_nothing
+    async with pool(answer_timeout_ms=50) as opened:
+        watch, read = Asker(), Asker()
+        opened.ask(member.url, watch, REQUEST, open_ended=True)
+        await until(lambda: bool(member.seen))
+        opened.ask(member.url, read, REQUEST, open_ended=False)
+        with pytest.raises(Silent, match="no answer in the time"):
+            await read.end()
+        assert not watch.over.is_set(), "it began before the other request"
+
+
+@pytest.mark.parametrize(
+    ("raw", "body", "connections"),
+    [
+        (OK, b"{}", 1),
+        (b"HTTP/1.1 204 No Content\r\n\r\n", b"", 1),
+        (b"HTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n" + OK, b"{}", 1),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n", b"a", 1),
+        (OK.replace(b"Content-Type", b"Connection: close\r\nContent-Type"), b"{}", 2),
+    ],
+)
+async def test_connections_are_used_again_after_a_whole_answer(member, raw, body, connections):
+    member.act = sends(raw)
+    async with pool() as opened:
+        for _ in range(2):
+            asker = Asker()
+            opened.ask(member.url, asker, REQUEST)
+            assert await asker.end() == body
+    assert member.connections == connections
+
+
+async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
+    """A whole one is not given to the parser."""
+    raw = (
+        b"HTTP/1.1 404 Not Found\r\nContent-Type: application/json\r\nX-Etcd-Cluster-Id: 7e\r\n"
+        b"X-Etcd-Index: 7\r\nDate: Sat, 21 Nov 2026 15:32:23 GMT\r\nContent-Length: 3\r\n\r\n{}\n"
+    )
+    more = asyncio.Event()
+
+    async def script(seen, writer):
+        if seen.target == "/whole":
+            writer.write(raw)
+            return
+        writer.write(raw[:40])
+        await more.wait()
+        writer.write(raw[40:])
+
+    member.act = script
+    async with pool() as opened:
+        whole, halves = Asker(), Asker()
+        opened.ask(member.url, whole, REQUEST.replace(b"/a", b"/whole"))
+        assert await whole.end() == b"{}\n"
+        opened.ask(member.url, halves, REQUEST)
+        await until(lambda: halves.connection is not None and not halves.connection._fresh)
+        more.set()
+        assert await halves.end() == b"{}\n"
+        assert whole.head == halves.head
+        opened.ask(member.url, again := Asker(), REQUEST.replace(b"/a", b"/whole"))
+        assert await again.end() == b"{}\n"
+    assert member.connections == 1
+
+
+async def test_an_answer_may_last_until_the_connection_ends(member):
+    member.act = breaks(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request")
+    async with pool() as opened:
+        asker = Asker()
+        opened.ask(member.url, asker, REQUEST)
+        assert await asker.end() == b"400 Bad Request"
+        assert asker.head == (b"400 Bad Request", b"", False)
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        b"",
+        b"HTTP/1.1 200 OK\r\nContent-Le",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n{}",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n",
+        OK + OK,  # whose is the second one?
+        OK + b"x",
+        b"SSH-2.0\r\n\r\n",
+        b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
+    ],
+)
+async def test_incomplete_answers_are_broken(member, raw):
+    member.act = breaks(raw)
+    async with pool() as opened:
+        asker = Asker()
+        opened.ask(member.url, asker, REQUEST)
+        with pytest.raises(Broken):
+            await asker.end()
+
+
+@pytest.mark.parametrize("size", [SMALL_ANSWER_BYTES, SMALL_ANSWER_BYTES + 1])
+async def test_only_a_small_answer_is_awaited_whole(member, size):
+    more = asyncio.Event()
+
+    async def script(_, writer):
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nab" % size)
+        if size > SMALL_ANSWER_BYTES:
+            await more.wait()
+        writer.write(b"x" * (size - 2))
+
+    member.act = script
+    async with pool() as opened:
+        asker = Asker()
+        opened.ask(member.url, asker, REQUEST)
+        if size > SMALL_ANSWER_BYTES:
+            await until(lambda: asker.pieces == [b"ab"])
+            more.set()
+            assert len(await asker.end()) == size
+        else:
+            assert len(await asker.end()) == size
+            assert len(asker.pieces) == 1
+
+
+async def test_a_write_does_not_take_a_connection_that_has_ended(member):
+    async with pool() as opened:
+        asker = Asker()
+        opened.ask(member.url, asker, REQUEST)
+        await asker.end()
+        for writer in member.serving.values():
+            writer.transport.get_extra_info("socket").shutdown(2)
+        again = Asker()  # in the same turn of the loop, which so has not heard of it
+        opened.ask(member.url, again, REQUEST, safe=False)
+        assert await again.end() == b"{}"
+    assert member.connections == 2
+
+
+async def test_a_request_given_up_while_connecting_is_not_sent(member):
+    async with pool() as opened:
+        gone, asker = Asker(), Asker()
+        opened.ask(member.url, gone, REQUEST)
+        opened.give_up(gone)
+        opened.ask(member.url, asker, REQUEST)
+        await asker.end()
+        assert not gone.over.is_set()
+    assert len(member.seen) == 1

@@ -1,0 +1,85 @@
+"""Connections are told apart by the user of this machine that has opened them."""
+
+import asyncio
+import os
+import socket
+from contextlib import contextmanager
+
+import pytest
+import uvloop
+
+from kvraft.lib.http import usergate
+from kvraft.lib.http.usergate import UserGate, behind, open_netlink
+
+OWNER = os.getuid() or 65534  # root would always be let in
+OTHER = OWNER - 1
+
+
+@contextmanager
+def called(port):
+    """A connection of the owner's."""
+    before = os.geteuid()
+    os.seteuid(OWNER)
+    try:
+        client = socket.socket()
+    finally:
+        os.seteuid(before)
+    with client:
+        client.connect(("127.0.0.1", port))
+        yield client
+
+
+def test_only_connections_of_the_user_are_admitted():
+    with socket.create_server(("127.0.0.1", 0)) as listening, open_netlink() as kernel:
+        with called(listening.getsockname()[1]) as client:
+            accepted, _ = listening.accept()
+            assert UserGate(OWNER, kernel).admits(accepted)
+            assert not UserGate(OTHER, kernel).admits(accepted)
+            client.shutdown(socket.SHUT_WR)
+            assert UserGate(OWNER, kernel).admits(accepted), "the answer is still wanted"
+        assert not UserGate(OTHER, kernel).admits(accepted), "a closed socket looks like root's"
+        accepted.close()
+        with socket.create_connection(listening.getsockname()):
+            accepted, _ = listening.accept()
+            assert UserGate(os.getuid(), kernel).admits(accepted)
+            assert UserGate(OTHER, kernel).admits(accepted) == (os.getuid() == 0)
+            accepted.close()
+
+
+def test_a_system_that_does_not_tell(monkeypatch):
+    """All clients would be refused, with a wrong reason."""
+    for number in (0, 99):  # another kind of netlink, which knows no connections, and none at all
+        monkeypatch.setattr(usergate, "_SOCK_DIAG", number)
+        with pytest.raises(usergate.NoUsersKnown):
+            open_netlink()
+
+
+async def answer(user):
+    """The answer that the owner gets of a server that is there for a user."""
+
+    class Greeting(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.write(b"hello")
+            transport.close()
+
+    listening = socket.create_server(("127.0.0.1", 0))
+    kernel = open_netlink()
+    loop = asyncio.get_running_loop()
+    async with await loop.create_server(
+        behind(UserGate(user, kernel), Greeting), sock=listening
+    ) as server:
+        with called(server.sockets[0].getsockname()[1]) as client:
+            reader, writer = await asyncio.open_connection(sock=client)
+            try:
+                return await reader.read()
+            except ConnectionResetError:
+                return b""
+            finally:
+                writer.close()
+                kernel.close()
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_a_server_that_is_closed_to_others(run):
+    assert run(answer(OWNER)) == b"hello"
+    assert run(answer(OTHER)) == b""

@@ -1,0 +1,63 @@
+"""The first address that answers, without an event loop."""
+
+import errno
+import socket
+
+import pytest
+
+from kvraft.lib.net import blocking
+from kvraft.lib.net.blocking import NoConnection, alternating, connect_first
+from tests.support.sockets import silent_address
+
+TCP = (socket.SOCK_STREAM, socket.IPPROTO_TCP, "")
+
+
+def info(address):
+    return (int(socket.AF_INET), *TCP, address)
+
+
+@pytest.fixture
+def listening():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener.getsockname()
+
+
+@pytest.fixture
+def refusing():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()
+
+
+@pytest.fixture
+def silent():
+    with silent_address() as address:
+        yield address
+
+
+def test_a_refusing_address_is_passed_over(listening, refusing):
+    with connect_first([info(refusing), info(listening)], 30) as connection:
+        assert connection.getpeername() == listening
+        assert connection.getblocking()
+
+
+def test_a_second_address_is_tried_while_the_first_is_silent(listening, silent, monkeypatch):
+    monkeypatch.setattr(blocking, "DIAL_STAGGER_S", 0.01)
+    with connect_first([info(silent), info(silent), info(listening)], None) as connection:
+        assert connection.getpeername() == listening
+
+
+def test_reasons_for_a_failed_connection(refusing, silent, monkeypatch):
+    with pytest.raises(NoConnection, match="refused") as refused:
+        connect_first([info(refusing)], None)
+    assert refused.value.errno == errno.ECONNREFUSED
+    assert refused.value.address == refusing
+    with pytest.raises(NoConnection, match="timed out") as late:
+        connect_first([info(refusing), info(silent)], 0.01)
+    assert late.value.address == silent
+
+
+def test_both_families_take_turns():
+    four = [(int(socket.AF_INET), *TCP, (f"10.0.0.{n}", 1)) for n in range(2)]
+    six = [(int(socket.AF_INET6), *TCP, (f"fd00::{n}", 1, 0, 0)) for n in range(3)]
+    assert list(alternating([*six, *four])) == [six[0], four[0], six[1], four[1], six[2]]
+    assert list(alternating([])) == []

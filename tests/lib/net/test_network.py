@@ -1,0 +1,68 @@
+"""Real members, `kvraftctl` and the client library where names are hard to reach."""
+
+import subprocess
+import sys
+
+import pytest
+
+from benchmarks import network
+
+pytestmark = [
+    pytest.mark.skipif(bool(network.missing()), reason=f"no own network: {network.missing()}"),
+    pytest.mark.timeout(300),
+]
+
+# One etcd-like server at the first host, for clients that come by its name.
+USING = """
+import subprocess, sys, tempfile
+from pathlib import Path
+from benchmarks import network
+from jepsen_like.cluster.members import KVRAFT, Member
+from kvraft import SyncClient
+
+url = f"http://{network.HOSTS[0]}:{network.CLIENT_PORT}"
+with tempfile.TemporaryDirectory() as directory:
+    ports = network.CLIENT_PORT, network.PEER_PORT
+    member = Member(KVRAFT, "m0", Path(directory), ports, network.address(0))
+    member.start()
+    try:
+        member.wait_ready(120)
+        ctl = [sys.executable, "-m", "kvraft_cli.main", "--no-sync", "--endpoint", url]
+        patient = [*ctl, "--timeout", "60s", "--total-timeout", "60s"]
+        subprocess.run([*patient, "set", "/a", "by ctl"], check=True)
+        with SyncClient([url], timeout_s=60, connect_timeout_s=30) as client:
+            print(client.get("/a").value)
+        backup = [sys.executable, "-m", "kvraft", "backup", "--endpoint", url]
+        subprocess.run([*backup, "--out", str(Path(directory) / "copy")], check=True)
+    finally:
+        member.kill()
+"""
+
+
+def run(kind, *words):
+    done = subprocess.run(
+        network.command(kind, [sys.executable, *words]), capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@pytest.mark.parametrize("kind", ["ipv6-dropped", "dead-name-server"])
+def test_a_new_cluster_takes_a_write(kind):
+    said = run(kind, "-m", "benchmarks.firstwrite", "--here", "--server", "kvraft")
+    assert "after all listened" in said
+
+
+def test_clients_reach_a_host_whose_first_address_is_silent():
+    assert "by ctl\nby ctl\n" in run("ipv6-dropped", "-c", USING)
+
+
+def test_service_records_are_searched_for():
+    """As those of a service in Kubernetes: `etcd` stands for `etcd.example.test`."""
+    asking = (
+        "import asyncio; from kvraft.server.bootstrap.srv import srv_cluster;"
+        "print(asyncio.run(srv_cluster('etcd', 'here', ['http://m1.example.test:2380'])))"
+    )
+    found = run("kubernetes", "-c", asking)
+    assert "here=http://m1.example.test:2380" in found
+    assert found.count("=http://") == 3

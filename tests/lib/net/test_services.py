@@ -1,0 +1,112 @@
+"""Service records, from name servers that answer, refuse, or are not there."""
+
+import asyncio
+import socket
+
+import dns.message
+import dns.rcode
+import dns.resolver
+import dns.rrset
+import pytest
+
+from kvraft.lib.net import services
+from kvraft.lib.net.services import Service, ServicesUnknown
+
+pytestmark = pytest.mark.asyncio
+NAME = "_etcd-server._tcp.example.com"
+_RESOLVER = dns.resolver.Resolver
+
+
+class NameServer(asyncio.DatagramProtocol):
+    """Answers every question with the same records, or an error; None means silence."""
+
+    def __init__(self, records):
+        self._records = records
+        self._transport = None
+
+    def connection_made(self, transport):
+        self._transport = transport
+
+    def datagram_received(self, data, addr):
+        if self._records is None:
+            return
+        query = dns.message.from_wire(data)
+        answer = dns.message.make_response(query)
+        if isinstance(self._records, list):
+            name = query.question[0].name
+            if self._records:
+                answer.answer.append(dns.rrset.from_text(name, 60, "IN", "SRV", *self._records))
+        else:
+            answer.set_rcode(self._records)
+        self._transport.sendto(answer.to_wire(), addr)
+
+
+def use(port, monkeypatch):
+    """Have this machine ask at that port of its own."""
+
+    def resolver():
+        made = _RESOLVER(configure=False)
+        made.nameservers = ["127.0.0.1"]
+        made.port = port
+        return made
+
+    monkeypatch.setattr(dns.resolver, "Resolver", resolver)
+
+
+async def looked_up(records, monkeypatch):
+    """The outcome of a name server's answer; `{port}` is that one's."""
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_datagram_endpoint(
+        lambda: NameServer(records), local_addr=("127.0.0.1", 0)
+    )
+    port = transport.get_extra_info("sockname")[1]
+    use(port, monkeypatch)
+    try:
+        return await services.find(NAME)
+    except ServicesUnknown as error:
+        certainty = "; for certain" if error.missing else ""
+        return str(error).replace(str(port), "{port}") + certainty
+    finally:
+        transport.close()
+
+
+async def test_records_in_order(monkeypatch):
+    records = ["20 0 2380 c.example.com.", "10 1 2380 b.example.com.", "10 5 2381 a.example.com."]
+    found = await looked_up(records, monkeypatch)
+    assert found == [
+        Service("a.example.com.", 2381, 10, 5),
+        Service("b.example.com.", 2380, 10, 1),
+        Service("c.example.com.", 2380, 20, 0),
+    ]
+    assert found[0].host == "a.example.com"
+
+
+async def test_failed_lookups(monkeypatch):
+    where = f"lookup {NAME} on 127.0.0.1:{{port}}"
+    assert await looked_up(dns.rcode.NXDOMAIN, monkeypatch) == f"{where}: no such host; for certain"
+    assert await looked_up([], monkeypatch) == f"{where}: no such host; for certain"
+    assert await looked_up(dns.rcode.SERVFAIL, monkeypatch) == f"{where}: server misbehaving"
+    refuses = f"{where}: server misbehaving: it refuses to answer this machine"
+    assert await looked_up(dns.rcode.REFUSED, monkeypatch) == refuses
+    monkeypatch.setattr(services, "SERVICES_S", 0.05)
+    assert await looked_up(None, monkeypatch) == f"{where}: i/o timeout"
+
+
+async def test_a_port_without_a_name_server_is_told_at_once(monkeypatch):
+    """Not when all the time is up: this test would not end."""
+    monkeypatch.setattr(services, "SERVICES_S", 1e6)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
+        taken.bind(("127.0.0.1", 0))
+        taken.connect(("127.0.0.1", 9))  # bound to this peer, so its port stays taken
+        use(taken.getsockname()[1], monkeypatch)
+        with pytest.raises(ServicesUnknown, match="connection refused: no name server listens"):
+            await services.find(NAME)
+
+
+async def test_a_machine_without_name_servers(monkeypatch):
+    def fail():
+        raise dns.resolver.NoResolverConfiguration
+
+    monkeypatch.setattr(dns.resolver, "Resolver", fail)
+    with pytest.raises(ServicesUnknown, match=f"^lookup {NAME}: no name server: "):
+        await services.find(NAME)

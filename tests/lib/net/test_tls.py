@@ -1,0 +1,182 @@
+"""Our clients verify servers, and explain unusable files and refusals."""
+
+from __future__ import annotations
+
+import datetime
+import ssl
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from kvraft.client.client import Client
+from kvraft.lib.cli.tls import TlsFiles, make_context
+from kvraft.lib.net.tls import (
+    TlsError,
+    client_context,
+    refusal,
+    refuses_certificate,
+    usual_context,
+)
+from kvraft.server.transport.tls import Tls
+from kvraft.tools.admin.commands import backup
+from tests.server.transport.authority import FAR, LONG_AGO, Authority, encrypt
+
+PEM = serialization.Encoding.PEM
+
+
+class Signed:
+    """A certificate as the commands of many manuals make it: an authority has no keyUsage."""
+
+    def __init__(self, directory: Path, name: str, issuer: Signed | None, *, ca: bool) -> None:
+        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+        builder = (
+            x509.CertificateBuilder()
+            .subject_name(self.name)
+            .issuer_name((issuer or self).name)
+            .public_key(self.key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(LONG_AGO)
+            .not_valid_after(FAR - datetime.timedelta(days=1))
+            .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
+        )
+        if not ca:
+            names = x509.SubjectAlternativeName([x509.DNSName("localhost")])
+            builder = builder.add_extension(names, critical=False)
+        made = builder.sign((issuer or self).key, hashes.SHA256())
+        self.file = directory / f"{name}.pem"
+        self.file.write_bytes(made.public_bytes(PEM))
+        self.key_file = directory / f"{name}.key"
+        self.key_file.write_bytes(
+            self.key.private_bytes(
+                PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+            )
+        )
+
+
+def accepts(client: ssl.SSLContext, server: Signed) -> bool:
+    """The client goes on when this server shows its certificate."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(server.file, server.key_file)
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ours = client.wrap_bio(back, there, server_hostname="localhost")
+    theirs = context.wrap_bio(there, back, server_side=True)
+    for side in (ours, theirs, ours):
+        try:
+            side.do_handshake()
+        except ssl.SSLWantReadError:
+            continue
+        except ssl.SSLCertVerificationError:
+            return False
+    return True
+
+
+MAKERS: dict[str, Callable[[str], ssl.SSLContext]] = {
+    "everybody": client_context,
+    "kvraftctl": lambda path: make_context(TlsFiles(path, "", "")),
+    "library": lambda path: Client(ca_file=path)._tls or usual_context(),
+}
+
+
+@pytest.mark.parametrize("maker", MAKERS)
+def test_who_is_trusted(tmp_path: Path, maker: str) -> None:
+    """An authority without keyUsage, an intermediate one, and the server's own certificate."""
+    root = Signed(tmp_path, "root", None, ca=True)
+    middle = Signed(tmp_path, "middle", root, ca=True)
+    server = Signed(tmp_path, "server", middle, ca=False)
+    direct = Signed(tmp_path, "direct", root, ca=False)
+    stranger = Signed(tmp_path, "stranger", None, ca=True)
+    make = MAKERS[maker]
+    assert accepts(make(str(root.file)), direct)
+    assert accepts(make(str(middle.file)), server)
+    assert accepts(make(str(server.file)), server)
+    assert not accepts(make(str(stranger.file)), server)
+    assert not accepts(make(str(direct.file)), server)
+
+
+@pytest.mark.parametrize("maker", MAKERS)
+def test_flags_do_not_depend_on_the_version_of_python(tmp_path: Path, maker: str) -> None:
+    """From 3.13 on, contexts that Python makes for clients refuse what Go takes."""
+    context = MAKERS[maker](str(Signed(tmp_path, "root", None, ca=True).file))
+    for made in (context, usual_context()):
+        assert not made.verify_flags & ssl.VERIFY_X509_STRICT
+        assert made.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
+        assert made.minimum_version == ssl.TLSVersion.TLSv1_2
+        assert (made.verify_mode, made.check_hostname) == (ssl.CERT_REQUIRED, True)
+
+
+def test_a_context_of_the_program_stays_as_it_is() -> None:
+    own = ssl.create_default_context()
+    flags = own.verify_flags
+    assert Client(tls=own)._tls is own
+    assert own.verify_flags == flags
+
+
+def test_a_key_may_stand_beside_its_certificate(tmp_path: Path) -> None:
+    files = Authority(tmp_path).issue("client")
+    both = tmp_path / "both.pem"
+    both.write_bytes(Path(files.key_file).read_bytes() + Path(files.cert_file).read_bytes())
+    client_context("", str(both))
+
+
+def test_unusable_files_are_named_everywhere(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    files = Authority(tmp_path).issue("client")
+    encrypted = tmp_path / "encrypted.pem"
+    encrypted.write_bytes(encrypt(Path(files.key_file).read_bytes()))
+    for cert, key, text in (
+        (files.cert_file, str(encrypted), f"the key in {encrypted} is encrypted"),
+        (files.key_file, files.cert_file, "PEM inputs may have been switched"),
+    ):
+        with pytest.raises(TlsError, match=text):
+            client_context(files.trusted_ca_file, cert, key)
+        with pytest.raises(TlsError, match=text):
+            Tls.load(files._replace(cert_file=cert, key_file=key), peer=True)
+        with pytest.raises(ssl.SSLError, match=text) as caught:
+            Client(cert_file=cert, key_file=key)
+        assert text in caught.value.reason
+        words = ["--cert", cert, "--key", key, "--out", str(tmp_path / "out")]
+        assert backup(["--endpoint", "https://127.0.0.1:1", *words]) == 1
+        assert text in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("code", "text", "of_certificates"),
+    [
+        ("TLSV13_ALERT_CERTIFICATE_REQUIRED", "certificate required", True),
+        ("TLSV1_ALERT_UNKNOWN_CA", "unknown certificate authority", True),
+        ("SSLV3_ALERT_BAD_CERTIFICATE", "bad certificate", True),
+        ("SSLV3_ALERT_CERTIFICATE_EXPIRED", "expired certificate", True),
+        ("SSLV3_ALERT_CERTIFICATE_REVOKED", "revoked certificate", True),
+        ("SSLV3_ALERT_CERTIFICATE_UNKNOWN", "unknown certificate", True),
+        ("SSLV3_ALERT_UNSUPPORTED_CERTIFICATE", "unsupported certificate", True),
+        ("SSLV3_ALERT_HANDSHAKE_FAILURE", "handshake failure", True),
+        ("TLSV1_ALERT_PROTOCOL_VERSION", "protocol version not supported", False),
+        ("TLSV1_ALERT_INTERNAL_ERROR", "internal error", False),
+        ("TLSV1_UNRECOGNIZED_NAME", "unrecognized name", False),
+    ],
+)
+def test_refusals_in_the_words_of_go(code: str, text: str, of_certificates: bool) -> None:
+    words = code.lower().replace("_", " ")
+    for error in (
+        ssl.SSLError(1, f"[SSL: {code}] {words} (_ssl.c:2570)"),
+        ssl.SSLError(1, f"[SSL] {words} (_ssl.c:2570)"),
+        OSError(f"Cannot write to closing transport: [SSL: {code}] {words} (_ssl.c:2570)"),
+    ):
+        assert refusal(error) == f"remote error: tls: {text}"
+        assert refuses_certificate(error) == of_certificates
+
+
+def test_other_failures_are_no_refusals() -> None:
+    for error in (
+        ConnectionResetError(104, "Connection reset by peer"),
+        ssl.SSLError(1, "[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed (_ssl.c:1)"),
+        ssl.SSLError(1, "[SSL: WRONG_VERSION_NUMBER] wrong version number (_ssl.c:1)"),
+    ):
+        assert refusal(error) == ""
+        assert not refuses_certificate(error)

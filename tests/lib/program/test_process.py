@@ -1,0 +1,81 @@
+"""kvraft/lib/program/process.py: loop, log, signals and the end of a process."""
+
+import asyncio
+import logging
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from kvraft.lib import files
+from kvraft.lib.program import process
+from kvraft.lib.program.logs import JournalFormatter, JsonFormatter, LineFormatter
+
+
+class Ended(BaseException):
+    """In place of the end of the test's process."""
+
+
+@pytest.fixture
+def ends(monkeypatch):
+    """Notes the end of the process instead of ending it."""
+    found = []
+
+    def leave(code):
+        found.append(("exit", code))
+        raise Ended
+
+    monkeypatch.setattr(os, "_exit", leave)
+    monkeypatch.setattr(os, "kill", lambda _pid, number: found.append(("signal", number)))
+    monkeypatch.setattr(logging, "shutdown", lambda: None)
+    before = signal.getsignal(signal.SIGTERM)
+    yield found
+    signal.signal(signal.SIGTERM, before)
+
+
+def test_a_process_ends_by_the_signal(ends):
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    process.die_by(signal.SIGTERM)
+    assert ends == [("signal", signal.SIGTERM)]
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+
+def test_pid_1_ends_with_status_0(ends, monkeypatch):
+    monkeypatch.setattr(os, "getpid", lambda: 1)
+    with pytest.raises(Ended):
+        process.die_by(signal.SIGTERM)
+    assert ends == [("exit", 0)]
+
+
+def test_the_form_of_the_log_depends_on_where_it_goes(monkeypatch):
+    here = files.descriptor_identity(2)
+    assert ":" in here
+    assert files.descriptor_identity(9999) == ""
+    assert type(process.log_formatter("text", {})) is LineFormatter
+    assert type(process.log_formatter("text", {"JOURNAL_STREAM": "1:2"})) is LineFormatter
+    assert type(process.log_formatter("text", {"JOURNAL_STREAM": here})) is JournalFormatter
+    assert type(process.log_formatter("json", {"JOURNAL_STREAM": here})) is JsonFormatter
+    monkeypatch.setattr(process, "descriptor_identity", lambda _handle: "")
+    assert type(process.log_formatter("text", {"JOURNAL_STREAM": ""})) is LineFormatter
+
+
+def test_the_standard_loop_does_where_there_is_no_other(monkeypatch):
+    monkeypatch.setitem(sys.modules, "uvloop", None)
+    assert process.runner() is asyncio.run
+
+
+def test_closed_standard_streams_are_filled():
+    script = (
+        "import os\n"
+        "from kvraft.lib.files import fill_standard_streams\n"
+        "os.close(0); os.close(2)\n"
+        "fill_standard_streams()\n"
+        "print(os.path.samestat(os.fstat(0), os.stat(os.devnull)), os.fstat(2) is not None)\n"
+        "print(os.dup(1))\n"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", script], stdout=subprocess.PIPE, text=True, check=True, timeout=30
+    )
+    assert done.stdout == "True True\n3\n"

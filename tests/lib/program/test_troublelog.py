@@ -1,0 +1,14 @@
+"""A lasting trouble is logged once, and again if it was over in between."""
+
+import logging
+
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import TroubleLog
+
+
+def test_a_trouble_is_logged_when_it_begins(caplog):
+    troubles = TroubleLog(logger("fleet"), logging.ERROR)
+    for now in (["a", "b"], ["b", "a", "100 %s"], ["b"], [], ["b", "b"]):
+        troubles.update(*now)
+    assert caplog.messages == ["a", "b", "100 %s", "b"]
+    assert {record.levelno for record in caplog.records} == {logging.ERROR}

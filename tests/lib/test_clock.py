@@ -1,0 +1,13 @@
+"""kvraft/lib/clock.py: the date in the headers of answers."""
+
+from __future__ import annotations
+
+from email.utils import formatdate
+
+from kvraft.lib.clock import http_date
+
+
+def test_dates_are_those_of_mail() -> None:
+    month_s = 30 * 24 * 3600 + 3661
+    for moment_s in range(0, 30 * month_s, month_s):
+        assert http_date(moment_s) == formatdate(moment_s, usegmt=True)

@@ -1,0 +1,15 @@
+"""A port without a network, and one client of it."""
+
+import pytest
+
+from tests.server.api.wire import Wire
+
+
+@pytest.fixture
+def wire():
+    return Wire()
+
+
+@pytest.fixture
+def client(wire):
+    return wire.client()

@@ -1,0 +1,656 @@
+"""Permissions on keys (etcd-2.3.8.md, section 22.6), on the wire."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import logging
+
+import bcrypt
+import pytest
+
+from kvraft.core.auth.limits import MAX_PASSWORD_JOBS_PER_OWNER
+from kvraft.core.store.codec import Restorer
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.node import File
+from kvraft.core.store.request import Op, Request
+from kvraft.server.api import password as passwords_module
+from kvraft.server.api.access import Credentials, parse_basic
+from kvraft.server.api.limits import SHOWN_TEXT_BYTES, START_WAIT_S
+from tests.server.api.fakes import FakeService
+from tests.server.api.protected import (
+    INSUFFICIENT,
+    REFUSED,
+    ROOT,
+    ask,
+    basic,
+    drop_role,
+    protect,
+    put_role,
+    put_user,
+)
+from tests.server.api.wire import Wire, answer, answers, get, put, request
+
+CHEAP_NOBODY = bcrypt.hashpw(b"nobody", bcrypt.gensalt(4, prefix=b"2a"))
+
+
+@pytest.fixture
+def wire(monkeypatch):
+    monkeypatch.setattr(passwords_module, "_NOBODY", CHEAP_NOBODY)
+    return Wire()
+
+
+# --- credentials -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("header", "name", "password"),
+    [
+        (b"Basic dTpw", "u", b"p"),
+        (b"basic dTpw", "u", b"p"),
+        (b"BASIC dTpw", "u", b"p"),
+        (b"Basic dTo=", "u", b""),
+        (b"Basic OnA=", "", b"p"),
+        (b"Basic Og==", "", b""),
+        (b"Basic dTpwOng=", "u", b"p:x"),
+        (b"Basic /zr/", "\udcff", b"\xff"),
+    ],
+)
+def test_basic(header, name, password):
+    assert parse_basic(header) == Credentials(name, password)
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        b"Basic",
+        b"Basic ",
+        b"Basic  dTpw",
+        b"Basic\tdTpw",
+        b"BasicdTpw",
+        b"Bearer dTpw",
+        b"dTpw",
+        b"Basic dTp",
+        b"Basic dTo",
+        b"Basic dTpw=",
+        b"Basic dTo==",
+        b"Basic dTpw====",
+        b"Basic dTp=w===",
+        b"Basic !!!!",
+        b"Basic dTpw dTpw",
+        b"Basic dXA=",  # no colon
+        b"Basic -_-_",
+    ],
+)
+def test_malformed(header):
+    assert parse_basic(header) is None
+
+
+def test_refusals_on_keys(wire):
+    protect(wire.service)
+    wrong = [
+        b"X-Nothing: 1",
+        b"Authorization:",
+        b"Authorization: Bearer x",
+        b"Authorization: Basic x",
+        basic("root:wrong"),
+        basic("nobody:p"),
+        basic(":p"),
+        b"Authorization: Basic Og==",
+        basic("root:"),
+        basic("root"),
+    ]
+    for header in wrong:
+        refused = ask(wire, b"GET", b"/v2/keys/a", None, header)
+        assert (refused.status, refused.body) == (401, REFUSED), header
+        assert refused.headers[b"X-Etcd-Index"] == b"0"
+        assert refused.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
+        assert refused.headers[b"Content-Type"] == b"application/json"
+        assert b"WWW-Authenticate" not in refused.headers
+        head = ask(wire, b"HEAD", b"/v2/keys/a", None, header)
+        assert (head.status, head.headers[b"X-Etcd-Index"]) == (401, b"0")
+    for header in (ROOT, ROOT + b" ", ROOT.replace(b"Basic", b"bASIC")):
+        assert ask(wire, b"GET", b"/v2/keys/a", None, header).status == 404
+    put_role(wire.service, "guest", ("/*",), ("/*",))
+    for header in wrong:
+        status = ask(wire, b"GET", b"/v2/keys/a", None, header).status
+        no_credentials = header in wrong[:2]
+        assert status == (404 if no_credentials else 401), "no fall-back to guest"
+
+
+def test_requests_are_parsed_before_credentials_are_looked_at(wire):
+    protect(wire.service)
+    for header in (b"X: y", basic("root:wrong"), b"Authorization: x"):
+        assert ask(wire, b"PATCH", b"/v2/keys/a", None, header).status == 405
+        assert ask(wire, b"OPTIONS", b"/v2/keys/a", None, header).status == 200
+        assert ask(wire, b"GET", b"/v2/keys//a", None, header).status == 301
+        assert b'"errorCode":209' in ask(wire, b"GET", b"/v2/keys/a?wait=x", None, header).body
+        bad = ask(wire, b"PUT", b"/v2/keys/a?prevIndex=x", b"value=1", header)
+        assert b'"errorCode":203' in bad.body
+        assert ask(wire, b"GET", b"/v2/keys/a", None, header).body == REFUSED
+        assert ask(wire, b"PUT", b"/v2/keys/a", b"value=1&ttl=5", header).body == REFUSED
+
+
+def test_everything_else_is_open(wire):
+    protect(wire.service)
+    for path in (
+        b"/version",
+        b"/health",
+        b"/v2/machines",
+        b"/v2/members",
+        b"/v2/stats/store",
+        b"/v2/stats/observers",
+    ):
+        assert ask(wire, b"GET", path).status == 200
+        assert ask(wire, b"GET", path, None, basic("x:y")).status == 200
+    for method, path in (
+        (b"POST", b"/v2/members"),
+        (b"PUT", b"/v2/members"),
+        (b"PUT", b"/v2/members/zz"),
+        (b"DELETE", b"/v2/members"),
+        (b"DELETE", b"/v2/members/1"),
+    ):
+        for header in (b"X: y", basic("root:wrong"), basic("u:p"), b"Authorization: x"):
+            refused = ask(wire, method, path, b"x", header, b"Content-Type: text/plain")
+            assert (refused.status, refused.body) == (401, INSUFFICIENT)
+            assert b"X-Etcd-Cluster-Id" not in refused.headers
+        allowed = ask(wire, method, path, b"x", ROOT, b"Content-Type: text/plain")
+        assert allowed.status in (204, 404, 405, 415)
+    assert ask(wire, b"PATCH", b"/v2/members").status == 405
+
+
+# --- the whole table ---------------------------------------------------------------------------
+
+PATHS = ("", "/", "/a", "/a/", "/a/x", "/ab", "/b", "/b/", "/b/c", "/x*y", "/xzy", "/a%2Fx", "/%61")
+ROLE_SETS: tuple[dict[str, tuple[tuple[str, ...], tuple[str, ...]]], ...] = (
+    {},
+    {"r": (("/*",), ("/*",))},
+    {"r": (("/a*",), ()), "s": (("/b",), ("/b", "/x*y"))},
+    {"r": (("/a/*", "/b"), ("*",))},
+    {"r": (("*",), ("/a",)), "guest": (("/a", "/b/"), ("/x*y",))},
+    {"s": (("/",), ("/a/",)), "guest": (("/a/*",), ("/*",))},
+    {"guest": (("*",), ())},
+)
+USER_ROLES = ("gone", "r", "s")
+KINDS: dict[str, bytes | None] = {
+    "guest": None,
+    "empty": b"Authorization:",
+    "user": basic("u:p"),
+    "root": ROOT,
+    "administrator": basic("adm:p"),
+    "nothing": basic("none:p"),
+    "wrong": basic("u:x"),
+    "unknown": basic("who:p"),
+    "malformed": b"Authorization: Basic %",
+    "scheme": b"Authorization: Digest dTpw",
+}
+
+
+def plainly_allowed(kind, roles, path, write, recursive):
+    if kind in ("root", "administrator"):
+        return True
+    if kind not in ("guest", "empty", "user"):
+        return False
+    names = USER_ROLES if kind == "user" else ("guest",)
+    exact_counts = kind != "user" or not recursive
+    for name in names:
+        for pattern in roles.get(name, ((), ()))[write]:
+            if pattern.endswith("*") and path.startswith(pattern[:-1]):
+                return True
+            if exact_counts and pattern == path:
+                return True
+    return False
+
+
+def is_file(service, path):
+    try:
+        return isinstance(service.store.get(path.encode()), File)
+    except StoreError:
+        return False
+
+
+@pytest.mark.parametrize("roles", ROLE_SETS)
+def test_every_combination(wire, client, roles, caplog):
+    """Credentials x method x path x recursive, for each set of roles, over one connection."""
+    caplog.set_level(logging.CRITICAL, "kvraft.etcdhttp")  # thousands of refusals
+    protect(wire.service)
+    put_user(wire.service, "u", *USER_ROLES)
+    put_user(wire.service, "adm", "root")
+    put_user(wire.service, "none")
+    for name, patterns in roles.items():
+        put_role(wire.service, name, *patterns)
+    wrong = []
+    methods = (b"GET", b"HEAD", b"PUT", b"POST", b"DELETE")
+    for kind, method, path, recursive in itertools.product(KINDS, methods, PATHS, (False, True)):
+        header = KINDS[kind]
+        target = b"/v2/keys" + path.encode() + (b"?recursive=true" if recursive else b"")
+        body = b"value=1" if method in (b"PUT", b"POST") else None
+        headers = () if header is None else (header,)
+        decoded = path.replace("%2F", "/").replace("%61", "a")
+        was_file = is_file(wire.service, decoded)
+        status = ask(wire, method, target, body, *headers, client=client).status
+        write = method not in (b"GET", b"HEAD")
+        removes_tree = method == b"DELETE" and recursive
+        if method != b"POST" and (was_file or (write and not removes_tree)):
+            decoded = decoded.rstrip("/") or decoded  # no directory is meant
+        expected = plainly_allowed(kind, roles, decoded, write, recursive)
+        if removes_tree:  # and what is below, by a pattern with a star
+            tree = decoded.rstrip("/") + "/?"
+            expected = expected and plainly_allowed(kind, roles, tree, write, recursive)
+        if (status != 401) != expected:
+            wrong.append((kind, method, path, recursive, status))
+    assert not wrong
+
+
+FILE, TREE = b"/v2/keys/plain", b"/v2/keys/tree"
+
+
+def asked_by_both(wire, read, write, *words):
+    """The same request of a guest and of a user with the same patterns."""
+    protect(wire.service)
+    put_user(wire.service, "u", "r")
+    for role in ("r", "guest"):
+        put_role(wire.service, role, read, write)
+    statuses = set()
+    for headers in ((), (basic("u:p"),)):
+        wire.service.store.apply(Request(Op.SET, b"/plain", b"secret"))
+        wire.service.store.apply(Request(Op.SET, b"/tree/a", b"secret"))
+        method, target, *body = words
+        statuses.add(ask(wire, method, target, *(body or (None,)), *headers).status)
+    return statuses
+
+
+@pytest.mark.parametrize("spelled", [b"/", b"/.", b"%2F", b"/%2E", b"//", b"/x/..", b"%2Fx%2F.."])
+@pytest.mark.parametrize(
+    "words",
+    [
+        (b"GET", b""), (b"HEAD", b""), (b"GET", b"?quorum=true"), (b"GET", b"?recursive=true"),
+        (b"GET", b"?wait=true&waitIndex=1"), (b"PUT", b"", b"value=x"), (b"DELETE", b""),
+        (b"PUT", b"?prevExist=true", b"ttl=1"), (b"DELETE", b"?recursive=true"),
+    ],
+)  # fmt: skip
+def test_a_file_is_judged_by_its_own_path_however_it_is_spelled(wire, spelled, words):
+    method, query, *body = words
+    statuses = asked_by_both(
+        wire, ("/plain/*",), ("/plain/*",), method, FILE + spelled + query, *body
+    )
+    assert statuses <= {401, 301}  # or it is sent to the path that is meant
+    assert wire.service.store.get(b"/plain")
+
+
+def test_a_slash_still_means_a_directory(wire):
+    below = ("/tree/*",)
+    assert asked_by_both(wire, below, below, b"GET", TREE + b"/") == {200}
+    assert asked_by_both(wire, below, below, b"GET", TREE + b"/?recursive=true") == {200}
+    assert asked_by_both(wire, below, below, b"GET", TREE + b"/?quorum=true") == {200}
+    assert asked_by_both(wire, below, below, b"POST", TREE + b"/", b"value=x") == {201}
+    assert asked_by_both(wire, below, below, b"DELETE", TREE + b"/?recursive=true") == {200}
+    assert asked_by_both(wire, below, below, b"PUT", TREE + b"/?dir=true&ttl=9", b"") == {403}
+    lived = b"?dir=true&prevExist=true&ttl=9"
+    assert asked_by_both(wire, below, below, b"PUT", TREE + b"/" + lived, b"") == {200}
+    assert asked_by_both(wire, below, below, b"GET", TREE) == {401}
+    assert asked_by_both(wire, below, below, b"POST", TREE, b"value=x") == {401}
+    assert asked_by_both(wire, below, below, b"DELETE", TREE + b"?recursive=true") == {401}
+    assert asked_by_both(wire, below, below, b"PUT", TREE + lived, b"") == {401}
+    assert asked_by_both(wire, below, ("/tree/",), b"DELETE", TREE + b"/?recursive=true") == {401}
+    wire.service.store.apply(Request(Op.DELETE, b"/tree", recursive=True))
+    wire.service.store.apply(Request(Op.SET, b"/tree", directory=True))
+    put_role(wire.service, "guest", below, below)
+    assert ask(wire, b"DELETE", TREE + b"?dir=true").status == 401
+    assert ask(wire, b"DELETE", TREE + b"/?dir=true").status == 200
+    assert ask(wire, b"DELETE", TREE + b"/?recursive=true").status == 404
+    assert ask(wire, b"PUT", TREE + b"/", b"value=a+file").status == 401
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        (b"DELETE", b"?recursive=true"),
+        (b"DELETE", b"?recursive=true&dir=true"),
+        (b"PUT", b"?dir=true&prevExist=true&ttl=1", b""),
+        (b"PUT", b"", b"prevExist=true&ttl=1"),
+        (b"PUT", b"", b"prevExist=true&ttl=1&refresh=true"),
+        (b"PUT", b"", b"dir=true&ttl=1"),
+        (b"PUT", b"", b"dir=true&ttl=1&prevExist=false"),
+        (b"POST", b"", b"dir=true&ttl=1"),
+    ],
+)
+def test_removing_a_tree_takes_permission_for_all_of_it(wire, words):
+    method, query, *body = words
+    asked = (method, TREE + query, *body)
+    assert asked_by_both(wire, (), ("/tree",), *asked) == {401}
+    assert wire.service.store.get(b"/tree/a")
+    assert asked_by_both(wire, (), ("/tree/*",), *asked) == {401}, "it goes itself, too"
+    assert 401 not in asked_by_both(wire, (), ("/tree*",), *asked)
+    if method != b"DELETE":  # of users etcd asks for one pattern there
+        assert 401 not in asked_by_both(wire, (), ("/tree", "/tree/*"), *asked)
+
+
+def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):
+    exact = ("/plain", "/empty")
+    for body in (b"value=x&ttl=5", b"prevExist=true&ttl=5", b"prevExist=true&ttl=5&refresh=true"):
+        assert asked_by_both(wire, (), exact, b"PUT", FILE, body) == {200}
+    assert asked_by_both(wire, (), exact, b"PUT", FILE, b"prevValue=secret&value=x&ttl=5") == {200}
+    assert asked_by_both(wire, (), exact, b"DELETE", FILE) == {200}
+    missing = asked_by_both(wire, (), exact, b"PUT", b"/v2/keys/empty", b"prevExist=true&ttl=5")
+    assert missing == {404}
+    wire.service.store.apply(Request(Op.SET, b"/empty", directory=True))
+    assert ask(wire, b"DELETE", b"/v2/keys/empty?dir=true").status == 200
+
+
+# --- what it costs -----------------------------------------------------------------------------
+
+
+def paths_on_the_long_way(wire, monkeypatch):
+    """Those of the requests from now on that are not served at once."""
+    paths = []
+    serve = wire.port.serve
+
+    def noted(exchange):
+        paths.append(exchange.path)
+        serve(exchange)
+
+    monkeypatch.setattr(wire.port, "serve", noted)
+    return paths
+
+
+def test_guests_with_permission_stay_on_the_quick_path(wire, client, monkeypatch):
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/open/*",), ("/open/w*",))
+    client.ask(get(b"/v2/keys/open/a?quorum=true"))
+    long_way = paths_on_the_long_way(wire, monkeypatch)
+    assert answer(client.ask(put(b"/v2/keys/open/w", b"value=1"))).status == 201
+    assert answer(client.ask(put(b"/v2/keys/open/w", b"value=1&prevExist=true"))).status == 200
+    assert answer(client.ask(get(b"/v2/keys/open/w"))).status == 200
+    assert answer(client.ask(get(b"/v2/keys/open/a?quorum=true"))).status == 404
+    assert long_way == []
+    assert answer(client.ask(put(b"/v2/keys/open/r", b"value=1"))).status == 401
+    assert answer(client.ask(put(b"/v2/keys/open/r", b"value=1&ttl=5"))).status == 401
+    assert answer(client.ask(get(b"/v2/keys/other"))).status == 401
+    assert answer(client.ask(get(b"/v2/keys/other?quorum=true"))).status == 401
+    assert len(long_way) == 4
+
+
+def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
+    protect(wire.service)
+    put_user(wire.service, "u", "r")
+    put_role(wire.service, "r", ("/r/*",), ("/r/*", "/w"))
+    user = basic("u:p")
+    assert ask(wire, b"PUT", b"/v2/keys/r/a", b"value=1", user, client=client).status == 201
+    for query in (b"quorum=true", b"recursive=true"):  # a process parses each once
+        path = b"/v2/keys/r/a?" + query
+        assert ask(wire, b"GET", path, None, user, client=client).status == 200
+    long_way = paths_on_the_long_way(wire, monkeypatch)
+    for method, path, body, status in (
+        (b"GET", b"/v2/keys/r/a", None, 200),
+        (b"GET", b"/v2/keys/r/a?quorum=true", None, 200),
+        (b"GET", b"/v2/keys/r/a?recursive=true", None, 200),
+        (b"PUT", b"/v2/keys/r/a", b"value=2", 200),
+        (b"PUT", b"/v2/keys/w", b"value=2&prevExist=false", 201),
+    ):
+        assert answer(client.ask(request(method, path, body, user))).status == status, path
+    assert long_way == []
+    for path, others in ((b"/v2/keys/w", user), (b"/v2/keys/r/a", basic("u:x"))):
+        assert ask(wire, b"GET", path, None, others, client=client).status == 401
+    put_user(wire.service, "u", "s")
+    assert ask(wire, b"GET", b"/v2/keys/r/a", None, user, client=client).status == 401
+    assert answer(client.ask(get(b"/v2/keys/r/a"))).status == 401, "no credentials are kept"
+    assert len(long_way) == 4
+
+
+def test_without_auth_no_permission_is_checked(wire, client, monkeypatch):
+    protect(wire.service, on=False)
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
+    assert not wire.port.auth.guarded
+    for name in ("admit", "passes_guest", "_require_root"):
+        monkeypatch.delattr(type(wire.port.access), name)
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
+    assert answer(client.ask(put(b"/v2/keys/a", b"value=1"))).status == 201
+    assert ask(wire, b"GET", b"/v2/keys/a", None, basic("x:y"), client=client).status == 200
+    assert ask(wire, b"DELETE", b"/v2/keys/a", client=client).status == 200
+    assert ask(wire, b"DELETE", b"/v2/members/zz", client=client).status == 404
+
+
+def test_a_password_is_checked_once(wire, client, monkeypatch):
+    protect(wire.service)
+    checks = []
+
+    def noted(given, _hash):
+        checks.append(given)
+        return True
+
+    monkeypatch.setattr(passwords_module, "_matches", noted)
+    for _ in range(5):
+        assert ask(wire, b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
+    assert checks == [b"p"]
+    assert answer(client.ask(request(b"GET", b"/v2/keys/a", None, ROOT))).status == 404, "at once"
+    put_user(wire.service, "root", "other")
+    assert ask(wire, b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
+    assert checks == [b"p"], "the hash is the same"
+
+
+def test_statistics_count_lookups_of_users_and_roles(wire, client):
+    protect(wire.service)
+    put_user(wire.service, "u", "gone", "r", "s")
+    put_role(wire.service, "r", ("/r",))
+    put_role(wire.service, "s", ("/s",))
+    stats = wire.service.store.stats
+
+    def counted(path, *headers):
+        before = stats.gets_success, stats.gets_fail
+        ask(wire, b"PUT", path, b"value=1", *headers, client=client)
+        return stats.gets_success - before[0], stats.gets_fail - before[1]
+
+    assert counted(b"/v2/keys/r", basic("u:p")) == (3, 1)  # user, two roles; one is missing
+    assert counted(b"/v2/keys/r", basic("who:p")) == (0, 1)
+    assert counted(b"/v2/keys/r") == (0, 1)  # the role guest
+    put_role(wire.service, "guest", (), ("/*",))
+    assert counted(b"/v2/keys/r") == (2, 0)  # the switch and the role
+    assert counted(b"/v2/keys/r/", b"X: y") == (2, 0), "the long way counts the same"
+
+
+# --- the log -----------------------------------------------------------------------------------
+
+
+def test_refusals_are_logged(wire, caplog):
+    protect(wire.service)
+    put_user(wire.service, "u", "r")
+    for header in (
+        b"X: y",
+        b"Authorization: x",
+        basic("who:p"),
+        basic("root:wrong"),
+        basic("u:p"),
+        b"Authorization: Basic " + base64.b64encode(b"\xff\n:p"),
+    ):
+        ask(wire, b"GET", b"/v2/keys/k", None, header)
+    ask(wire, b"DELETE", b"/v2/auth/enable", None, basic("u:p"))
+    ask(wire, b"DELETE", b"/v2/members/1", None, b"Authorization: x")
+    assert [(record.levelno, record.getMessage()) for record in caplog.records] == [
+        (30, "auth: no authorization provided, checking guest access"),
+        (30, "auth: invalid access for unauthenticated user on resource /k."),
+        (30, "auth: malformed basic auth encoding"),
+        (30, "auth: no such user: who."),
+        (30, "auth: incorrect password for user: root."),
+        (30, "auth: invalid access for user u on key /k."),
+        (30, "auth: no such user: \\xff\n."),
+        (30, "auth: user u does not have the root role for resource /v2/auth/enable."),
+        (30, "auth: malformed basic auth encoding"),
+    ]
+    assert {record.name for record in caplog.records} == {"kvraft.etcdhttp"}
+
+
+def test_lines_about_long_names_and_keys_are_short(wire, caplog):
+    protect(wire.service)
+    name, path = "n" * 10_000, b"/v2/keys/" + b"k" * 10_000
+    ask(wire, b"GET", b"/v2/keys/k", None, basic(f"{name}:p"))
+    ask(wire, b"GET", path)
+    put_user(wire.service, name, "r")
+    ask(wire, b"GET", path, None, basic(f"{name}:wrong"))
+    ask(wire, b"GET", path, None, basic(f"{name}:p"))
+    ask(wire, b"DELETE", b"/v2/auth/enable", None, basic(f"{name}:p"))
+    lines = [record.getMessage() for record in caplog.records]
+    named, key = "n" * SHOWN_TEXT_BYTES + "...", "/" + "k" * (SHOWN_TEXT_BYTES - 1) + "..."
+    assert lines == [
+        f"auth: no such user: {named}.",
+        "auth: no authorization provided, checking guest access",
+        f"auth: invalid access for unauthenticated user on resource {key}.",
+        f"auth: incorrect password for user: {named}.",
+        f"auth: invalid access for user {named} on key {key}.",
+        f"auth: user {named} does not have the root role for resource /v2/auth/enable.",
+    ]
+
+
+def test_guests_are_mentioned_once_a_second(wire, client, caplog):
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/*",))
+    for _ in range(10):
+        client.ask(get(b"/v2/keys/a"))
+    assert len(caplog.records) == 1
+    wire.loop.now += 1
+    client.ask(get(b"/v2/keys/a"))
+    assert len(caplog.records) == 2
+
+
+# --- when things change ------------------------------------------------------------------------
+
+
+def test_requests_wait_until_the_member_knows_whether_auth_is_on(wire):
+    """A member that starts may hold an old state, in which auth was off."""
+    protect(wire.service, on=False)
+    put_user(wire.service, "u")
+    wire.service.ready = False
+    version, wire.service.cluster_version = wire.service.cluster_version, None
+    clients = [wire.client() for _ in range(8)]
+    requests = [
+        get(b"/v2/keys/a"),
+        put(b"/v2/keys/a", b"value=1"),
+        put(b"/v2/keys/a", b"value=1&ttl=9"),
+        get(b"/v2/keys/?recursive=true&wait=true"),
+        request(b"DELETE", b"/v2/keys/a", None, basic("u:p")),
+        request(b"GET", b"/v2/auth/users"),
+        request(b"PUT", b"/v2/auth/users/x", b'{"user":"x","password":"p"}'),
+        request(b"POST", b"/v2/members", b"{}", b"Content-Type: application/json"),
+    ]
+    for client, data in zip(clients, requests, strict=True):
+        assert client.ask(data) == b""
+    switch = wire.client()
+    assert switch.ask(get(b"/v2/auth/enable")) == b""
+    wire.loop.advance(0.5)
+    protect(wire.service)  # the rest of the log is applied
+    wire.service.cluster_version = version
+    index = wire.service.store.index
+    wire.service.ready = True
+    wire.loop.advance(0.1)
+    assert [answer(client.take()).status for client in clients] == [401] * 8
+    assert answer(switch.take()).body == b'{"enabled":true}\n'
+    assert wire.service.store.index == index
+
+
+def test_members_that_never_get_to_know_refuse(wire):
+    wire.service.ready = False
+    key, members, switch = wire.client(), wire.client(), wire.client()
+    key.send(get(b"/v2/keys/a"))
+    members.send(request(b"DELETE", b"/v2/members/1"))
+    switch.send(get(b"/v2/auth/enable"))
+    wire.loop.advance(START_WAIT_S + 1)
+    late = answer(key.take())
+    assert late.status == 500
+    assert b'"errorCode":300' in late.body
+    assert b"etcdserver: request timed out" in late.body
+    for client in (members, switch):
+        refused = answer(client.take())
+        assert (refused.status, refused.body) == (500, b'{"message":"Internal Server Error"}')
+
+
+def test_auth_that_is_switched_on_counts_from_the_next_request(wire, client):
+    protect(wire.service, on=False)
+    watcher = wire.client()
+    watcher.send(get(b"/v2/keys/?recursive=true&wait=true&stream=true"))
+    assert answer(client.ask(put(b"/v2/keys/a", b"value=1"))).status == 201
+    protect(wire.service)
+    assert answer(client.ask(put(b"/v2/keys/a", b"value=2"))).status == 401
+    assert ask(wire, b"PUT", b"/v2/keys/a", b"value=3", ROOT).status == 200
+    assert watcher.take().count(b'"action":"set"') == 2, "a watch is checked when it starts"
+    assert answer(wire.client().ask(get(b"/v2/keys/?wait=true"))).status == 401
+    put_role(wire.service, "guest", ("/*",))
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 200
+    assert answer(client.ask(put(b"/v2/keys/a", b"value=2"))).status == 401
+    drop_role(wire.service, "guest")
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 401
+    protect(wire.service, on=False)
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 200
+    assert ask(wire, b"GET", b"/v2/keys/a", None, basic("root:wrong")).status == 200
+
+
+def test_a_received_snapshot_may_switch_it_on(wire, client):
+    protect(wire.service, on=False)
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
+    other = FakeService()
+    protect(other)
+    restorer = Restorer()
+    for chunk in other.store.snapshot().chunks(100):
+        restorer.feed(chunk)
+    old, wire.service.store = wire.service.store, restorer.finish()
+    wire.service.store.take_over(old)
+    assert answer(client.ask(get(b"/v2/keys/a"))).status == 401
+
+
+@pytest.mark.parametrize(
+    ("change", "status"),
+    [
+        (lambda service: put_user(service, "u"), 401),
+        (lambda service: service.store.apply(Request(Op.DELETE_RECORD, b"/2/users/u")), 401),
+        (lambda service: protect(service, on=False), 404),
+        (lambda service: put_role(service, "r", ("/a",)), 404),
+    ],
+)
+def test_users_and_roles_may_change_while_a_password_is_checked(wire, client, change, status):
+    protect(wire.service)
+    put_user(wire.service, "u", "r", "root")
+    client.send(request(b"GET", b"/v2/keys/a", None, basic("u:p")))
+    change(wire.service)
+    wire.loop.run()
+    assert answer(client.take()).status == status
+
+
+def test_a_client_that_leaves_while_its_password_is_checked(wire, client):
+    protect(wire.service)
+    client.send(request(b"GET", b"/v2/keys/?wait=true", None, ROOT))
+    client.hang_up()
+    wire.loop.run()
+    assert client.take() == b""
+    assert wire.service.store.hub.count == 0
+
+
+def test_pipelined_requests_are_answered_in_order(wire, client):
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/*",))
+    client.send(
+        request(b"PUT", b"/v2/keys/a", b"value=1", ROOT)
+        + get(b"/v2/keys/a")
+        + put(b"/v2/keys/a", b"value=2")
+        + request(b"GET", b"/v2/keys/a", None, basic("root:wrong"))
+        + get(b"/v2/keys/a")
+    )
+    wire.loop.run()
+    assert [only.status for only in answers(client.take())] == [201, 200, 401, 401, 200]
+
+
+def test_a_flood_of_guesses_delays_no_other_client(wire, client):
+    """From one address, at the passwords of users that exist and of some that do not."""
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/open",))
+    for number in range(0, 100, 2):
+        put_user(wire.service, f"u{number}", "root")
+    assert ask(wire, b"GET", b"/v2/keys/a", None, ROOT).status == 404
+    guessing = [wire.client() for _ in range(100)]
+    for number, each in enumerate(guessing):
+        each.send(request(b"GET", b"/v2/keys/a", None, basic(f"u{number}:guess")))
+    assert wire.port.access.passwords.jobs == MAX_PASSWORD_JOBS_PER_OWNER
+    assert answer(client.ask(request(b"PUT", b"/v2/keys/a", b"value=1", ROOT))).status == 201
+    assert answer(client.ask(get(b"/v2/keys/open"))).status == 404
+    wire.loop.run()
+    checked = [answer(each.take()).status for each in guessing]
+    refused = len(guessing) - MAX_PASSWORD_JOBS_PER_OWNER
+    assert checked == [401] * MAX_PASSWORD_JOBS_PER_OWNER + [503] * refused

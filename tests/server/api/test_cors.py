@@ -1,0 +1,99 @@
+"""Cross-origin answers, sentence by sentence of the reference."""
+
+import pytest
+
+from kvraft.core.store.request import Op, Request
+from kvraft.lib.http.guards import Guards
+from tests.server.api.wire import Wire, answer, get, request
+
+KEY = b"/v2/keys/a"
+PAGE = b"http://a.example"
+METHODS = b"POST, GET, OPTIONS, PUT, DELETE"
+HEADERS = b"accept, content-type, authorization"
+
+
+def wire_for(*origins):
+    wire = Wire(Guards(cors_origins=origins))
+    wire.service.store.apply(Request(Op.SET, b"/a", b"1"))
+    return wire
+
+
+def granted(data):
+    """The origin that an answer lets in; all three headers come together, before all others."""
+    headers = answer(data).headers
+    if not any(name.startswith(b"Access-Control-") for name in headers):
+        return None
+    assert list(headers)[:3] == [
+        b"Access-Control-Allow-Headers",
+        b"Access-Control-Allow-Methods",
+        b"Access-Control-Allow-Origin",
+    ]
+    assert headers[b"Access-Control-Allow-Headers"] == HEADERS
+    assert headers[b"Access-Control-Allow-Methods"] == METHODS
+    return headers[b"Access-Control-Allow-Origin"]
+
+
+ANSWERS = {
+    "found": get(KEY, b"Origin: " + PAGE),
+    "not found": get(b"/v2/keys/nothing", b"Origin: " + PAGE),
+    "refused parameter": get(KEY + b"?recursive=x", b"Origin: " + PAGE),
+    "no route": get(b"/nothing", b"Origin: " + PAGE),
+    "no method": request(b"PUT", b"/v2/machines", b"", b"Origin: " + PAGE),
+    "moved": get(b"/v2//keys/a", b"Origin: " + PAGE),
+    "members": get(b"/v2/members", b"Origin: " + PAGE),
+    "statistics": get(b"/v2/stats/store", b"Origin: " + PAGE),
+    "version": get(b"/version", b"Origin: " + PAGE),
+    "written": request(b"PUT", KEY, b"value=2", b"Origin: " + PAGE),
+    "preflight": request(b"OPTIONS", KEY, None, b"Origin: " + PAGE),
+    "preflight of nothing": request(b"OPTIONS", b"/nothing", None, b"Origin: " + PAGE),
+}
+
+
+@pytest.mark.parametrize("data", ANSWERS.values(), ids=ANSWERS)
+def test_every_answer_carries_the_headers(data):
+    assert granted(wire_for("http://a.example").client().ask(data)) == PAGE
+    assert granted(wire_for("*").client().ask(data)) == b"*"
+    assert granted(wire_for("http://b.example", "http://a.example").client().ask(data)) == PAGE
+
+
+@pytest.mark.parametrize(
+    "data",
+    [get(KEY + b"?wait=true"), get(KEY + b"?wait=true&stream=true"), request(b"HEAD", KEY)],
+    ids=["wait", "stream", "head"],
+)
+def test_heads_of_unfinished_answers_carry_the_headers(data):
+    head = wire_for("*").client().ask(data).partition(b"\r\n\r\n")[0]
+    assert b"Access-Control-Allow-Origin: *" in head.split(b"\r\n")
+
+
+def test_with_a_star_they_do_not_depend_on_the_origin():
+    client = wire_for("*").client()
+    for asked in (get(KEY), get(KEY), request(b"PUT", KEY, b"value=1"), get(KEY + b"?quorum=true")):
+        assert granted(client.ask(asked)) == b"*"
+
+
+def test_caches_are_told_where_the_origin_decides():
+    listed = wire_for("http://a.example").client()
+    for origin in ((), (b"Origin: " + PAGE,), (b"Origin: http://b.example",)):
+        for ask in (get(KEY, *origin), get(b"/version", *origin), get(KEY, *origin)):
+            assert answer(listed.ask(ask)).headers[b"Vary"] == b"Origin"
+    for same_for_all in (wire_for("*").client(), wire_for().client()):
+        for _ in range(2):
+            assert b"Vary" not in answer(same_for_all.ask(get(KEY, b"Origin: " + PAGE))).headers
+            assert b"Vary" not in answer(same_for_all.ask(get(KEY))).headers
+
+
+def test_pages_that_are_not_listed_change_nothing():
+    wire = wire_for("http://a.example")
+    client = wire.client()
+    for data in (
+        request(b"PUT", KEY, b"value=9", b"Origin: http://evil.example"),
+        request(b"DELETE", KEY, None, b"Origin: http://evil.example"),
+        request(b"POST", KEY, b"value=9", b"Origin: null"),
+    ):
+        got = client.ask(data)
+        assert answer(got).status == 403
+        assert granted(got) is None
+    assert b'"value":"1"' in client.ask(get(KEY, b"Origin: http://evil.example"))
+    own = request(b"PUT", KEY, b"value=2", b"Origin: http://localhost")
+    assert answer(client.ask(own)).status == 200

@@ -1,0 +1,95 @@
+"""Long forms are read right, in pieces, while others are served in between."""
+
+import json
+from urllib.parse import quote_from_bytes
+
+import pytest
+
+from kvraft.server.api.limits import (
+    MAX_CHANGE_BYTES,
+    MAX_CONTENT_TYPE_BYTES,
+    MAX_PARAMETERS,
+    MAX_PATH_SEGMENTS,
+    MAX_REDIRECT_BYTES,
+    PARSE_SLICE_BYTES,
+)
+from kvraft.server.api.params import BadParameters, parse_params
+from tests.server.api.wire import answer, get, put, request
+
+MEGABYTE = 1 << 20
+
+
+def escaped(data):
+    return quote_from_bytes(data, safe="").encode()
+
+
+def finish(wire, client):
+    wire.loop.run()
+    whole = answer(client.take())
+    return whole.status, json.loads(whole.body)
+
+
+def test_a_long_value_arrives_as_it_was_sent(wire, client):
+    value = "".join(f"{number:x}%+&=\n\u4f60;" for number in range(100_000))
+    client.send(put(b"/v2/keys/a", b"ttl=9&value=%b&x=%%20" % escaped(value.encode())))
+    status, document = finish(wire, client)
+    assert status == 201
+    assert document["node"]["value"] == value
+    assert document["node"]["ttl"] == 9
+
+
+def test_escapes_are_found_wherever_a_piece_ends(wire):
+    for shift in range(4):
+        client = wire.client()
+        text = b"a" * shift + b"%41+" * (PARSE_SLICE_BYTES // 2)
+        client.send(put(b"/v2/keys/%d" % shift, b"value=" + text))
+        value = finish(wire, client)[1]["node"]["value"]
+        assert value == "a" * shift + "A " * (PARSE_SLICE_BYTES // 2)
+
+
+@pytest.mark.parametrize("end", [b"%", b"%4", b"%zz", b"%zz&x=1"])
+def test_a_malformed_escape_at_the_end_of_a_long_value(wire, client, end):
+    client.send(put(b"/v2/keys/a", b"value=" + b"%41" * MEGABYTE + end))
+    status, document = finish(wire, client)
+    assert status == 400
+    assert document["cause"] == f'invalid URL escape "{end.partition(b"&")[0].decode()}"'
+
+
+def test_others_are_served_while_a_long_form_is_read(wire, client):
+    """None of its names is known, and there may be thousands of them."""
+    name = b"%61" * (PARSE_SLICE_BYTES // 8)
+    for form in (b"value=" + b"%41" * 3 * MEGABYTE, b"&".join([name] * 400)):
+        client.send(put(b"/v2/keys/a", form))
+        other = wire.client()
+        turns = 0
+        while wire.loop.run(1):
+            if b'"modifiedIndex"' not in client.transport.sent:
+                assert answer(other.ask(get(b"/version"))).status == 200
+                turns += 1
+        assert turns > 10
+        assert answer(client.take()).status in (200, 201)
+
+
+def test_as_many_parameters_as_anybody_needs(wire, client):
+    pairs = [b"%61"] * (MAX_PARAMETERS - 1)
+    assert parse_params(b"", b"&".join([*pairs, b"value=1"]), b"PUT").value == b"1"
+    for query, form in ((b"", b"%61&" * 2_600_000), (b"&" * 5000, b""), (b"a=b&" * 5000, b"")):
+        with pytest.raises(BadParameters, match="more than 1000 parameters"):
+            parse_params(query, form, b"PUT")
+    client.send(put(b"/v2/keys/a", b"%61&" * 100_000))
+    status, document = finish(wire, client)
+    assert (status, document["cause"]) == (400, "more than 1000 parameters")
+
+
+def test_excessive_headers_paths_and_documents_are_refused(wire, client):
+    kind = b"Content-Type: application/x-www-form-urlencoded"
+    parameters = b";a=b" * (MAX_CONTENT_TYPE_BYTES // 4)
+    assert answer(client.ask(request(b"PUT", b"/v2/keys/a", b"", kind + parameters))).status == 400
+    assert answer(client.ask(request(b"PUT", b"/v2/keys/a", b"", kind + b"; a=b;"))).status == 201
+    document = b'{"x":"%b","Level":"INFO"}' % (b"x" * MAX_CHANGE_BYTES)
+    level = request(b"PUT", b"/config/local/log", document)
+    assert answer(client.ask(level)).status == 400
+    wanders = answer(client.ask(get(b"/v2/keys/../" + b"{" * MAX_REDIRECT_BYTES)))
+    assert wanders.status == 414
+    client.send(get(b"/v2/keys" + b"/a" * MAX_PATH_SEGMENTS))
+    assert client.take().startswith(b"HTTP/1.1 400 Bad Request\r\n")

@@ -1,0 +1,374 @@
+"""Ports with and without TLS, on both event loops: who gets in, and what the others are told."""
+
+import asyncio
+import contextlib
+import errno
+import os
+import socket
+import ssl
+
+import pytest
+
+from kvraft.server.api import limits
+from kvraft.server.api.listener import TlsListener, close_between_calls, listen
+from kvraft.server.transport.tls import Tls
+from tests.server.transport.authority import Authority
+from tests.support.loops import each_loop, until
+from tests.support.sockets import sockets_at
+
+pytestmark = [each_loop, pytest.mark.timeout(30)]
+
+
+@pytest.fixture
+def authority(tmp_path):
+    return Authority(tmp_path)
+
+
+class Echo(asyncio.Protocol):
+    """Sends back what it gets; the sockets of all connections are kept."""
+
+    def __init__(self, made):
+        self.made = made
+
+    def connection_made(self, transport):
+        self.transport = transport
+        self.made.append(transport)
+
+    def data_received(self, data):
+        self.transport.write(data)
+
+
+class Port:
+    """An open port."""
+
+    def __init__(self, listener, made):
+        self.listener = listener
+        self.made = made
+        self.callers = []
+        self.number = listener.sockets[0].getsockname()[1]
+
+    async def connect(self, context):
+        return await self._call(ssl=context, server_hostname="localhost")
+
+    async def silent(self, data=b""):
+        """A connection without TLS that has sent this and waits."""
+        caller = await self._call()
+        caller.writer.write(data)
+        return caller
+
+    async def _call(self, **how):
+        caller = Caller(*await asyncio.open_connection("127.0.0.1", self.number, **how))
+        self.callers.append(caller)
+        return caller
+
+
+class Caller:
+    """The other end."""
+
+    def __init__(self, reader, writer):
+        self.reader = reader
+        self.writer = writer
+
+    async def echoed(self, text=b"hello"):
+        self.writer.write(text)
+        return await self.reader.readexactly(len(text))
+
+    async def rest(self):
+        try:
+            return await self.reader.read()
+        except ConnectionError:
+            return b""
+
+    async def close(self):
+        self.writer.transport.abort()
+        with contextlib.suppress(OSError):
+            await self.writer.wait_closed()
+
+
+@contextlib.asynccontextmanager
+async def port(context):
+    made = []
+    loop = asyncio.get_running_loop()
+    bound = await sockets_at("http://127.0.0.1:0")
+    opened = Port(await listen(loop, lambda: Echo(made), bound, context), made)
+    try:
+        yield opened
+    finally:
+        for caller in opened.callers:
+            await caller.close()
+        opened.listener.close()
+        for transport in made:
+            transport.abort()
+        await asyncio.sleep(0.01)
+
+
+def tls(authority, *, auth=False):
+    return Tls.load(authority.issue("server", auth=auth), peer=False).listener("https://x:1")
+
+
+def hello(authority):
+    """The first message of a client."""
+    outgoing = ssl.MemoryBIO()
+    client = authority.context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
+    with contextlib.suppress(ssl.SSLWantReadError):
+        client.do_handshake()
+    return outgoing.read()
+
+
+async def test_with_and_without_tls(authority):
+    source = tls(authority)
+    for context in (source, source(), None):
+        async with port(context) as open_port:
+            if context is None:
+                caller = await open_port.silent()
+            else:
+                caller = await open_port.connect(authority.context())
+            assert await caller.echoed() == b"hello"
+            accepted = open_port.made[0].get_extra_info("socket")
+            assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
+            assert (open_port.made[0].get_extra_info("ssl_object") is None) == (context is None)
+
+
+async def test_a_resumed_port_takes_the_waiting_connections(authority):
+    context = authority.context()
+    async with port(tls(authority)) as open_port:
+        caller = await open_port.connect(context)
+        assert await caller.echoed() == b"hello"
+        for _ in range(2):
+            open_port.listener.pause()
+            waiting = asyncio.ensure_future(open_port.connect(context))
+            assert not (await asyncio.wait((waiting,), timeout=0.05))[0]
+            assert await caller.echoed() == b"hello"  # what has been accepted goes on
+            await open_port.listener.resume()
+            late = await waiting
+            assert await late.echoed() == b"hello"
+
+
+async def test_no_connection_is_forgotten_while_a_port_closes():
+    for turns in range(5):  # of the loop, between the call and the end of the port
+        async with port(None) as open_port:
+            with socket.create_connection(("127.0.0.1", open_port.number)) as caller:
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                await close_between_calls([open_port.listener])
+                for transport in open_port.made:
+                    transport.abort()
+                await asyncio.sleep(0.01)
+                caller.settimeout(5)
+                with contextlib.suppress(ConnectionResetError):
+                    assert caller.recv(1) == b""
+
+
+async def test_many_at_once(authority):
+    async with port(tls(authority)) as open_port:
+        context = authority.context()
+        callers = await asyncio.gather(*(open_port.connect(context) for _ in range(60)))
+        answers = await asyncio.gather(*(caller.echoed() for caller in callers))
+        assert answers == [b"hello"] * 60
+
+
+async def test_plain_http_is_told_to_use_tls(authority):
+    async with port(tls(authority)) as open_port:
+        for request in (b"GET / HTTP/1.1\r\n\r\n", b"DELETE", b"PUT /x", b"x" * 100_000):
+            caller = await open_port.silent(request)
+            assert await caller.rest() == (
+                b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
+            )
+            await caller.close()
+        await until(lambda: not open_port.listener._waiting)
+        assert open_port.made == []
+
+
+async def test_a_hello_in_pieces(authority, monkeypatch):
+    looks = []
+    look = TlsListener._look
+
+    def counted(listener, arrival):
+        looks.append(arrival)
+        look(listener, arrival)
+
+    monkeypatch.setattr(TlsListener, "_look", counted)
+    async with port(tls(authority)) as open_port:
+        data = hello(authority)
+        caller = await open_port.silent(data[:3])
+        for begin, end in ((3, 100), (100, len(data) - 1), (len(data) - 1, len(data))):
+            await asyncio.sleep(0.03)
+            caller.writer.write(data[begin:end])
+        answer = await caller.reader.readexactly(5)
+        assert answer[:1] == b"\x16", "the server's hello"
+        assert len(looks) < 20, "what has been looked at must not wake the loop again"
+
+
+async def test_silence_is_cut_off(authority, monkeypatch, caplog):
+    monkeypatch.setattr(limits, "TLS_HELLO_TIMEOUT_S", 0.05)
+    async with port(tls(authority)) as open_port:
+        silent = await open_port.silent()
+        begun = await open_port.silent(b"\x16\x03\x01\x02\x00\x01")
+        assert await silent.rest() == b""
+        assert await begun.rest() == b""
+        assert not open_port.listener._waiting
+    assert "no complete TLS hello in time" in caplog.text
+
+
+async def test_clients_that_hang_up_early_are_not_logged(authority, caplog):
+    async with port(tls(authority)) as open_port:
+        for _ in range(3):
+            caller = await open_port.silent()
+            await until(lambda: open_port.listener._waiting)
+            await caller.close()
+            await until(lambda: not open_port.listener._waiting)
+    said = [record for record in caplog.records if record.name == "kvraft.tls"]
+    assert said == [], "health checks do that all day"
+
+
+async def test_beyond_the_bound_the_longest_silence_ends(authority, monkeypatch):
+    monkeypatch.setattr(limits, "TLS_WAITING", 3)
+    async with port(tls(authority)) as open_port:
+        silent = [await open_port.silent() for _ in range(3)]
+        await until(lambda: len(open_port.listener._waiting) == 3)
+        caller = await open_port.connect(authority.context())
+        assert await caller.echoed() == b"hello"
+        assert await silent[0].rest() == b""
+        assert len(open_port.listener._waiting) == 2
+
+
+async def test_a_refused_client_learns_why(authority, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(limits, "HANDSHAKE_LOG_S", 3600)  # one line for the others, at the end
+    stranger = Authority(tmp_path, "stranger")
+
+    async def refused(open_port, context):
+        try:
+            await (await open_port.connect(context)).echoed()
+        except ssl.SSLError as error:
+            return error.reason or ""
+        except (OSError, asyncio.IncompleteReadError) as error:
+            return repr(error)
+        return "served"
+
+    async with port(tls(authority, auth=True)) as open_port:
+        nothing, wrong = authority.context(), authority.context(stranger.issue("wrong"))
+        assert "CERTIFICATE_REQUIRED" in await refused(open_port, nothing)
+        assert "UNKNOWN_CA" in await refused(open_port, wrong)
+        nothing.maximum_version = ssl.TLSVersion.TLSv1_2
+        assert "HANDSHAKE_FAILURE" in await refused(open_port, nothing)
+        assert "VERIFY_FAILED" in await refused(open_port, stranger.context())
+        assert await refused(open_port, authority.context(authority.issue("ok"))) == "served"
+    lines = [record.getMessage() for record in caplog.records if record.name == "kvraft.tls"]
+    assert lines[0].startswith("rejected connection from 127.0.0.1:")
+    assert lines[0].endswith("peer did not return a certificate")
+    assert lines[1].startswith("rejected 3 more connections, the last from 127.0.0.1:")
+    assert lines[1].endswith("it may not trust our certificate"), "not that it was slow"
+    assert len(lines) == 2
+
+
+async def test_a_handshake_that_stops_gives_way(authority, monkeypatch):
+    monkeypatch.setattr(limits, "TLS_HANDSHAKES", 2)
+    monkeypatch.setattr(limits, "TLS_PATIENCE_S", 0.05)
+    async with port(tls(authority)) as open_port:
+        stuck = [await open_port.silent(hello(authority)) for _ in range(2)]
+        for other in stuck:
+            assert (await other.reader.readexactly(1)) == b"\x16"
+        assert len(open_port.listener._handshakes) == 2
+        caller = await open_port.connect(authority.context())
+        assert await caller.echoed() == b"hello"
+        await stuck[0].rest()
+
+
+async def test_a_handshake_has_a_deadline(authority, monkeypatch):
+    monkeypatch.setattr(limits, "TLS_HANDSHAKE_TIMEOUT_S", 0.05)
+    async with port(tls(authority)) as open_port:
+        stuck = await open_port.silent(hello(authority))
+        await stuck.rest()
+        await until(lambda: not open_port.listener._handshakes)
+
+
+async def test_the_queue_is_bounded(authority, monkeypatch):
+    monkeypatch.setattr(limits, "TLS_QUEUE", 2)
+    monkeypatch.setattr(limits, "TLS_HANDSHAKES", 1)
+    async with port(tls(authority)) as open_port:
+        listener = open_port.listener
+        data = hello(authority)
+        stuck = [await open_port.silent(data)]
+        await until(lambda: listener._handshakes)
+        stuck += [await open_port.silent(data) for _ in range(3)]
+        assert await stuck[1].rest() == b"", "the oldest of those that wait"
+        assert len(listener._ready) == 2
+
+
+async def test_each_connection_gets_the_context_of_its_time(tmp_path):
+    one, two = Authority(tmp_path, "one"), Authority(tmp_path, "two")
+    contexts = [tls(one)(), tls(two)()]
+    async with port(lambda: contexts[0]) as open_port:
+        first = await open_port.connect(one.context())
+        contexts.pop(0)
+        second = await open_port.connect(two.context())
+        assert await first.echoed() == await second.echoed() == b"hello"
+
+
+async def test_without_descriptors_it_waits(authority, monkeypatch, caplog):
+    monkeypatch.setattr(limits, "ACCEPT_RETRY_S", 0.05)
+    accept = socket.socket.accept
+    attempts = []
+
+    def failing(sock):
+        attempts.append(1)
+        if len(attempts) < 4:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return accept(sock)
+
+    async with port(tls(authority)) as open_port:
+        monkeypatch.setattr(socket.socket, "accept", failing)
+        caller = await open_port.connect(authority.context())
+        assert await caller.echoed() == b"hello"
+        assert len(attempts) < 8, "no spinning"
+    assert "cannot accept connections for now: Too many open files" in caplog.text
+
+
+async def test_a_failed_accept_does_not_delay_the_next_connection(authority, monkeypatch, caplog):
+    monkeypatch.setattr(limits, "ACCEPT_RETRY_S", 3600)
+    errors = [errno.ECONNABORTED, errno.EPROTO, errno.ENETDOWN, errno.EHOSTUNREACH, errno.EPERM]
+    accept = socket.socket.accept
+
+    def failing(sock):
+        if errors:
+            number = errors.pop()
+            raise OSError(number, os.strerror(number))
+        return accept(sock)
+
+    async with port(tls(authority)) as open_port:
+        monkeypatch.setattr(socket.socket, "accept", failing)
+        caller = await open_port.connect(authority.context())
+        assert await caller.echoed() == b"hello"
+    assert errors == []
+    assert "cannot accept" not in caplog.text
+
+
+async def test_closing_ends_unfinished_handshakes(authority, monkeypatch):
+    monkeypatch.setattr(limits, "TLS_HANDSHAKES", 1)
+    async with port(tls(authority)) as open_port:
+        served = await open_port.connect(authority.context())
+        data = hello(authority)
+        silent = await open_port.silent()
+        shaking = await open_port.silent(data)
+        queued = await open_port.silent(data)
+        await until(lambda: open_port.listener._ready)
+        open_port.listener.close()
+        open_port.listener.close()
+        for other in (silent, shaking, queued):
+            await other.rest()
+        assert await served.echoed() == b"hello", "what is served goes on"
+        with pytest.raises(ConnectionRefusedError):
+            await open_port.silent()
+
+
+async def test_an_address_that_was_taken_meanwhile(authority):
+    loop = asyncio.get_running_loop()
+    first = await sockets_at("http://127.0.0.1:0")
+    number = first[0].getsockname()[1]
+    second = await sockets_at(f"http://127.0.0.1:{number}")  # the kernel does not mind yet
+    listener = await listen(loop, asyncio.Protocol, first, None)
+    for context in (None, tls(authority)):
+        with pytest.raises(OSError, match=f"127.0.0.1:{number}: bind: address already in use"):
+            await listen(loop, asyncio.Protocol, second, context)
+    listener.close()
+    second[0].close()

@@ -1,0 +1,220 @@
+"""Long polls and streams (etcd-2.3.8.md, sections 10 and 15)."""
+
+import asyncio
+import json
+
+from kvraft.core.store import limits
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
+from tests.server.api.wire import answer, get, put, unchunk
+from tests.support.loops import until
+
+KEY = b"/v2/keys/a"
+STREAM = KEY + b"?wait=true&stream=true"
+
+
+def write(wire, value, path=b"/a"):
+    wire.service.commit(Request(Op.SET, path, value), lambda _: None)
+
+
+def lines(chunks):
+    """The values in the documents of a stream that is still open."""
+    body, rest = unchunk(chunks + b"0\r\n\r\n")
+    assert rest == b""
+    return [json.loads(line)["node"]["value"] for line in body.splitlines()]
+
+
+def test_head_comes_at_once_and_the_event_ends_the_answer(wire, client):
+    head = client.ask(get(KEY + b"?wait=true"))
+    assert head.endswith(b"Transfer-Encoding: chunked\r\n\r\n")
+    assert b"X-Etcd-Index: 3\r\n" in head
+    assert wire.service.store.hub.count == 1
+    write(wire, b"other", b"/b")
+    assert client.take() == b""
+    write(wire, b"1")
+    whole = answer(head + client.take())
+    assert json.loads(whole.body)["node"]["value"] == "1"
+    assert wire.service.store.hub.count == 0
+    assert answer(client.ask(get(KEY))).status == 200, "the connection is kept"
+
+
+def test_events_of_the_history_are_answered_at_once(wire, client):
+    write(wire, b"1")
+    write(wire, b"2")
+    found = answer(client.ask(get(KEY + b"?wait=true&waitIndex=4")))
+    assert json.loads(found.body)["node"]["value"] == "1"
+    head, _, rest = client.ask(get(STREAM + b"&waitIndex=4")).partition(b"\r\n\r\n")
+    assert lines(rest) == ["1", "2"]
+    write(wire, b"3")
+    assert lines(client.take()) == ["3"]
+
+
+def test_clients_may_ask_whether_a_stream_is_complete(wire):
+    """Clients behind a proxy do not see the header, since a proxy may hold events back."""
+    asking = b"X-Kvraft-Stream: complete"
+    proxied = b"X-Forwarded-For: 127.0.0.1"
+    for path, headers, told in (
+        (STREAM, (asking,), True),
+        (STREAM, (), False),
+        (STREAM, (asking, proxied), False),
+        (KEY + b"?wait=true", (asking,), False),
+    ):
+        head = wire.client().ask(get(path, *headers))
+        assert head.startswith(b"HTTP/1.1 200 OK")
+        assert (b"\r\nX-Kvraft-Stream: complete\r\n" in head) is told
+
+
+def test_errors_are_ordinary_answers(wire, client):
+    for number in range(limits.HISTORY_EVENTS + 10):
+        write(wire, b"%d" % number)
+    refused = answer(client.ask(get(KEY + b"?wait=true&waitIndex=5")))
+    assert refused.status == 400
+    assert json.loads(refused.body)["errorCode"] == 401
+    assert refused.headers[b"Content-Length"] == b"%d" % len(refused.body)
+    assert refused.headers[b"X-Etcd-Index"] == b"%d" % wire.service.store.index
+
+
+def test_slow_readers_get_the_kept_events_and_an_end(wire, client):
+    head = client.ask(get(STREAM))
+    write(wire, b"first")
+    client.connection.pause_writing()
+    for number in range(limits.WATCH_QUEUE + 50):
+        write(wire, b"%d" % number)
+    first = client.take()
+    assert lines(first) == ["first"]
+    client.connection.resume_writing()
+    whole = answer(head + first + client.take())
+    values = [json.loads(line)["node"]["value"] for line in whole.body.splitlines()]
+    assert values == ["first", *(str(number) for number in range(limits.WATCH_QUEUE))]
+    assert answer(client.ask(get(KEY))).status == 200, "a proper end keeps the connection"
+
+
+def test_streams_pause_with_the_client(wire, client):
+    client.ask(get(STREAM))
+    transport_write = client.transport.write
+
+    def write_and_pause(data):
+        transport_write(data)
+        client.connection.pause_writing()
+
+    client.connection.pause_writing()
+    for number in range(3):
+        write(wire, b"%d" % number)
+    client.transport.write = write_and_pause
+    for number in range(3):
+        assert client.take() == b""
+        client.connection.resume_writing()
+        assert lines(client.take()) == [str(number)]
+    assert wire.service.store.hub.count == 1
+
+
+def test_events_that_come_together_leave_together(wire, client):
+    client.ask(get(STREAM))
+    for number in range(3):
+        wire.service.store.apply(Request(Op.SET, b"/a", b"%d" % number))
+    writes = client.transport.writes
+    wire.service.wake()
+    assert client.transport.writes == writes + 1
+    assert lines(client.take()) == ["0", "1", "2"]
+
+
+def test_hanging_up_takes_the_watcher_off_the_list(wire, client):
+    client.ask(get(STREAM))
+    closing = wire.client()
+    closing.ask(get(KEY + b"?wait=true"))
+    assert wire.service.store.hub.count == 2
+    client.hang_up()
+    assert wire.service.store.hub.count == 1
+    assert closing.connection.eof_received() is False, "the transport closes then"
+    closing.hang_up()
+    assert wire.service.store.hub.count == 0
+    write(wire, b"1")
+
+
+def test_requests_behind_a_watch_wait_for_its_end(wire, client):
+    head = client.ask(get(KEY + b"?wait=true") + get(b"/version"))
+    write(wire, b"1")
+    body, rest = unchunk(client.take())
+    assert head.endswith(b"\r\n\r\n")
+    assert json.loads(body)["action"] == "set"
+    assert answer(rest).status == 200
+
+
+def test_old_clients_get_bare_documents(wire, client):
+    head = client.ask(b"GET %b HTTP/1.0\r\n\r\n" % STREAM)
+    assert b"Transfer-Encoding" not in head
+    write(wire, b"1")
+    assert client.take().startswith(b'{"action":"set"')
+    client.connection.drain()
+    assert client.take() == b""
+    assert client.transport.closed
+
+
+def test_watchers_survive_the_replacement_of_the_store(wire, client):
+    client.ask(get(STREAM))
+    gone = wire.client()
+    gone.ask(get(STREAM))
+    old = wire.service.store
+    wire.service.store = Store()
+    wire.service.store.index = old.index
+    wire.service.store.take_over(old)
+    gone.hang_up()
+    write(wire, b"1")
+    assert lines(client.take()) == ["1"]
+    assert wire.service.store.hub.count == 1
+
+
+def test_draining(wire, client):
+    idle = wire.client()
+    head = client.ask(get(KEY + b"?wait=true"))
+    writing = wire.client()
+    wire.service.held = []
+    writing.send(put(KEY, b"value=1"))
+    asyncio.run(_drain_and_release(wire, [idle, client, writing]))
+    assert idle.transport.closed
+    assert b"Transfer-Encoding: chunked" in head
+    assert client.take() == b"", "not even the end of the answer: nobody takes it for a document"
+    assert wire.service.store.hub.count == 0
+    written = answer(writing.take())
+    assert (written.status, written.headers[b"Connection"]) == (201, b"close")
+    assert wire.client().take().startswith(b"HTTP/1.1 503 ")
+
+
+def test_a_watch_that_begins_while_the_port_drains(wire, client):
+    wire.service.ready = False
+    client.send(get(KEY + b"?wait=true"))
+    wire.port.draining = True
+    client.connection.drain()
+    wire.service.ready = True
+    wire.loop.advance(1)
+    assert client.take().endswith(b"Transfer-Encoding: chunked\r\n\r\n")
+    assert client.over
+    assert wire.service.store.hub.count == 0
+
+
+def test_a_poll_that_the_member_gives_up_is_no_document(wire, client):
+    client.ask(get(KEY + b"?wait=true"))
+    (watcher,) = wire.service.store.hub.watchers()
+    watcher.overflowed = True
+    watcher.owner.watch_ready(watcher)
+    assert client.take() == b""
+    assert client.over
+
+
+async def _drain_and_release(wire, clients):
+    draining = asyncio.ensure_future(wire.port.drain(10))
+    await until(lambda: clients[0].transport.closed)
+    assert not clients[-1].over
+    wire.service.release()
+    for each in clients:
+        assert each.transport.closed
+        assert not each.transport.aborted
+        each.hang_up()
+    await draining
+
+
+def test_unfinished_requests_are_aborted_in_the_end(wire, client):
+    wire.service.held = []
+    client.send(put(KEY, b"value=1"))
+    asyncio.run(wire.port.drain(0))
+    assert client.transport.aborted

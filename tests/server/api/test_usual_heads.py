@@ -1,0 +1,102 @@
+"""Requests with a remembered head get the same answers as all others."""
+
+import logging
+import random
+import re
+
+import pytest
+
+from tests.server.api.wire import FORM_TYPE, HOST, Wire, get, put, request
+
+KEY = b"/v2/keys/a"
+DATE = re.compile(rb"Date: .*")
+WITH_LENGTH = get(KEY, b"Content-Length: 1")
+CHUNKED = get(KEY, b"Transfer-Encoding: chunked")
+
+
+SEEN_BEFORE = [
+    put(KEY, b"value=1"),
+    get(KEY),
+    WITH_LENGTH + b"x",
+    CHUNKED + b"0\r\n\r\n",
+    get(KEY, b"Content-Length: 0"),
+]
+
+
+def said(pieces, *, remembers):
+    """The answers to these pieces from a port that has served other clients."""
+    wire = Wire()
+    if not remembers:
+        wire.port.remember_head = lambda fields, body_bytes: None
+    for data in [put(KEY, b"value=0"), *SEEN_BEFORE]:
+        wire.client().ask(data)
+    assert bool(wire.port.usual_heads) == remembers
+    client = wire.client()
+    return [(DATE.sub(b"", client.ask(piece)), client.over) for piece in pieces]
+
+
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        [get(KEY), get(KEY + b"?recursive=true"), get(b"/v2/keys/none"), get(b"/version")],
+        [get(KEY) + get(KEY)],
+        [get(KEY + b"\x01"), get(KEY)],
+        [get(KEY + b"\xc3\xbc"), get(KEY)],
+        [get(KEY + b"%61"), get(KEY + b"/../a"), get(KEY + b"?quorum=nix"), get(KEY)],
+        [get(b""), get(KEY)],
+        [b"GET" + get(KEY)[4:], get(KEY)],
+        [get(KEY)[:9], get(KEY)[9:], get(KEY)],
+        [request(b"PUT", KEY, b"value=") + get(KEY)],
+        [get(KEY, b"X-A: ")[:-4], get(KEY), get(KEY)],
+        [WITH_LENGTH, b"x", get(KEY)],
+        [CHUNKED, b"0\r\n\r\n", get(KEY)],
+        [put(KEY, b"value=2"), get(KEY), put(KEY, b"value=3") + get(KEY)],
+        [put(KEY, b"value=2")[:-1], b"3", get(KEY)],
+        [put(KEY, b"value=2")[:-7], b"value=3", get(KEY)],
+        [put(KEY, b"value=%"), put(KEY, b"valu=%3"), put(KEY, b"dir=1&a"), get(KEY)],
+        [put(KEY + b"?prevValue=0", b"value=2"), put(KEY + b"?prevValue=1", b"value=2"), get(KEY)],
+        [get(KEY, FORM_TYPE[:-2], b"Content-Length: 7") + b"value=4", get(KEY)],
+        [request(b"PUT", KEY, None, b"Content-Length: 0"), get(KEY)],
+        [request(b"PUT", KEY, b"value=5", b"Content-Type: text/plain"), get(KEY)],
+    ],
+)
+def test_remembered_heads_change_no_answer(pieces):
+    assert said(pieces, remembers=True) == said(pieces, remembers=False)
+
+
+@pytest.mark.parametrize("seed", range(50))
+def test_random_requests_get_the_same_answers_with_remembered_heads(seed):
+    rng = random.Random(seed)
+    data = bytearray((get(KEY) + put(KEY, b"value=2")) * 2 + get(KEY))
+    for _ in range(rng.randint(0, 2)):
+        data[rng.randrange(len(data))] = rng.choice(b"\r\n :%/x\x00\xff")
+    ends = sorted(rng.sample(range(len(data)), 2))
+    pieces = [bytes(data[: ends[0]]), bytes(data[ends[0] : ends[1]]), bytes(data[ends[1] :])]
+    assert said(pieces, remembers=True) == said(pieces, remembers=False)
+
+
+def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatch, caplog):
+    fresh, usual = wire.client(), wire.client()
+    usual.ask(put(KEY, b"value=1") + get(KEY))
+    assert wire.port.usual_heads
+
+    def broken():
+        raise RuntimeError("planted")
+
+    monkeypatch.setattr(wire.service, "accepting", broken)
+    for client, head in ((fresh, get(KEY, b"X-New: 1")), (usual, get(KEY))):
+        assert client.ask(head) == b""
+        assert client.transport.aborted
+    logged = [(record.levelno, record.getMessage()) for record in caplog.records]
+    assert logged == [(logging.ERROR, "a request could not be served")] * 2
+    assert all("planted" in str(record.exc_info) for record in caplog.records)
+
+
+def test_only_so_many_heads_are_remembered(wire, client):
+    for number in range(1000):
+        client.ask(get(KEY, b"X-Number: %d" % number))
+    assert 0 < len(wire.port.usual_heads) <= 256
+    before = dict(wire.port.usual_heads)
+    client.ask(get(KEY, b"X-Long: " + b"x" * 2000))
+    assert wire.port.usual_heads == before
+    assert b" HTTP/1.1\r\n%bX-Number: 999\r\n\r\n" % HOST in before

@@ -1,0 +1,181 @@
+"""kvraft/server/bootstrap/addresses.py: which sockets a URL, or several, stand for."""
+
+import asyncio
+import errno
+import socket
+from contextlib import closing, contextmanager
+
+import pytest
+
+from jepsen_like.cluster.members import free_ports
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap.addresses import Group
+
+ELSEWHERE = "192.0.2.7"  # an address of the documentation, which no machine has
+
+
+def taken(*groups):
+    """For each URL of each group the hosts of its sockets; all are closed again."""
+    found = asyncio.run(addresses.take(*groups))
+    hosts = [[[s.getsockname()[0] for s in bound] for bound in urls.values()] for urls in found]
+    addresses.close(*found)
+    return hosts
+
+
+def hosts_of(*urls):
+    return taken(Group(urls))[0]
+
+
+@pytest.fixture
+def port():
+    return free_ports(1)[0]
+
+
+@pytest.fixture
+def names(monkeypatch):
+    """Host names that the machine knows, beside its own."""
+    known = {}
+    look_up = socket.getaddrinfo
+
+    def find(host, number, *how, **more):
+        if host not in known:
+            return look_up(host, number, *how, **more)
+        if more.get("flags", 0) & socket.AI_NUMERICHOST:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [found for each in known[host] for found in look_up(each, number, *how, **more)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", find)
+    return known
+
+
+@contextmanager
+def somebody_at(host, number):
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with closing(socket.create_server((host, number), family=family)):
+        yield
+
+
+@pytest.mark.parametrize("host", ["", "0.0.0.0", "[::]"])
+def test_a_wildcard_serves_both_families(host, port):
+    assert sorted(hosts_of(f"http://{host}:{port}")[0]) == ["0.0.0.0", "::"]
+
+
+def test_a_wildcard_leaves_the_other_family_to_a_url_that_names_it(port):
+    any6, any4 = f"http://[::]:{port}", f"http://0.0.0.0:{port}"
+    assert hosts_of(any6, any4) == [["::"], ["0.0.0.0"]]
+    assert hosts_of(any6, f"http://127.0.0.1:{port}") == [["::"], ["127.0.0.1"]]
+    assert hosts_of(any4, f"https://[::1]:{port}") == [["0.0.0.0"], ["::1"]]
+    assert taken(Group([any6]), Group([any4])) == [[["::"]], [["0.0.0.0"]]]
+
+
+def test_a_repeated_address_counts_once(port, names):
+    names |= {"a": ["127.0.0.1", "127.0.0.1"], "b": ["127.0.0.1", "127.0.0.2"]}
+    number = f"http://127.0.0.1:{port}"
+    assert hosts_of(number, number) == [["127.0.0.1"]]
+    assert hosts_of(f"http://a:{port}", f"http://b:{port}") == [["127.0.0.1"], ["127.0.0.2"]]
+    assert hosts_of(number, f"http://a:{port}") == [["127.0.0.1"], []]
+    assert hosts_of(f"http://[::ffff:127.0.0.1]:{port}", number) == [["127.0.0.1"], []]
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ("http://127.0.0.1", "https://127.0.0.1"),
+        ("http://0.0.0.0", "http://127.0.0.1"),
+        ("http://127.0.0.1", "http://0.0.0.0"),
+        ("http://", "http://127.0.0.1"),
+        ("http://[::]", "http://[::1]"),
+    ],
+)
+def test_two_urls_that_cannot_both_be_served(one, other, port):
+    with pytest.raises(OSError, match=f":{port}: bind: address already in use") as caught:
+        hosts_of(f"{one}:{port}", f"{other}:{port}")
+    assert caught.value.errno == errno.EADDRINUSE
+
+
+def test_two_services_do_not_share_an_address(port):
+    url = f"http://127.0.0.1:{port}"
+    with pytest.raises(OSError, match="in use"):
+        taken(Group([url]), Group([url]))
+    outcomes = asyncio.run(addresses.attempt(Group([url]), Group([url])))
+    assert isinstance(outcomes[1][url], OSError)
+    sockets = outcomes[0][url]
+    addresses.close({url: sockets})
+
+
+def test_a_name_stands_for_its_addresses_that_exist(port, names):
+    names |= {"both": [ELSEWHERE, "127.0.0.1"], "elsewhere": [ELSEWHERE]}
+    assert hosts_of(f"http://both:{port}") == [["127.0.0.1"]]
+    assert hosts_of(f"http://127.0.0.1:{port}", f"http://both:{port}") == [["127.0.0.1"], []]
+    with pytest.raises(OSError, match=f"{ELSEWHERE}:{port}: bind: cannot assign requested address"):
+        hosts_of(f"http://elsewhere:{port}")
+
+
+@pytest.mark.parametrize("busy", ["127.0.0.1", "::1"])
+def test_an_address_in_use_is_named(busy, port, names):
+    names["both"] = ["127.0.0.1", "::1"]
+    with somebody_at(busy, port):
+        for host in ("both", "", "0.0.0.0", "[::]"):
+            with pytest.raises(OSError, match="in use") as caught:
+                hosts_of(f"http://{host}:{port}")
+            assert caught.value.errno == errno.EADDRINUSE
+    assert len(hosts_of(f"http://both:{port}")[0]) == 2, "nothing was left behind"
+
+
+def test_port_0_is_one_port_for_all_addresses(names):
+    names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
+    (bound,) = asyncio.run(addresses.take(Group(["http://both:0", "http://127.0.0.1:0"])))
+    first, second = ([sock.getsockname()[1] for sock in sockets] for sockets in bound.values())
+    addresses.close(bound)
+    assert len(first) == 3
+    assert len(set(first)) == 1
+    assert first[0] != second[0]
+
+
+def test_port_0_avoids_ports_that_are_taken_at_one_address(monkeypatch, names):
+    names["both"] = ["127.0.0.1", "127.0.0.2"]
+    bind, refused = addresses._bind, []
+
+    def busy_at_first(spot, backlog):
+        if spot.host == "127.0.0.2" and len(refused) < 3:
+            refused.append(spot.port)
+            raise OSError(errno.EADDRINUSE, "in use")
+        return bind(spot, backlog)
+
+    monkeypatch.setattr(addresses, "_bind", busy_at_first)
+    assert hosts_of("http://both:0") == [["127.0.0.1", "127.0.0.2"]]
+    assert len(refused) == 3
+
+
+def test_a_machine_without_one_family(monkeypatch, port):
+    class Inet4Only(socket.socket):
+        def __init__(self, family=-1, *args, **kwargs):
+            if family == socket.AF_INET6:
+                raise OSError(*error)
+            super().__init__(family, *args, **kwargs)
+
+    monkeypatch.setattr(socket, "socket", Inet4Only)
+    for error in (  # noqa: B007 - the class above raises it
+        (errno.EAFNOSUPPORT, "no such family"),
+        (errno.EPERM, "a sandbox"),
+    ):
+        for host in ("", "0.0.0.0", "[::]"):
+            assert hosts_of(f"http://{host}:{port}") == [["0.0.0.0"]]
+        with pytest.raises(OSError, match=r"\[::1\]"):
+            hosts_of(f"http://[::1]:{port}")
+
+
+def test_unknown_hosts_and_impossible_ports(names):
+    names["unknown"] = ["no.such.host.invalid"]
+    with pytest.raises(OSError, match="listen tcp: lookup unknown: "):
+        hosts_of("http://unknown:1")
+    with pytest.raises(OSError, match="listen tcp: address 99999: invalid port"):
+        hosts_of("http://127.0.0.1:99999")
+
+
+def test_the_zone_reaches_bind(port):
+    with pytest.raises(OSError, match="lo") as caught:
+        hosts_of(f"http://[fe80::1%25lo]:{port}")  # lo has no such address, but it is a zone
+    assert caught.value.strerror == (
+        f"listen tcp [fe80::1%lo]:{port}: bind: cannot assign requested address"
+    )

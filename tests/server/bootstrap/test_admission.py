@@ -1,0 +1,292 @@
+"""admission.py: what a cluster is asked for by a member that joins by itself."""
+
+import asyncio
+import itertools
+import json
+from urllib.parse import parse_qs
+
+import pytest
+
+from kvraft.client.http import basic
+from kvraft.server.bootstrap import admission, limits, settings
+from kvraft.server.bootstrap.initialstate import open_member
+from kvraft.server.bootstrap.peerdocument import CALLERS_PATH
+from kvraft.server.bootstrap.runningcluster import JoinError
+from kvraft.server.bootstrap.settings import ServerSettings
+from tests.cli.conftest import closed_url
+from tests.support.scripted import Scripted, answer, sends
+
+CLUSTER = 0xC1
+OWN_URL = closed_url()
+LOST = {"id": 7, "name": "own", "peerURLs": [OWN_URL], "clientURLs": ["http://own:2"]}
+"""What this member was before it lost its disk."""
+ADDED_ONLY = {"id": 7, "peerURLs": [OWN_URL]}
+"""What is left of an earlier start that ended too soon."""
+
+pytestmark = pytest.mark.asyncio
+
+
+class FakeCluster(Scripted):
+    """Both ports of a leader. `trouble` sees each change before it is made, and may answer it."""
+
+    def __init__(self, *others):
+        super().__init__(sends(self.answer))
+        self.others = others
+        self.members = []
+        self.trouble = lambda method: None
+        self.has_leader = True
+        self.reserved_by = None  # the value of the key that reserves the name
+        self.cut_off = 0  # so many changes are made without an answer
+        self.documents = {
+            "/version": {"etcdcluster": "2.3.0"},
+            CALLERS_PATH: {"callers": []},
+        }
+
+    async def listen(self):
+        await super().listen()
+        urls = {"peerURLs": [self.url], "clientURLs": [self.url]}
+        self.members = [{"id": 5, "name": "leader", **urls}, *self.others]
+
+    def answer(self, seen):
+        if seen.target == "/members":
+            return answer(200, self.members, X_Etcd_Cluster_Id="c1")
+        if seen.target == "/v2/members/leader":
+            if not self.has_leader:
+                return answer(503, {"message": "During election"})
+            return answer(200, {**self.members[0], "id": "5"})
+        if seen.target in self.documents:
+            return answer(200, self.documents[seen.target])
+        if str(seen) == "GET /v2/members":
+            return answer(
+                200, {"members": [{**one, "id": f"{one['id']:x}"} for one in self.members]}
+            )
+        if seen.method == "GET":
+            return answer(404)
+        if seen.target.startswith("/v2/keys/"):
+            return self.reserve(seen)
+        if (refusal := self.trouble(seen.method)) is not None:
+            return refusal
+        said = self.change(seen)
+        if self.cut_off:
+            self.cut_off -= 1
+            return None
+        return said
+
+    def reserve(self, seen):
+        given = parse_qs(f"{seen.target.partition('?')[2]}&{seen.body.decode()}")
+        if given.get("prevValue", [None]) != [self.reserved_by]:
+            code = 101 if "prevValue" in given else 105
+            return answer(412, {"errorCode": code, "message": "no"})
+        (self.reserved_by,) = given["value"]
+        return answer(200, {"action": "set", "node": {"key": "/k", "value": self.reserved_by}})
+
+    def change(self, seen):
+        if seen.method == "DELETE":
+            gone = int(seen.target.rpartition("/")[2], 16)
+            self.members = [one for one in self.members if one["id"] != gone]
+            return answer(204)
+        urls = json.loads(seen.body)["peerURLs"]
+        if any(set(urls) & set(one["peerURLs"]) for one in self.members):
+            return answer(409, {"message": "etcdserver: peerURL exists"})
+        new = 100 + len(self.seen)
+        self.members.append({"id": new, "peerURLs": urls})
+        return answer(201, {"id": f"{new:x}", "peerURLs": urls})
+
+    def changes(self):
+        return [seen.method for seen in self.seen if seen.method in ("POST", "DELETE")]
+
+
+def _settings(*join, flags=()):
+    words = ["--name=own", f"--initial-advertise-peer-urls={OWN_URL}", f"--join={','.join(join)}"]
+    found = settings.parse([*words, *flags], {})
+    assert isinstance(found, ServerSettings), found
+    return found
+
+
+def _no_context():
+    raise AssertionError("nothing is encrypted here")
+
+
+async def _admit(*join, flags=()):
+    return await admission.admit(_settings(*join, flags=flags), _no_context)
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch):
+    monkeypatch.setattr(limits, "ADMISSION_PAUSE_S", 0)
+
+
+@pytest.mark.parametrize("before", [None, LOST, ADDED_ONLY], ids=["new", "lost", "half added"])
+async def test_a_member_replaces_its_former_self(before):
+    async with FakeCluster(*([before] if before else [])) as cluster:
+        joined = await _admit(cluster.url)
+        leader, own = cluster.members
+    assert own["peerURLs"] == [OWN_URL]
+    assert joined.identity == (own["id"], CLUSTER)
+    assert own["id"] != 7, "the cluster may count on what that one has promised"
+    assert [one.id for one in joined.members] == [leader["id"]]
+
+
+@pytest.mark.parametrize("lost", [1, 2, 3])
+async def test_without_an_answer_there_is_still_one_entry_for_one_member(lost):
+    async with FakeCluster(LOST) as cluster:
+        cluster.cut_off = lost
+        joined = await _admit(cluster.url)
+        assert [one["id"] for one in cluster.members] == [5, joined.identity.member_id]
+
+
+async def test_it_waits_while_others_join(caplog):
+    caplog.set_level("INFO")
+    async with FakeCluster() as cluster:
+        count = 2 * limits.ADMISSION_ATTEMPTS
+        refusals = [answer(500, {"message": "Internal Server Error"})] * count
+        cluster.trouble = lambda _: refusals.pop() if refusals else None
+        await _admit(cluster.url)
+        assert cluster.changes() == ["POST"] * (count + 1)
+    (said,) = [text for text in caplog.messages if "waiting to be added" in text]
+    assert "Internal Server Error" in said
+
+
+@pytest.fixture
+def _one_round(monkeypatch):
+    """The time is up as soon as the first failure has been logged."""
+    timeout, timers = asyncio.timeout, []
+
+    def noted(limit_s):
+        timer = timeout(limit_s)
+        if limit_s == limits.ADMISSION_S:
+            timers.append(timer)
+        return timer
+
+    monkeypatch.setattr(asyncio, "timeout", noted)
+    monkeypatch.setattr(admission._log, "info", lambda *_: timers[0].reschedule(0))
+
+
+@pytest.mark.usefixtures("_one_round")
+async def test_joining_a_cluster_that_adds_no_member_fails():
+    async with FakeCluster() as cluster:
+        cluster.trouble = lambda _: answer(500, {"message": "Internal Server Error"})
+        with pytest.raises(JoinError, match=r"not added within 60 s: .*Internal Server Error"):
+            await _admit(cluster.url)
+
+
+@pytest.mark.usefixtures("_one_round")
+async def test_a_cluster_without_a_leader_is_not_changed():
+    async with FakeCluster(LOST) as cluster:
+        cluster.has_leader = False
+        with pytest.raises(JoinError, match="it has no leader"):
+            await _admit(cluster.url)
+        assert not cluster.changes()
+
+
+async def test_a_member_of_that_name_that_runs_elsewhere_is_left_alone():
+    async with FakeCluster() as cluster:
+        cluster.members[0]["name"] = "own"
+        with pytest.raises(JoinError, match=r"member 5 \(name own, .*give this one another --name"):
+            await _admit(cluster.url)
+        assert not cluster.changes()
+
+
+async def test_a_cluster_of_etcd_is_left_alone():
+    async with FakeCluster() as cluster:
+        del cluster.documents[CALLERS_PATH]
+        with pytest.raises(JoinError, match="cannot be added to a cluster of etcd members"):
+            await _admit(cluster.url)
+        assert not cluster.changes()
+
+
+async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
+    async with FakeCluster() as cluster:
+        root = basic("root", "secret")
+
+        def judge(_):
+            given = cluster.seen[-1].headers.get("authorization")
+            return None if given == root else answer(401, {"message": "Insufficient credentials"})
+
+        cluster.trouble = judge
+        with pytest.raises(
+            JoinError, match="Insufficient credentials: .* --join-password-file FILE"
+        ):
+            await _admit(cluster.url)
+        assert (await _admit(f"http://root:secret@{cluster.host}")).identity.cluster_id == CLUSTER
+        flags = [f"--join-password-file={tmp_path}/password"]
+        with pytest.raises(JoinError, match="password: No such file"):
+            await _admit(cluster.url, flags=flags)
+        (tmp_path / "password").write_text("wrong\n")
+        with pytest.raises(JoinError, match="the password is wrong, or the user lacks the role"):
+            await _admit(cluster.url, flags=flags)
+        (tmp_path / "password").write_text("secret\n")
+        for url in (cluster.url, f"http://root@{cluster.host}"):
+            assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
+
+
+async def test_the_own_port_is_not_asked():
+    """The same list may be given to all members."""
+    async with FakeCluster() as cluster:
+        await _admit("http://localhost:2379", cluster.url)
+    with pytest.raises(JoinError, match="this member's own client URLs"):
+        await _admit("http://localhost:2379")
+
+
+async def test_a_member_without_a_log_finds_the_others_again(tmp_path):
+    """If it was removed meanwhile, only they can tell it."""
+    async with FakeCluster() as cluster:
+        settings = _settings(cluster.url)._replace(data_dir=str(tmp_path / "data"))
+        first = await open_member(settings, _no_context)
+        first.storage.close()
+        del cluster.members[1]
+        again = await open_member(settings, _no_context)
+        again.storage.close()
+        assert again.recovered.identity == first.recovered.identity
+        assert [one.id for one in again.known_members] == [5]
+        assert cluster.changes() == ["POST"]
+
+
+async def test_it_waits_for_the_first_member(monkeypatch):
+    async with FakeCluster() as cluster:
+        cluster.act = sends(None)
+        # The member comes up once the failure has been logged.
+        up = sends(cluster.answer)
+        monkeypatch.setattr(admission._log, "info", lambda *_: setattr(cluster, "act", up))
+        assert (await _admit(cluster.url)).identity.cluster_id == CLUSTER
+
+
+async def test_an_unreachable_cluster_is_no_reason_to_give_up():
+    assert "connection refused" in await admission.obstacle(_settings(closed_url()), _no_context)
+
+
+async def test_a_balancer_may_send_every_other_request_to_the_joining_member():
+    async with FakeCluster(LOST) as cluster:
+        turns = itertools.cycle((False, True))
+
+        def balanced(seen):
+            dead = seen.target.startswith("/v2/") and next(turns)
+            return answer(502) if dead else cluster.answer(seen)
+
+        cluster.act = sends(balanced)
+        joined = await _admit(cluster.url)
+        assert [one["id"] for one in cluster.members] == [5, joined.identity.member_id]
+
+
+async def test_the_url_may_have_the_path_of_a_reverse_proxy():
+    async with FakeCluster() as cluster:
+        cluster.act = sends(
+            lambda seen: cluster.answer(seen._replace(target=seen.target.removeprefix("/etcd")))
+        )
+        assert (await _admit(f"{cluster.url}/etcd/")).identity.cluster_id == CLUSTER
+        assert "POST /etcd/v2/members" in map(str, cluster.seen)
+
+
+async def test_a_name_that_another_process_has_reserved_is_not_added():
+    async with FakeCluster() as cluster:
+
+        def other_starts(seen):
+            said = cluster.answer(seen)
+            if "prevValue" in f"{seen.target}{seen.body}":
+                cluster.members[0]["name"], cluster.reserved_by = "own", None
+            return said
+
+        cluster.reserved_by, cluster.act = "http://elsewhere:2380", sends(other_starts)
+        with pytest.raises(JoinError, match="give this one another --name"):
+            await _admit(cluster.url)
+        assert not cluster.changes()

@@ -1,0 +1,525 @@
+"""The service's pages: the tables of the reference row by row, and what a hardened one refuses."""
+
+import asyncio
+import re
+from contextlib import asynccontextmanager, closing
+
+import aiohttp
+import pytest
+import pytest_asyncio
+from yarl import URL
+
+from kvraft.core.store import limits as store_limits
+from kvraft.core.store.store import Store
+from kvraft.server.discovery import limits as discovery_limits
+from kvraft.server.discovery.backend import BackendDown, HttpBackend, Question
+from kvraft.server.discovery.embedded import MemberBackend
+from kvraft.server.discovery.rate import RateLimit
+from kvraft.server.discovery.service import DOCUMENTATION_URL
+from tests.server.discovery.world import TOKEN, Recording, World
+from tests.support.loops import until
+from tests.support.scripted import Scripted, answer, breaks, head, sends
+
+pytestmark = pytest.mark.asyncio
+
+
+@pytest_asyncio.fixture
+async def world():
+    async with World() as running:
+        yield running
+
+
+@pytest_asyncio.fixture
+async def token(world):
+    return await world.new()
+
+
+# --- /new ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("query", "stored"), [("", "3"), ("?size=5", "5"), ("?size=%2B5", "5")])
+async def test_new_tokens(world, query, stored):
+    reply = await world.ask("GET", f"/new{query}")
+    assert reply.status == 200
+    assert reply.headers["Content-Type"] == "text/plain; charset=utf-8"
+    found = re.fullmatch(re.escape(world.url) + r"/([0-9a-f]{32})", reply.text)
+    assert found, reply.text
+    assert world.value(f"/{found[1]}/_config/size") == stored
+
+
+@pytest.mark.parametrize(
+    ("query", "problem"),
+    [
+        ("size=+5", 'strconv.Atoi: parsing " 5": invalid syntax\n'),
+        ("size=0", "a cluster has at least one member: size is 0\n"),
+    ],
+)
+async def test_sizes_that_are_none(world, query, problem):
+    before = world.store.store.index
+    reply = await world.ask("GET", f"/new?{query}")
+    assert (reply.status, reply.text) == (400, problem)
+    assert reply.headers["X-Content-Type-Options"] == "nosniff"
+    assert world.store.store.index == before
+
+
+@pytest.mark.parametrize(
+    ("method", "stored"),
+    [("PUT", "9"), ("POST", "9"), ("PATCH", "9"), ("GET", "4"), ("DELETE", "4"), ("QUERY", "4")],
+)
+async def test_any_method_will_do_and_some_have_forms(world, method, stored):
+    reply = await world.ask(method, "/new?size=4", "size=9")
+    assert world.value(f"/{reply.text[-32:]}/_config/size") == stored
+
+
+async def test_multipart_and_other_bodies(world):
+    multipart = {"Content-Type": "multipart/form-data; boundary=x"}
+    form = '--x\r\nContent-Disposition: form-data; name="size"\r\n\r\n9\r\n--x--\r\n'
+    for query, stored in (("", "9"), ("?size=4", "4")):
+        reply = await world.ask("POST", f"/new{query}", form, **multipart)
+        assert world.value(f"/{reply.text[-32:]}/_config/size") == stored
+    json_type = {"Content-Type": "application/json"}
+    reply = await world.ask("POST", "/new", '{"size": 9}', **json_type)
+    assert world.value(f"/{reply.text[-32:]}/_config/size") == "3"
+    reply = await world.ask("POST", "/new", "no boundary", **multipart)
+    assert world.value(f"/{reply.text[-32:]}/_config/size") == "3"
+    head = await world.ask("HEAD", "/new")
+    assert (head.status, head.body) == (200, b"")
+    assert head.headers["Content-Length"] == str(len(world.url) + 33)
+
+
+async def test_tokens_that_are_forgotten():
+    async with World(token_ttl_s=60) as world:
+        token = await world.new()
+        document = (await world.ask("GET", token)).document
+        assert document["node"]["ttl"] == 60
+        assert (await world.ask("PUT", f"{token}/m?prevExist=false", "value=a")).status == 201
+        assert (await world.ask("GET", token)).document["node"]["ttl"] == 60
+
+
+async def test_an_address_may_not_ask_without_end():
+    now_s = 0.0
+    async with World(new_rate=RateLimit(2, lambda: now_s)) as world:
+        statuses = [(await world.ask("GET", "/new")).status for _ in range(3)]
+        assert statuses == [200, 200, 429]
+        now_s = 30.0
+        assert (await world.ask("GET", "/new")).status == 200
+
+
+# --- the other pages -------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "OPTIONS", "HEAD"])
+async def test_pages_for_any_method(world, method):
+    head = method == "HEAD"
+    robots = await world.ask(method, "/robots.txt")
+    assert robots.headers["Content-Type"] == "text/plain; charset=utf-8"
+    assert robots.headers["Content-Length"] == "25"
+    assert robots.text == ("" if head else "User-agent: *\nDisallow: /")
+    health = await world.ask(method, "/health")
+    assert (health.status, health.text) == (200, "" if head else "OK")
+    root = await world.ask(method, "/")
+    assert (root.status, root.headers["Location"]) == (301, DOCUMENTATION_URL)
+    page = f'<a href="{DOCUMENTATION_URL}">Moved Permanently</a>.\n\n'
+    assert root.text == (page if method == "GET" else "")
+    assert (await world.ask(method, "/metrics")).status == 200
+
+
+async def test_unknown_pages(world):
+    reply = await world.ask("GET", "/v2/keys")
+    assert (reply.status, reply.text) == (404, "404 page not found\n")
+    assert reply.headers["X-Content-Type-Options"] == "nosniff"
+    assert reply.headers["Content-Type"] == "text/plain; charset=utf-8"
+
+
+async def test_paths_are_cleaned(world):
+    reply = await world.ask("GET", f"//{TOKEN}/../new?size=4")
+    assert (reply.status, reply.headers["Location"]) == (301, "/new?size=4")
+    assert reply.text == '<a href="/new?size=4">Moved Permanently</a>.\n\n'
+    assert (await world.ask("GET", "/%zz")).status == 400
+
+
+@pytest.mark.parametrize(
+    ("path", "methods"),
+    [
+        ("", "HEAD POST DELETE PATCH OPTIONS"),
+        ("/", "HEAD POST DELETE"),
+        ("/m", "HEAD POST PATCH"),
+        ("/_config/size", "PUT DELETE HEAD POST"),
+        ("/_config", "HEAD POST PATCH"),
+    ],
+)
+async def test_methods_that_are_not_allowed(world, token, path, methods):
+    before = world.store.store.index
+    for method in methods.split():
+        for query in ("", "?recursive=true"):
+            reply = await world.ask(method, f"{token}{path}{query}")
+            assert (reply.status, reply.body) == (405, b"")
+    assert world.store.store.index == before
+    assert world.value(f"{token}/_config/size") == "3"
+
+
+async def test_metrics_count_what_the_pages_answer(world, token):
+    await world.ask("GET", "/new?size=x")
+    await world.ask("PUT", f"{token}/m", "value=a")
+    await world.ask("GET", f"{token}/_config/size")
+    await world.ask("GET", "/health")
+    await world.ask("QUERY", "/new")
+    for path in ("/x", "/robots.txt"):
+        await world.ask("GET", path)
+    await world.ask("DELETE", token)
+    reply = await world.ask("GET", "/metrics")
+    assert reply.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
+    text = "How many /{0} requests processed, partitioned by status code and HTTP method."
+    counts = {
+        "health": ['code="200",method="GET"'],
+        "new": [
+            'code="200",method="GET"',
+            'code="200",method="other"',
+            'code="400",method="GET"',
+        ],
+        "token": ['code="200",method="GET"', 'code="201",method="PUT"'],
+    }
+    lines = []
+    for name, labels in counts.items():
+        family = f"endpoint_{name}_requests_total"
+        lines += [f"# HELP {family} {text.format(name)}", f"# TYPE {family} counter"]
+        lines += [f"{family}{{{label}}} 1.0" for label in labels]
+    assert reply.text.splitlines() == lines
+
+
+async def test_the_access_log_is_in_the_common_format(world, token):
+    await world.ask("GET", token)
+    await world.ask("GET", '/"x')
+    lines = world.access_log.getvalue().splitlines()
+    when = r"\[\d\d/[A-Z][a-z]{2}/\d{4}:\d\d:\d\d:\d\d [+-]\d{4}\]"
+    for line, rest in zip(
+        lines,
+        [
+            f'"GET /new?size=3 HTTP/1.1" 200 {len(world.url) + 33}',
+            f'"GET {token} HTTP/1.1" 200 129',
+            '"GET /\\"x HTTP/1.1" 404 19',
+        ],
+        strict=True,
+    ):
+        assert re.fullmatch(rf"127\.0\.0\.1 - - {when} {re.escape(rest)}", line), line
+
+
+# --- tokens ----------------------------------------------------------------------------
+
+
+async def test_a_member_sees_the_store(world, token):
+    listing = await world.ask("GET", f"{token}/?quorum=false&recursive=false&sorted=false")
+    assert listing.document == {
+        "action": "get",
+        "node": {
+            "key": f"/_etcd/registry{token}",
+            "dir": True,
+            "modifiedIndex": 4,
+            "createdIndex": 4,
+        },
+    }
+    for name in ("X-Etcd-Cluster-Id", "X-Etcd-Index", "X-Raft-Index", "X-Raft-Term"):
+        assert name in listing.headers
+    assert listing.headers["Content-Type"] == "application/json"
+    assert (await world.ask("PUT", f"{token}/m?prevExist=false", "value=a%3Db")).status == 201
+    again = await world.ask("PUT", f"{token}/m?prevExist=false", "value=a%3Db")
+    assert (again.status, again.document["errorCode"]) == (412, 105)
+    assert (await world.ask("GET", f"{token}/m")).document["node"]["value"] == "a=b"
+    assert (await world.ask("GET", f"{token}/_config")).document["node"]["dir"]
+    assert (await world.ask("DELETE", f"{token}/m")).document["action"] == "delete"
+    bad = await world.ask("GET", f"{token}?wait=perhaps")
+    assert (bad.status, bad.document["errorCode"]) == (400, 209)
+    bad = await world.ask("PUT", f"{token}/m", "value=%zz")
+    assert (bad.status, bad.document["errorCode"]) == (400, 210)
+
+
+async def test_the_head_of_a_wait_comes_at_once(world, token):
+    index = world.store.store.index
+    async with (
+        aiohttp.ClientSession() as session,
+        session.get(
+            f"{world.url}{token}?recursive=true&wait=true&waitIndex={index + 1}"
+        ) as waiting,
+    ):
+        assert waiting.status == 200
+        assert waiting.headers["X-Etcd-Index"] == str(index)
+        assert waiting.headers["Transfer-Encoding"] == "chunked"
+        world.put(f"{token}/_hidden", "not for those who watch from above")
+        world.put(f"{token}/m", "a=b")
+        document = await waiting.json()
+        assert document["node"]["value"] == "a=b"
+
+
+async def test_a_stream_is_passed_on_event_by_event(world, token):
+    url = f"{world.url}{token}?recursive=true&wait=true&stream=true"
+    async with aiohttp.ClientSession() as session, session.get(url) as waiting:
+        for number in range(3):
+            world.put(f"{token}/m", str(number))
+            line = await waiting.content.readline()
+            assert f'"value":"{number}"'.encode() in line
+        for _ in range(store_limits.WATCH_QUEUE + 1):  # more than may wait for a slow client
+            world.put(f"{token}/m", "x")
+        assert (await waiting.read()).count(b"\n") == store_limits.WATCH_QUEUE
+
+
+async def test_a_client_that_leaves_takes_its_wait_along(world, token):
+    url = f"{world.url}{token}?wait=true"
+    async with aiohttp.ClientSession() as session, session.get(url) as waiting:
+        assert waiting.status == 200
+        assert len(list(world.store.store.hub.watchers())) == 1
+    await until(lambda: not list(world.store.store.hub.watchers()))
+
+
+async def test_a_wait_ends_some_time(world, token, monkeypatch):
+    monkeypatch.setattr(discovery_limits, "SERVED_WAIT_S", 0.05)
+    reply = await world.ask("GET", f"{token}?wait=true")
+    assert (reply.status, reply.body) == (200, b"")
+
+
+async def test_a_stop_ends_waits_properly():
+    async with World() as world:
+        token = await world.new()
+        url = f"{world.url}{token}?wait=true"
+        async with aiohttp.ClientSession() as session, session.get(url) as waiting:
+            assert waiting.status == 200
+            await world.front.stop()
+            assert await waiting.read() == b""
+
+
+async def test_long_listings(world, token):
+    count = store_limits.GET_INLINE_NODES + 10
+    for number in range(count):
+        world.put(f"{token}/{number}", "x")
+    assert len((await world.ask("GET", token)).document["node"]["nodes"]) == count
+
+
+async def test_only_new_makes_tokens(world):
+    before = world.store.store.index
+    cause = f'"cause":"/_etcd/registry/{TOKEN}"'
+    for path in (f"/{TOKEN}", f"/{TOKEN}/m"):
+        reply = await world.ask("PUT", path, "value=x")
+        assert (reply.status, reply.document["errorCode"]) == (404, 100)
+        assert cause in reply.text or '"cause":"/_etcd"' in reply.text
+    assert world.store.store.index == before
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("PUT", ""),
+        ("PUT", "?dir=true"),
+        ("PUT", "?dir=true&prevExist=true&ttl=1"),
+        ("PUT", "/_config"),
+        ("DELETE", "/_config"),
+        ("DELETE", "/_config?recursive=true"),
+        ("DELETE", "/%5Fconfig?recursive=true"),
+    ],
+)
+async def test_a_token_cannot_be_changed_itself(world, token, method, path):
+    before = world.store.store.index
+    reply = await world.ask(method, f"{token}{path}", "value=x" if method == "PUT" else None)
+    assert reply.status == 403
+    key = f"/_etcd/registry{token}" + ("/_config" if "onfig" in path else "")
+    assert reply.text == (
+        f'{{"errorCode":102,"message":"Not a file","cause":"{key}","index":{before}}}\n'
+    )
+    assert reply.headers["X-Etcd-Index"] == str(before)
+    assert "X-Raft-Index" not in reply.headers
+    assert world.store.store.index == before
+
+
+async def test_a_health_check_leaves_no_token(world):
+    before = world.store.store.index
+    assert (await world.ask("GET", "/health")).text == "OK"
+    assert world.store.store.index == before + 2
+
+
+# --- bounds and failures ---------------------------------------------------------------
+
+
+@asynccontextmanager
+async def connection(world):
+    """For requests that no client library sends."""
+    url = URL(world.url)
+    reader, writer = await asyncio.open_connection(url.host, url.port)
+    with closing(writer):
+        yield reader, writer
+
+
+@asynccontextmanager
+async def backend_at(server):
+    backend = HttpBackend(server.url)
+    await backend.start()
+    yield backend
+    await backend.stop()
+
+
+async def test_bodies_have_a_bound(world, token):
+    reply = await world.ask("PUT", f"{token}/m", "value=" + "x" * discovery_limits.MAX_BODY_BYTES)
+    assert reply.status == 413
+    reply = await world.ask("POST", "/new", "size=" + "0" * discovery_limits.MAX_BODY_BYTES)
+    assert reply.status == 413
+
+
+async def test_a_body_has_to_come(world, token, monkeypatch):
+    monkeypatch.setattr(discovery_limits, "BODY_S", 0.05)
+    async with connection(world) as (reader, writer):
+        head = f"PUT {token}/m HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"
+        writer.write(head.encode() + b"value")
+        assert (await reader.readline()).startswith(b"HTTP/1.1 408 ")
+
+
+async def test_clients_that_wait_before_they_send_their_body(world, token):
+    """As curl does with a longer one; who speaks HTTP/1.0 does not know the answer."""
+    form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
+    for version in ("1.1", "1.0"):
+        async with connection(world) as (reader, writer):
+            head = f"PUT {token}/m{version} HTTP/{version}\r\nHost: x\r\n{form}"
+            writer.write(f"{head}Expect: 100-continue\r\n\r\n".encode())
+            if version == "1.1":
+                assert await reader.readexactly(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
+            writer.write(b"value=1")
+            assert (await reader.readline()).split()[1] == b"201"
+
+
+async def test_a_request_typed_by_hand(world):
+    async with connection(world) as (reader, writer):
+        writer.write(b"GET /health HTTP/1.1\nHost: x\n\n")
+        assert (await reader.readline()).startswith(b"HTTP/1.1 200 ")
+
+
+async def test_pages_of_others_spoil_no_token(world, token):
+    browser = {"User-Agent": "Mozilla/5.0"}
+    reply = await world.ask("GET", "/new", **browser, Host="evil.example")
+    assert (reply.status, "--host http://NAME:PORT" in reply.text) == (403, True)
+    reply = await world.ask("PUT", f"{token}/m", "value=x", **browser, Origin="http://evil.example")
+    assert (reply.status, "use curl" in reply.text) == (403, True)
+    assert " 403 " in world.access_log.getvalue()
+    assert (await world.ask("GET", "/health", **browser, Host="HOST:80")).status == 200
+
+
+async def test_too_many_connections_are_turned_away():
+    async with World(max_connections=1) as world:
+        token = await world.new()
+        url = f"{world.url}{token}"
+        async with aiohttp.ClientSession() as session, session.get(url) as other:
+            assert other.status == 503
+            assert await other.text() == "too many connections\n"
+
+
+class Down:
+    """A store that is not there."""
+
+    def __init__(self, service):
+        self.asked = []
+
+    async def start(self): ...
+
+    async def stop(self): ...
+
+    def ask(self, question):
+        return _Never()
+
+
+class _Never:
+    async def __aenter__(self):
+        raise BackendDown("connection refused")
+
+    async def __aexit__(self, *_): ...
+
+
+async def test_without_a_store():
+    async with World(Down) as world:
+        reply = await world.ask("GET", "/new")
+        assert (reply.status, reply.text) == (400, "Unable to generate token\n")
+        reply = await world.ask("GET", "/health")
+        assert (reply.status, reply.text) == (400, "health failed to setupToken\n")
+        for method in ("GET", "PUT", "DELETE"):
+            reply = await world.ask(method, f"/{TOKEN}/m")
+            assert (reply.status, reply.body) == (500, b"")
+
+
+async def test_a_store_that_forgets_how_to_delete():
+    script = sends(lambda seen: answer(201 if seen.method == "PUT" else 500, {}))
+    async with (
+        Scripted(script) as server,
+        backend_at(server) as backend,
+        World(lambda _: backend) as world,
+    ):
+        reply = await world.ask("GET", "/health")
+        assert (reply.status, reply.text) == (400, "health failed to deleteToken\n")
+
+
+async def test_a_defect_is_a_clean_error(world, monkeypatch):
+    def broken(*_):
+        raise RuntimeError("for the test")
+
+    monkeypatch.setattr(Store, "get_body", broken)
+    assert (await world.ask("GET", f"/{TOKEN}")).status == 500
+
+
+async def test_a_store_that_redirects_is_followed():
+    """Members cannot follow it: their registration would have lost its body."""
+
+    def script(seen):
+        if "moved" not in seen.target:
+            return answer(307, Location="/moved")
+        return answer(201, {"action": "create"})
+
+    async with Scripted(sends(script)) as server, backend_at(server) as backend:
+        question = Question("PUT", "/a b", "x=1", b"value=y", (("Content-Type", "a/b"),))
+        async with backend.ask(question) as found:
+            assert found.status == 201
+            assert await found.read() == b'{"action": "create"}'
+    assert [*map(str, server.seen)] == ["PUT /v2/keys/a%20b?x=1", "PUT /moved"]
+    assert [seen.body for seen in server.seen] == [b"value=y"] * 2
+
+
+async def test_only_end_to_end_headers_are_passed_on():
+    async with Scripted(sends(answer(200, "x", Connection="keep-alive", X_A=1))) as server:
+        backend = HttpBackend(server.url + "/")
+        await backend.start()
+        headers = (
+            ("Host", "service"),
+            ("Connection", "X-Hop"),
+            ("X-Hop", "1"),
+            ("User-Agent", "Go-http-client/1.1"),
+            ("Transfer-Encoding", "chunked"),
+            ("Authorization", "Basic x"),
+        )
+        async with backend.ask(Question("GET", "/a", headers=headers)) as found:
+            assert ("X-A", "1") in found.headers
+            assert not any(name == "Connection" for name, _ in found.headers)
+            assert found.length == 1
+        await backend.stop()
+    assert server.seen[0].headers.keys() == {"Host", "User-Agent", "Authorization"}
+
+
+async def test_a_store_that_breaks_off():
+    async with (
+        Scripted(breaks(head(200, length=1 << 20) + b"x")) as server,
+        backend_at(server) as backend,
+        World(lambda _: backend) as world,
+    ):
+        with pytest.raises(aiohttp.ClientError):
+            await world.ask("GET", f"/{TOKEN}")
+
+
+async def test_a_write_asks_the_store_whether_there_is_such_a_token():
+    recordings = []
+
+    def recorded(service):
+        recordings.append(Recording(MemberBackend(service)))
+        return recordings[0]
+
+    async with World(recorded) as world:
+        token = await world.new()
+        await world.ask("PUT", f"{token}/m?prevExist=false", "value=a")
+        await world.ask("GET", f"{token}/m")
+    questions = [f"{q.method} {q.key}?{q.query}" for q in recordings[0].questions]
+    assert questions == [
+        f"PUT /_etcd/registry{token}/_config/size?prevExist=false",
+        f"GET /_etcd/registry{token}/_config/size?quorum=true",
+        f"PUT /_etcd/registry{token}/m?prevExist=false",
+        f"GET /_etcd/registry{token}/m?",
+    ]

@@ -1,0 +1,124 @@
+"""Observers hold the same keys as their member, even after they have missed a lot."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.observer.limits import MAX_DISTANCE
+from kvraft.server.observer.replica import ClusterReplaced
+from tests.server.observer.sources import (
+    Member,
+    SlowWire,
+    Turns,
+    Wire,
+    assert_same,
+    follow,
+    observed,
+)
+
+
+def test_observers_end_up_with_everything(seed: int) -> None:
+    print(f"seed {seed}")
+    rng = random.Random(seed)
+    turns = Turns()
+    member = Member(turns)
+    states = [observed() for _ in range(4)]
+    feeds: dict[int, Feed] = {}
+    for step in range(300):
+        number = rng.randrange(len(states))
+        feed = feeds.get(number)
+        chance = rng.random()
+        if chance < 0.6:
+            member.put(f"/{rng.randrange(30)}", str(step))
+        elif chance < 0.65:
+            member.forget_log()
+        elif feed is None:
+            feeds[number] = follow(member, states[number])
+        elif chance < 0.75:
+            member.feeds.end(feed)
+            del feeds[number]
+        elif feed.paused:
+            member.feeds.resume(feed)
+        else:
+            member.feeds.pause(feed)
+        turns.one()
+    for number, state in enumerate(states):
+        member.feeds.resume(feeds.get(number) or follow(member, state))
+        turns.all()
+        assert_same(state, member)
+
+
+def test_a_full_source_names_those_that_follow_it() -> None:
+    turns = Turns()
+    member = Member(turns)
+    feeds = Feeds(member.replica, 1, turns.soon)
+    first = feeds.admit(0, 0, ["http://b:1"])
+    assert isinstance(first, Feed)
+    feeds.begin(first, Wire(observed()))
+    assert feeds.admit(0, 0, []) == ["http://b:1"]
+    feeds.end(first)
+    assert isinstance(feeds.admit(0, 0, []), Feed)
+
+
+def test_observers_of_observers() -> None:
+    turns = Turns()
+    member, near, far = Member(turns), observed(), observed()
+    near.feeds = Feeds(near.replica, 1, turns.soon)
+    follow(member, near)
+    follow(near, far)
+    for number in range(20):
+        member.put("/a", str(number))
+        turns.all()
+        assert_same(near, member)
+        assert_same(far, member)
+
+
+def test_observers_that_follow_each_other_notice() -> None:
+    turns = Turns()
+    member, near, far = Member(turns), observed(), observed()
+    for state in (near, far):
+        state.feeds = Feeds(state.replica, 2, turns.soon)
+    lost = follow(member, near)
+    follow(near, far, SlowWire(far, turns))
+    turns.all()
+    member.feeds.end(lost)
+    follow(far, near, SlowWire(near, turns))
+    with pytest.raises(ValueError, match="no way to the members"):
+        turns.some(2 * MAX_DISTANCE)
+
+
+def test_a_candidate_does_not_keep_observers_from_other_members() -> None:
+    """Nobody but itself may ever hear of its term."""
+    turns = Turns()
+    candidate, leader, state = Member(turns, term=5, leads=False), Member(turns), observed()
+    candidate.feeds.end(follow(candidate, state))
+    assert state.replica.core.term < leader.replica.core.term
+    follow(leader, state)
+    assert_same(state, leader)
+
+
+def test_a_write_is_waited_for() -> None:
+    turns = Turns()
+    member, state = Member(turns), observed()
+    called: list[int] = []
+    state.once_applied(member.replica.applied_index + 1, lambda: called.append(1))
+    follow(member, state)
+    assert not called
+    member.put("/a", "1")
+    assert called == [1]
+
+
+def test_an_observer_ends_when_its_cluster_was_set_back() -> None:
+    """It would else show the old keys until the cluster has written as much again."""
+    turns = Turns()
+    member, state = Member(turns), observed()
+    feed = follow(member, state)
+    for number in range(20):
+        member.put("/a", str(number))
+    member.feeds.end(feed)
+    older = Member(turns, term=5)
+    with pytest.raises(ClusterReplaced, match="was set back to index"):
+        follow(older, state)

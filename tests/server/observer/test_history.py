@@ -1,0 +1,256 @@
+"""A source verifies the history of an observer, and tells it how current it is."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.core.raft.message import Heartbeat, MalformedMessage
+from kvraft.core.store.limits import HISTORY_EVENTS
+from kvraft.core.store.request import Op, Request
+from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.observer.frames import SourceFrames
+from kvraft.server.observer.history import UNKNOWN, log_checksum
+from kvraft.server.observer.limits import AHEAD_MARGIN_S, CLOCK_INTERVAL_S, SOURCE_SILENCE_S
+from kvraft.server.observer.notices import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.observer.replica import ClusterReplaced, ObservedState
+from kvraft.server.transport.codec import FrameEncoder
+from tests.server.observer.sources import Member, Turns, assert_same, follow, observed
+
+Source = Member | ObservedState
+
+
+class Link:
+    """A connection in both directions, which can hold back what the source writes."""
+
+    def __init__(self, source: Source, state: ObservedState, *, last_resort: bool = False) -> None:
+        assert source.feeds is not None
+        feeds, replica = source.feeds, state.replica
+        verify = state.verification(last_resort=last_resort)
+        feed = feeds.admit(replica.applied_index, replica.applied_term, (), verify)
+        assert isinstance(feed, Feed)
+        self._feeds, self._feed = feeds, feed
+        self._frames = SourceFrames(state, lambda data: feeds.hear(feed, data, 0))
+        self._unread = b""
+        self.stalled = self.aborted = False
+        feeds.begin(feed, self)
+
+    def write(self, data: bytes) -> None:
+        self._unread += data
+        if not self.stalled:
+            self.deliver()
+
+    def deliver(self) -> None:
+        data, self._unread = self._unread, b""
+        self._frames.feed(data)
+
+    def abort(self) -> None:
+        self.aborted = True
+        self._feeds.end(self._feed)
+
+
+class Site:
+    """Members and observers whose clocks advance together, from different starts."""
+
+    def __init__(self) -> None:
+        self._turns = Turns()
+        self._processes: list[Source] = []
+
+    def member(self, values: str = "", *, term: int = 1, leads: bool = True) -> Member:
+        """Bootstrap a cluster, always with the same flags, and write these values."""
+        member = Member(self._turns, term=term, leads=leads, later_ns=len(self._processes))
+        self._processes.append(member)
+        for number, value in enumerate(values):
+            member.put(f"/{number}", value)
+        return member
+
+    def observer(self) -> ObservedState:
+        state = observed()
+        state.feeds = Feeds(state.replica, 2, self._turns.soon)
+        self._processes.append(state)
+        self._advance(state, 1000 * len(self._processes))
+        state.replica.current_ns = state.replica.clock.monotonic_ns()
+        return state
+
+    def copy_of(self, member: Member) -> ObservedState:
+        """An observer that has followed this member, and has lost it."""
+        state = self.observer()
+        link = Link(member, state)
+        self.run(0.2)
+        assert_same(state, member)
+        link.abort()
+        return state
+
+    def run(self, seconds: float) -> None:
+        for _ in range(round(seconds * 10)):
+            for process in self._processes:
+                self._advance(process, 0.1)
+            for process in self._processes:
+                if isinstance(process, Member):
+                    process.feeds.poll()
+                    process.work()
+            self._turns.all()
+
+    def _advance(self, process: Source, seconds: float) -> None:
+        process.replica.clock.advance(round(seconds * 1e9))  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("term", [1, 3, 5])
+@pytest.mark.parametrize("values", ["x", "xyz", "xbc", "xyzzy"])
+def test_a_replaced_history_is_detected(values: str, term: int, level: int) -> None:
+    site = Site()
+    state = site.copy_of(site.member("abc", term=3))
+    digest = state.replica.store.digest()
+    source: Source = site.member(values, term=term)
+    if level == 2:
+        member, source = source, site.observer()
+        Link(member, source)
+    Link(source, state)
+    with pytest.raises(ClusterReplaced, match="its history was replaced"):
+        site.run(AHEAD_MARGIN_S + 0.3)
+    assert state.replica.store.digest() == digest
+
+
+@pytest.mark.parametrize("values", ["xyz", "xbc", "xyzzy"])
+def test_a_snapshot_with_other_events_is_of_another_history(values: str) -> None:
+    """After a reload, watchers would continue with these events and miss the replacement."""
+    site = Site()
+    state, member = site.copy_of(site.member("abc")), site.member(values)
+    member.forget_log()
+    Link(member, state)
+    with pytest.raises(ClusterReplaced):
+        site.run(0.3)
+
+
+@pytest.mark.parametrize("later", ["", "zy"])
+def test_a_history_that_cannot_be_verified_is_reloaded(later: str) -> None:
+    site = Site()
+    same_events = "." * HISTORY_EVENTS
+    old, state, below = site.member("abc" + same_events), site.observer(), site.observer()
+    source, lower = Link(old, state), Link(state, below)
+    site.run(0.2)
+    assert_same(below, old)
+    source.abort()
+    member = site.member("xyz" + same_events + later)
+    member.forget_log()
+    assert log_checksum(member.replica, state.replica.applied_index) == UNKNOWN
+    Link(member, state)
+    site.run(0.3)
+    assert_same(state, member)
+    assert lower.aborted or below.replica.store.digest() == member.replica.store.digest()
+
+
+def test_a_snapshot_with_fewer_changes_is_of_another_history() -> None:
+    site = Site()
+    state, member = site.copy_of(site.member("abc")), site.member()
+    for _ in range(5):
+        member.replica.propose(Request(Op.DELETE, b"/missing"), lambda _: None)
+        member.work()
+    member.forget_log()
+    Link(member, state)
+    with pytest.raises(ClusterReplaced):
+        site.run(0.3)
+
+
+def test_an_observer_resumes_without_a_snapshot_even_right_after_one() -> None:
+    site = Site()
+    member = site.member("abc")
+    member.replica.core.snapshot_taken(member.replica.begin_snapshot().meta)
+    member.replica.core.compact(member.replica.applied_index - 1)
+    state = site.copy_of(member)
+    assert state.replica.snapshot_index == member.replica.applied_index
+    store = state.replica.store
+    member.put("/later", "1")
+    Link(member, state)
+    site.run(0.2)
+    assert_same(state, member)
+    assert state.replica.store is store
+
+
+def test_a_source_without_a_quorum_neither_rejects_nor_confirms_an_observer() -> None:
+    site = Site()
+    state = site.copy_of(site.member("abc"))
+    link = Link(site.member(leads=False), state)
+    site.run(SOURCE_SILENCE_S + 0.2)
+    assert not state.is_healthy()
+    assert link.aborted
+
+
+def test_an_observer_below_a_stale_member_of_an_earlier_release_rejects_nobody() -> None:
+    site = Site()
+    member, lagging = site.member("abc"), site.observer()
+    member.feeds.end(follow(member, lagging))
+    member.put("/missed", "1")
+    ahead = site.copy_of(member)
+    Link(lagging, ahead)
+    term = member.replica.core.term
+    heartbeat = FrameEncoder(FRAME_NUMBERS).encode([Heartbeat(1, 2, term, 0, 0, 0)])
+    for _ in range(AHEAD_MARGIN_S + SOURCE_SILENCE_S):
+        site.run(1)
+        SourceFrames(lagging).feed(heartbeat)
+    assert lagging.is_healthy(), "it cannot know better"
+    assert not ahead.is_healthy()
+
+
+def test_a_member_that_cannot_apply_is_stale_at_every_level() -> None:
+    site = Site()
+    member, near, far, legacy = site.member("a"), site.observer(), site.observer(), observed()
+    link = Link(member, near)
+    Link(near, far)
+    site.run(2 * SOURCE_SILENCE_S)
+    assert near.behind_s() == far.behind_s() == 0
+    member.applies = False
+    member.put("/missed", "1")
+    site.run(2)
+    assert near.behind_s() == far.behind_s() == 2
+    assert not link.aborted
+    site.run(SOURCE_SILENCE_S)
+    assert not near.is_healthy()
+    assert not far.is_healthy()
+    assert link.aborted
+    follow(member, legacy)
+    assert not legacy.confirmed, "an observer of release 0.3.0 gets no heartbeat"
+
+
+def test_time_in_transit_counts_as_staleness() -> None:
+    site = Site()
+    member, state = site.member("a"), site.observer()
+    link = Link(member, state)
+    link.stalled = True
+    site.run(0.2)
+    link.abort()
+    site.run(10)
+    link.deliver()
+    assert state.behind_s() == 10
+
+
+def test_clock_drift_does_not_accumulate() -> None:
+    site = Site()
+    member, state = site.member("a"), site.observer()
+    Link(member, state)
+    for _ in range(20):
+        state.replica.clock.advance(10**8)  # type: ignore[attr-defined]
+        site.run(CLOCK_INTERVAL_S)
+    assert state.behind_s() <= 0.2
+
+
+@pytest.mark.parametrize("serves_unconfirmed", [True, False])
+def test_an_observer_that_starts_without_a_quorum_is_not_healthy(serves_unconfirmed: bool) -> None:
+    site = Site()
+    state = site.observer()
+    state.serves_unconfirmed = serves_unconfirmed
+    member = site.member(leads=False)
+    Link(member, state).abort()
+    assert state.replica.applied_index == 0, "it may be left over from a replaced history"
+    Link(member, state, last_resort=True)
+    assert state.replica.applied_index > 0
+    assert not state.accepting()
+    site.run(SOURCE_SILENCE_S)
+    assert state.accepting() == serves_unconfirmed
+    assert not state.is_healthy()
+
+
+@pytest.mark.parametrize("fields", [(), (0,), (0, -1), (0, b""), (0, 1, 2)])
+def test_a_malformed_notice_is_rejected(fields: tuple[object, ...]) -> None:
+    with pytest.raises(MalformedMessage, match="notice"):
+        frame_from_wire(128, fields)

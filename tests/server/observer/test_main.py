@@ -1,0 +1,278 @@
+"""An observer as users meet it: a process that answers reads and watches beside real members."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import urllib.request
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import pytest
+
+import kvraft
+from jepsen_like.cluster import released
+from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait_until
+from kvraft.server.transport.codec import head_of
+from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION, Hello, request_head
+from tests.system.integration.test_proxy import initial
+
+KEYS = "/v2/keys"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with Cluster(KVRAFT, 3, tmp_path) as running:
+        yield running.start()
+        print(running.logs())
+
+
+@pytest.fixture
+def observer(cluster, tmp_path):
+    running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
+    running.start()
+    try:
+        wait_until("the observer is up to date", lambda: is_healthy(running))
+        yield running
+    finally:
+        print(running.log_tail())
+        running.kill()
+
+
+def is_healthy(observer):
+    try:
+        return observer.call("GET", "/health").status == 200
+    except OSError:
+        return False
+
+
+def put(observer, key, value):
+    answer = observer.call("PUT", KEYS + key, {"value": value})
+    assert answer.status in (200, 201), answer
+    return int(answer.body["node"]["modifiedIndex"])
+
+
+def value_of(observer, key):
+    return str(observer.call("GET", KEYS + key).body["node"]["value"])
+
+
+def followed(observer):
+    """The peer URL of the member that feeds it, or an empty text."""
+    text = observer.call("GET", "/metrics").body.decode()
+    found = [line for line in text.splitlines() if line.startswith("kvraft_observer_following{")]
+    return found[0].partition('source="')[2].partition('"')[0] if found else ""
+
+
+def observers_of(member):
+    """All that follow a member, as it knows them."""
+    found = member.call("GET", "/v2/stats/observers").body["observers"]
+    return found
+
+
+def count_followers(observer):
+    text = observer.call("GET", "/metrics").body.decode()
+    (line,) = [line for line in text.splitlines() if line.startswith("kvraft_observers ")]
+    return int(float(line.split()[1]))
+
+
+def test_clients_see_their_own_writes(observer):
+    for number in range(50):
+        put(observer, "/own", str(number))
+        assert value_of(observer, "/own") == str(number)
+    linearizable = observer.call("GET", f"{KEYS}/own?quorum=true")
+    assert linearizable.body["node"]["value"] == "49"
+
+
+def test_reads_never_go_back_behind_an_answer_of_a_member(cluster, observer):
+    member = cluster.members[0]
+    for number in range(100):
+        value = str(number)
+        member.call("PUT", f"{KEYS}/ahead", {"value": value})
+        fresh = observer.call("GET", f"{KEYS}/ahead?quorum=true")
+        assert fresh.body["node"]["value"] == value
+        assert value_of(observer, "/ahead") == value
+        member.call("PUT", f"{KEYS}/new/{number}", {"value": value})
+        refused = observer.call("PUT", f"{KEYS}/new/{number}?prevExist=false", {"value": ""})
+        assert refused.status == 412
+        assert value_of(observer, f"/new/{number}") == value
+
+
+def test_a_long_answer_waits_as_well(observer):
+    for number in range(20):
+        value = str(number) * (1 << 20)
+        put(observer, "/long", value)
+        assert value_of(observer, "/long") == value
+
+
+def test_a_watch_misses_nothing_when_the_source_dies(cluster, observer):
+    first = put(observer, "/watched/0", "0")
+    with urllib.request.urlopen(
+        f"{observer.client_url}{KEYS}/watched?wait=true&stream=true&recursive=true"
+        f"&waitIndex={first}",
+        timeout=60,
+    ) as events:
+        for number in range(1, 31):
+            if number == 10:
+                source = followed(observer)
+                (dead,) = [member for member in cluster.members if member.peer_url == source]
+                dead.kill()
+            put(observer, f"/watched/{number}", str(number))
+        seen = [json.loads(events.readline())["node"]["value"] for _ in range(31)]
+    assert seen == [str(number) for number in range(31)]
+    wait_until("it follows another one", lambda: followed(observer) not in ("", source))
+
+
+def test_users_and_roles_count(observer):
+    url = observer.client_url
+    with kvraft.SyncClient(url, username="root", password="pw") as root:
+        root.set("/secret", "1")
+        root.auth.add_user("root", "pw")
+        root.auth.enable()
+        with kvraft.SyncClient(url) as guest:
+            for _ in range(10):  # each change shows here as soon as it is answered
+                root.auth.revoke("guest", read=["/*"], write=["/*"])
+                with pytest.raises(kvraft.Unauthorized):
+                    guest.get("/secret")
+                root.auth.grant("guest", read=["/*"], write=["/*"])
+                assert guest.get("/secret").value == "1"
+        assert root.get("/secret").value == "1"
+
+
+def test_reads_go_on_when_all_members_are_away(cluster, observer):
+    put(observer, "/kept", "here")
+    for member in cluster.members:
+        os.kill(member.pid, signal.SIGSTOP)
+    wait_until("it notices", lambda: not is_healthy(observer))
+    answer = observer.call("GET", f"{KEYS}/kept")
+    assert answer.body["node"]["value"] == "here"
+    assert int(answer.headers["x-kvraft-behind"]) >= 1
+    for member in cluster.members:
+        os.kill(member.pid, signal.SIGCONT)
+    wait_until("it is up to date again", lambda: is_healthy(observer))
+    put(observer, "/kept", "again")
+    assert value_of(observer, "/kept") == "again"
+
+
+def test_an_observer_that_is_too_far_behind_refuses(cluster, tmp_path):
+    running = Proxy(tmp_path, initial(cluster), "--proxy=observe", "--max-behind=1")
+    running.start()
+    try:
+        wait_until("it is up to date", lambda: is_healthy(running))
+        put(running, "/a", "1")
+        for member in cluster.members:
+            os.kill(member.pid, signal.SIGSTOP)
+        wait_until("it refuses", lambda: running.call("GET", f"{KEYS}/a").status == 503)
+    finally:
+        for member in cluster.members:
+            os.kill(member.pid, signal.SIGCONT)
+        running.kill()
+
+
+def test_it_begins_with_a_snapshot_if_the_log_is_short(tmp_path):
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        member = cluster.members[0]
+        member.extra_flags = ("--snapshot-count=10",)
+        cluster.start()
+        for number in range(40):
+            member.call("PUT", f"{KEYS}/many/{number}", {"value": str(number)})
+        member.terminate()  # the log in memory then begins at the last snapshot
+        member.start()
+        member.wait_ready()
+        running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
+        running.start()
+        try:
+            wait_until("the observer is up to date", lambda: is_healthy(running))
+            listed = running.call("GET", f"{KEYS}/many").body["node"]["nodes"]
+            assert len(listed) == 40
+            put(running, "/many/last", "1")
+        finally:
+            running.kill()
+
+
+def test_it_ends_when_another_cluster_takes_the_place_of_its_own(tmp_path):
+    """As after `kvraft restore`: it would else show the old keys for ever."""
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        member = cluster.start().members[0]
+        running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
+        running.start()
+        try:
+            wait_until("the observer is up to date", lambda: is_healthy(running))
+            member.terminate()
+            shutil.rmtree(member.data_dir)
+            member.extra_flags = ("--initial-cluster-token=another",)
+            member.start()
+            wait_until("it has ended", lambda: not running.running)
+            assert "another cluster has taken the place" in running.log_tail()
+        finally:
+            running.kill()
+
+
+def test_an_observer_without_a_place_follows_another_observer(tmp_path):
+    started = []
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        cluster.members[0].extra_flags = ("--max-observers=1",)
+        cluster.start()
+        try:
+            for number in range(3):
+                peer_url = f"http://127.0.0.1:{free_ports(1)[0]}"
+                flags = ("--proxy=observe", "--max-observers=1", f"--listen-peer-urls={peer_url}")
+                one = Proxy(tmp_path, initial(cluster), *flags, name=f"observer{number}")
+                started.append(one)
+                one.start()
+                wait_until("it is up to date", lambda one=one: is_healthy(one))
+            sources = [followed(one) for one in started]
+            assert sources[0] == cluster.members[0].peer_url
+            assert len(set(sources)) == 3, "each has room for one"
+            wait_until("the member knows all", lambda: len(observers_of(cluster.members[0])) == 3)
+            told = observers_of(cluster.members[0])
+            assert [each["level"] for each in told] == [1, 2, 3]
+            assert [each["clientURLs"] for each in told] == [[one.client_url] for one in started]
+            assert [count_followers(one) for one in started] == [1, 1, 0]
+            put(started[2], "/a", "far")
+            assert value_of(started[2], "/a") == "far"
+            started[1].kill()
+            wait_until("the last one finds another", lambda: followed(started[2]) == sources[1])
+        finally:
+            for one in started:
+                print(one.log_tail())
+                if one.running:
+                    one.kill()
+
+
+def test_a_report_that_makes_no_sense_ends_its_connection(cluster):
+    member = cluster.members[0]
+    place = urlsplit(member.peer_url)
+    with socket.create_connection((place.hostname, place.port), timeout=60) as connection:
+        with urllib.request.urlopen(f"{member.peer_url}/members", timeout=60) as answer:
+            hello = Hello(int(answer.headers["X-Etcd-Cluster-Id"], 16), 1, 0)
+        connection.sendall(request_head(OBSERVE_PATH, place.netloc, hello, f"{POSITION}: 0-0"))
+        assert connection.recv(12) == b"HTTP/1.1 101"
+        connection.sendall(head_of(b"{}") + b"{}")
+        with suppress(ConnectionResetError):
+            while connection.recv(1 << 16):
+                pass
+    assert "not a report of an observer" in member.log_tail()
+    assert member.call("GET", "/health").status == 200
+    assert observers_of(member) == []
+
+
+@pytest.mark.slow
+@pytest.mark.released
+def test_one_new_member_among_old_ones_is_enough(tmp_path):
+    released.unpack(tmp_path / "released")
+    with Cluster(released.command(tmp_path / "released"), 3, tmp_path) as cluster:
+        new = cluster.members[0]
+        new.command = KVRAFT
+        cluster.start()
+        running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
+        running.start()
+        try:
+            wait_until("the observer is up to date", lambda: is_healthy(running))
+            assert followed(running) == new.peer_url
+            put(running, "/a", "1")
+            assert value_of(running, "/a") == "1"
+            new.kill()
+            wait_until("it says why", lambda: "of an earlier version" in running.log_tail())
+        finally:
+            running.kill()

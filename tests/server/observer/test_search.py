@@ -1,0 +1,39 @@
+"""The order in which sources are tried, and when another cluster has replaced the own one."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvraft.server.observer.search import SourceSearch
+
+
+@pytest.mark.parametrize(
+    ("responses", "replaced"),
+    [
+        ({"a": False, "b": False, "c": False}, True),
+        ({"a": False}, True),
+        ({"a": False, "b": True}, True),
+        ({"a": False, "b": True, "an observer": True, "another observer": True}, True),
+        ({"a": False, "b": True, "c": True}, False),
+        ({"a": True, "an observer": False}, False),
+        ({}, False),
+    ],
+)
+def test_another_cluster_counts_unless_the_own_one_may_have_a_quorum(
+    responses: dict[str, bool], replaced: bool
+) -> None:
+    search = SourceSearch(lambda: ["a", "b", "c"])
+    search.begin()
+    for url, same_cluster in responses.items():
+        search.identified(url, same_cluster=same_cluster)
+    assert search.found_other_cluster() == replaced
+    search.begin()
+    assert not search.found_other_cluster()
+
+
+def test_the_source_that_was_lost_is_tried_last() -> None:
+    search = SourceSearch(lambda: ["a", "b", "c"])
+    search.accepted("a")
+    search.lost()
+    search.begin()
+    assert list(iter(search.next, None)) == ["b", "c", "a"]

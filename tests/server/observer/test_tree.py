@@ -1,0 +1,182 @@
+"""Sources know the observers below them, and no report can hurt them."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+
+import pytest
+
+from kvraft.server.observer.limits import (
+    MAX_REPORT_BYTES,
+    MAX_REPORTED,
+    MAX_TEXT_BYTES,
+    REPORT_BYTES,
+    REPORT_S,
+)
+from kvraft.server.observer.tree import (
+    Branch,
+    Observer,
+    Reporter,
+    Tree,
+    joined,
+    own_entry,
+    report_of,
+)
+from kvraft.server.transport.codec import MalformedFrame, head_of
+
+NOBODY = Tree([], 0)
+URLS = ["http://10.0.0.1:2379"]
+
+
+def sealed(report: bytes) -> bytes:
+    return head_of(report) + report
+
+
+def told(report: bytes, applied: int = 10, now_s: float = 0) -> Branch:
+    branch = Branch()
+    branch.take(sealed(report), applied, now_s)
+    return branch
+
+
+def own(name: str) -> Observer:
+    return own_entry(name, URLS, watchers=3, clients=2)
+
+
+def test_a_member_knows_direct_and_indirect_followers() -> None:
+    lowest = told(report_of(7, own("c"), NOBODY), applied=9).tree(9, 0)
+    middle = [told(report_of(9, own("b"), lowest)), told(report_of(10, own("a"), NOBODY))]
+    tree = joined(branch.tree(10, 0) for branch in middle)
+    assert tree.document() == {
+        "observers": [
+            {
+                "level": level,
+                "name": name,
+                "clientURLs": URLS,
+                "behind": behind,
+                "watchers": 3,
+                "clients": 2,
+            }
+            for level, name, behind in ((1, "a", 0), (1, "b", 1), (2, "c", 3))
+        ],
+        "more": 0,
+    }
+
+
+def test_an_observer_of_an_earlier_release_is_counted() -> None:
+    assert joined([Branch().tree(10, 0)]) == Tree([], 1)
+
+
+def test_only_an_observer_that_has_stopped_falls_behind_between_two_reports() -> None:
+    branch = told(report_of(10, own("a"), NOBODY), applied=10, now_s=5)
+    assert branch.tree(500, 5 + REPORT_S).observers[0].behind == 0
+    assert branch.tree(500, 5 + 2 * REPORT_S).observers[0].behind == 490
+
+
+def test_changes_are_told_once_in_a_while() -> None:
+    reports = [b"a", b"a", b"b", b"c"]
+    written: list[bytes] = []
+    reporter = Reporter(lambda: reports.pop(0), written.append)
+    for tenths in range(31):
+        reporter.tell(tenths / 10 * REPORT_S)
+    assert written == [sealed(each) for each in (b"a", b"b", b"c")]
+
+
+def test_long_reports_come_less_often() -> None:
+    long = b"x" * 3 * REPORT_BYTES
+    written: list[bytes] = []
+    reporter = Reporter(lambda: long + b"%d" % len(written), written.append)
+    for now_s in range(10):
+        reporter.tell(now_s * REPORT_S)
+    assert len(written) == 3
+
+
+def test_the_farthest_are_left_out_first() -> None:
+    pair = told(report_of(10, own("x"), told(report_of(10, own("y"), NOBODY)).tree(10, 0)))
+    tree = joined([pair.tree(10, 0)] * 200)
+    assert len(tree.observers) == MAX_REPORTED
+    assert [each.name for each in tree.observers].count("x") == 200
+    assert tree.more == 400 - MAX_REPORTED
+    assert told(report_of(10, own("z"), tree)).tree(10, 0).more == tree.more + 1
+
+
+def test_the_longest_report_is_taken() -> None:
+    long = "http://" + "\0" * (MAX_TEXT_BYTES - 7)
+    longest = own_entry("\0" * 1000, [long] * 9, 1 << 60, 1 << 60)._replace(level=1, behind=1 << 60)
+    report = report_of(1 << 60, longest._replace(level=0), Tree([longest] * MAX_REPORTED, 1 << 60))
+    assert len(report) < MAX_REPORT_BYTES
+    assert len(told(report).tree(10, 0).observers) == MAX_REPORTED
+
+
+def test_a_name_of_undecodable_bytes_is_told() -> None:
+    (observer,) = told(report_of(1, own("caf\udce9"), NOBODY)).tree(1, 0).observers
+    assert observer.name == "caf?"
+
+
+GOOD: dict[str, Any] = json.loads(
+    report_of(1, own("a"), told(report_of(1, own("b"), NOBODY)).tree(1, 0))
+)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"observers": []},
+        {"observers": GOOD["observers"][1:]},
+        {"observers": GOOD["observers"][:1] * 2},
+        {"observers": GOOD["observers"] + GOOD["observers"][1:] * MAX_REPORTED},
+        {"observers": [*GOOD["observers"], {**GOOD["observers"][1], "level": 3}]},
+        {"observers": 1},
+        {"observers": [1]},
+        {"more": -1},
+        {"more": True},
+        {"applied": "1"},
+        {"applied": 1.5},
+        *(
+            {"observers": [{**GOOD["observers"][0], **wrong}]}
+            for wrong in (
+                {"name": "a" * (MAX_TEXT_BYTES + 1)},
+                {"name": "\ud800"},
+                {"name": None},
+                {"clientURLs": ["javascript:alert(1)"]},
+                {"clientURLs": URLS * 9},
+                {"clientURLs": [[]]},
+                {"clientURLs": None},
+                {"behind": None},
+            )
+        ),
+    ],
+    ids=str,
+)
+def test_a_report_that_makes_no_sense_is_refused(change: dict[str, Any]) -> None:
+    told(json.dumps(GOOD).encode())
+    with pytest.raises(ValueError, match=r"."):
+        told(json.dumps({**GOOD, **change}).encode())
+
+
+@pytest.mark.parametrize("report", [b"", b"1", b"[]", b"{}", b"[" * 100_000, b"\xff", b"9" * 9999])
+def test_other_bytes_are_no_report(report: bytes) -> None:
+    with pytest.raises(ValueError, match=r"."):
+        told(report)
+
+
+def test_damaged_and_endless_reports_are_refused(seed: int) -> None:
+    print(f"seed {seed}")
+    rng = random.Random(seed)
+    whole = sealed(json.dumps(GOOD).encode())
+    for _ in range(200):
+        damaged = bytearray(whole)
+        damaged[rng.randrange(len(whole))] ^= 1 << rng.randrange(8)
+        with pytest.raises(MalformedFrame):
+            Branch().take(bytes(damaged), 1, 0)
+    with pytest.raises(MalformedFrame):
+        Branch().take(head_of(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
+
+
+def test_numbers_grow_no_longer_on_their_way_up() -> None:
+    huge = {**GOOD, "more": 10**300, "applied": 0}
+    tree = told(json.dumps(huge).encode()).tree(1, 0)
+    for _ in range(3):
+        tree = told(report_of(1, own("a"), joined([tree] * 9))).tree(1, 0)
+    assert tree.more < 1 << 53

@@ -1,0 +1,50 @@
+"""A proxy with a member behind it, and its log."""
+
+import logging
+
+import pytest
+import pytest_asyncio
+
+from kvraft.lib.program import logs
+from tests.server.proxy.fakes import TIMEOUT_S, FakeMember, proxying
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch):
+    """No fake counts as silent because the machine is busy: those that are to say so."""
+    monkeypatch.setattr("kvraft.server.proxy.main.CHECK_S", TIMEOUT_S)
+
+
+@pytest.fixture
+def lines():
+    """The proxy's log as it comes."""
+    texts = []
+
+    class Keep(logging.Handler):
+        def emit(self, record):
+            texts.append(f"{record.name.rpartition('.')[2]}: {record.getMessage()}")
+
+    root = logging.getLogger(logs.ROOT)
+    root.setLevel(logging.INFO)
+    handler = Keep()
+    root.addHandler(handler)
+    yield texts
+    root.removeHandler(handler)
+
+
+@pytest_asyncio.fixture
+async def member():
+    async with FakeMember() as running:
+        yield running
+
+
+@pytest_asyncio.fixture
+async def connect(tmp_path, member):
+    """Opens connections to a proxy in front of the member."""
+    async with proxying(tmp_path, member) as (_, connect):
+        yield connect
+
+
+@pytest_asyncio.fixture
+async def client(connect):
+    return await connect()

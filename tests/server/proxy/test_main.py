@@ -1,0 +1,233 @@
+"""A whole proxy: how it finds members, what it keeps, how it ends."""
+
+import asyncio
+import ssl
+import time
+
+import pytest
+import trustme
+
+from kvraft.errors import DiskFull
+from kvraft.lib.clock import ManualClock
+from kvraft.lib.net.tls import TlsError
+from kvraft.server.bootstrap import proxystate
+from kvraft.server.proxy.main import ProxyServer
+from tests.server.proxy.fakes import FakeMember, no_fatal, proxying, say_nothing, settings
+from tests.server.transport.authority import Authority
+from tests.support.loops import until
+from tests.support.scripted import breaks
+
+pytestmark = pytest.mark.asyncio
+FAST = ("--proxy-refresh-interval", "100")
+
+
+def saved(data_dir):
+    return proxystate.load(str(data_dir))
+
+
+async def test_members_are_found_through_the_first_peer_that_answers(member, tmp_path, lines):
+    async with FakeMember() as gone, FakeMember() as other:
+        gone.cut()
+        async with proxying(tmp_path, gone, member, other) as (_, connect):
+            reply = await (await connect()).ask("GET", "/v2/config/local/proxy")
+            assert reply.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
+            assert (member.lists_asked, other.lists_asked) == (1, 0)
+            assert f'proxy: endpoints found ["{member.url}"]' in lines
+            url = "http://127.0.0.1:0"
+            assert lines[-1] == f"etcdmain: proxy: listening for client requests on {url}"
+        await until(lambda: saved(tmp_path) == (member.url,))
+
+
+async def test_the_list_is_refreshed_and_kept(member, tmp_path, lines):
+    async with proxying(tmp_path, member, flags=FAST) as (proxy, _):
+        found = [*proxy._director.available()]
+        member.client_urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
+        await until(lambda: len(proxy._director.available()) == 2)
+        assert found == [member.url]
+        assert len([line for line in lines if "endpoints found" in line]) == 1
+        async with FakeMember() as moved:
+            member.members_text = b'[{"id":1,"peerURLs":["%b"]}]' % moved.url.encode()
+            await until(lambda: moved.lists_asked > 0)
+            assert saved(tmp_path) == (moved.url,)
+
+
+@pytest.mark.parametrize("text", [b"404 page not found\n", b"[" * 2_000_000])
+async def test_a_malformed_member_list_counts_as_no_answer(member, tmp_path, text):
+    async with FakeMember() as bad:
+        bad.members_text = text
+        async with proxying(tmp_path, bad, member) as (proxy, _):
+            assert proxy._director.available() == [member.url]
+
+
+async def test_endpoints_stay_while_no_peer_answers(member, tmp_path, lines):
+    async with proxying(tmp_path, member, flags=FAST) as (proxy, _):
+        member.members_text = b"nonsense"
+        asked = member.lists_asked
+        await until(lambda: member.lists_asked >= asked + 3)
+        assert proxy._director.available() == [member.url]
+        complaint = "could not retrieve cluster information from the given urls"
+        assert [line for line in lines if complaint in line] == [f"etcdmain: proxy: {complaint}"]
+
+
+async def test_without_endpoints_it_listens_and_looks_every_second(member, tmp_path):
+    member.cut()
+    async with proxying(tmp_path, member) as (proxy, connect):
+        client = await connect()
+        assert (await client.ask("GET", "/v2/keys/a")).status == 503
+        assert saved(tmp_path) is None
+        await member.listen()
+        await until(lambda: proxy._director.available() == [member.url])
+        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+
+
+async def test_a_silent_peer_does_not_keep_it_from_listening(member, tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.server.proxy.main.FIRST_REFRESH_S", 0.05)
+    member.lister = say_nothing
+    async with proxying(tmp_path, member) as (_, connect):
+        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 503
+
+
+async def test_available_again_after_the_failure_wait(tmp_path, lines):
+    clock = ManualClock()
+    async with (
+        FakeMember() as member,
+        proxying(tmp_path, member, flags=("--proxy-failure-wait", "7000"), clock=clock) as (
+            proxy,
+            connect,
+        ),
+    ):
+        member.cut()
+        client = await connect()
+        assert (await client.ask("GET", "/v2/keys/a")).status == 502
+        assert (await client.ask("GET", "/v2/keys/a")).status == 503
+        await member.listen()
+        clock.advance(7_000_000_000)
+        assert proxy._director.available() == [member.url]
+        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        text = f"proxy: marked endpoint {member.url} available, to retest connectivity"
+        await until(lambda: text in lines)
+
+
+async def test_silent_members_are_asked_last(member, tmp_path):
+    async with FakeMember() as stuck:
+        stuck.life_sign = breaks()
+        member.client_urls = [stuck.url, member.url]
+        async with proxying(tmp_path, member) as (proxy, _):
+            await until(lambda: proxy._director.available() == [member.url, stuck.url])
+            assert stuck.checks
+
+
+async def test_own_address_is_no_endpoint(member, tmp_path):
+    reserved = await asyncio.start_server(lambda _reader, _writer: None, "127.0.0.1", 0)
+    port = reserved.sockets[0].getsockname()[1]
+    reserved.close()
+    await reserved.wait_closed()
+    member.client_urls = [f"http://localhost:{port}", member.url, "http://proxy.example:1"]
+    flags = (
+        *("--listen-client-urls", f"http://127.0.0.1:{port}"),
+        *("--advertise-client-urls", "http://proxy.example:1"),
+    )
+    async with proxying(tmp_path, member, flags=flags) as (proxy, _):
+        assert proxy._director.available() == [member.url]
+
+
+async def test_a_full_disk_does_not_stop_it(member, tmp_path, monkeypatch, lines):
+    def full(*_args):
+        raise DiskFull("cluster: No space left on device")
+
+    monkeypatch.setattr("kvraft.server.bootstrap.proxystate.save", full)
+    async with proxying(tmp_path, member) as (_, connect):
+        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 200
+        assert any("No space left" in line for line in lines)
+
+
+async def test_an_address_in_use(member, tmp_path):
+    flags = ("--listen-client-urls", member.url)
+    proxy = ProxyServer(settings(tmp_path, *flags), [member.url], no_fatal)
+    with pytest.raises(OSError, match="in use"):
+        await proxy.start()
+    assert len(asyncio.all_tasks()) <= 1 + len(member.serving)
+
+
+async def test_stopping_cuts_watches(member, tmp_path, lines):
+    member.act = say_nothing
+    async with proxying(tmp_path, member) as (proxy, connect):
+        client = await connect()
+        client.send("GET", "/v2/keys/a?wait=true")
+        await until(lambda: bool(member.seen))
+        start_s = time.monotonic()
+        await proxy.stop()
+        assert time.monotonic() - start_s < 5
+        assert await client.reader.read() == b""
+        async with asyncio.timeout(5):
+            await member.lost.wait()
+    assert not [line for line in lines if "prematurely" in line]
+
+
+async def test_a_bug_in_the_refresh_is_fatal(member, tmp_path, monkeypatch):
+    failure = ZeroDivisionError()
+    heard = []
+    proxy = ProxyServer(settings(tmp_path, *FAST), [member.url], heard.append)
+    await proxy.start()
+
+    def fail(_text):
+        raise failure
+
+    monkeypatch.setattr("kvraft.server.proxy.main.read_urls", fail)
+    await until(lambda: heard == [failure])
+    await proxy.stop()
+
+
+# --- TLS -------------------------------------------------------------------------------
+
+
+async def test_tls_on_both_sides(tmp_path, lines):
+    """The proxy shows the members its peer certificate, and its clients the other one.
+
+    As it asks its clients for none, everybody has the rights of its own: it says so.
+    """
+    authority = Authority(tmp_path)
+    cert, key, *_ = authority.issue("both")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(authority.file))
+    context.load_cert_chain(cert, key)
+    context.verify_mode = ssl.CERT_REQUIRED
+    flags = (
+        *("--listen-client-urls", "https://127.0.0.1:0"),
+        *("--cert-file", cert, "--key-file", key),
+        *("--peer-cert-file", cert, "--peer-key-file", key),
+        *("--peer-trusted-ca-file", str(authority.file)),
+    )
+    async with (
+        FakeMember(tls=context) as member,
+        proxying(tmp_path / "p", member, flags=flags) as (proxy, _),
+    ):
+        assert proxy._director.available() == [member.url]
+        host, port = proxy.addresses[0]
+        reader, writer = await asyncio.open_connection(host, port, ssl=authority.context())
+        writer.write(b"GET /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        async with asyncio.timeout(10):
+            answer = await reader.read()
+        assert answer.endswith(b"\r\n\r\n{}")
+        writer.close()
+        (warning,) = [line for line in lines if "needs no certificate" in line]
+        assert f"members are asked with the one in {cert}" in warning
+
+
+async def test_a_member_without_a_trusted_certificate_is_not_asked(member, tmp_path, lines):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA().issue_cert("127.0.0.1").configure_cert(context)
+    flags = ("--peer-trusted-ca-file", str(Authority(tmp_path).file))
+    async with FakeMember(tls=context) as strange:
+        member.client_urls = [strange.url]
+        async with proxying(tmp_path / "p", member, flags=flags) as (_, connect):
+            reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"value=1")
+            assert reply.status == 502
+            assert b"may have been executed" not in reply.body
+            assert any("the certificate of 127.0.0.1 is not good" in line for line in lines)
+            assert strange.seen == []
+
+
+async def test_https_without_certificate(tmp_path):
+    config = settings(tmp_path, "--listen-client-urls", "https://127.0.0.1:0")
+    with pytest.raises(TlsError, match="KeyFile and CertFile are not presented"):
+        ProxyServer(config, [], no_fatal)

@@ -1,0 +1,61 @@
+"""Member lists from strangers."""
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.server.proxy.main import MemberUrls, read_urls
+
+
+def test_urls_of_all_members():
+    text = (
+        b'[{"id":8729200085569202685,"peerURLs":["http://b:2","http://a:2"],"name":"n1",'
+        b'"clientURLs":["http://a:1"]},{"id":18446744073709551615,"peerURLs":["http://c:2"]}]\n'
+    )
+    assert read_urls(text) == MemberUrls(
+        ("http://a:2", "http://b:2", "http://c:2"), ("http://a:1",)
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (b"", "Expecting value"),
+        (b"404 page not found\n", "Extra data"),
+        (b"\xff", "can't decode"),
+        (b"[" * 200_000, "no JSON"),
+        (b"{}", "no list of members"),
+        (b"null", "no list of members"),
+        (b"1", "no list of members"),
+        (b"[1]", "a member without an id"),
+        (b"[{}]", "a member without an id"),
+        (b"[]", "no member has a peer URL"),
+        (b'[{"id":1,"peerURLs":"http://a:1"}]', "no list of texts"),
+        (b'[{"id":1,"peerURLs":[1]}]', "no list of texts"),
+        (b'[{"id":1,"peerURLs":["a"]}]', "URL"),
+        (b'[{"id":1,"peerURLs":["http://a:1"],"clientURLs":["http://a:1/path"]}]', "path"),
+    ],
+)
+def test_other_documents_are_refused(text, reason):
+    with pytest.raises(ValueError, match=reason):
+        read_urls(text)
+
+
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text(),
+    lambda inner: (
+        st.lists(inner)
+        | st.dictionaries(st.sampled_from(["peerURLs", "clientURLs", "id"]) | st.text(), inner)
+    ),
+    max_leaves=12,
+)
+
+
+@given(VALUES)
+def test_nothing_else_is_raised(document):
+    try:
+        read_urls(json.dumps(document).encode())
+    except ValueError:
+        pass

@@ -1,0 +1,691 @@
+"""Requests through a proxy: the answers to clients, and the view of the members."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kvraft.lib.clock import ManualClock
+from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
+from kvraft.lib.http.limits import SMALL_ANSWER_BYTES
+from kvraft.server.api.limits import MAX_HEAD_BYTES
+from kvraft.server.proxy.limits import SILENT_CHECKS
+from tests.server.proxy.fakes import OK, FakeMember, answer_ok, proxying, say_nothing
+from tests.support.loops import until
+from tests.support.scripted import Close, answer, breaks, sends
+
+pytestmark = pytest.mark.asyncio
+CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+# --- forwarding ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/v2/keys/a?wait=true&recursive=true",
+        "/v2/keys/a%2Fb%20c?value=%26+x",
+        "/v2/keys/a;b,c:@!$&'()*+=~",
+        '/v2/keys/|"[]^`{}\\',
+        "/v2/keys/%E4%BD%A0",
+        "/v2/keys/new%0Aline",
+        "/v2/keys/a?x=%zz&a=1;b=2",
+        "/v2/keys/a?b?c",
+        "/version",
+        "/v2/config/local/proxy/",
+    ],
+)
+async def test_the_target_arrives_as_it_was_sent(member, client, target):
+    for _ in range(2):  # the second one takes a shorter way, if it is a plain one
+        reply = await client.ask("GET", target)
+        assert (reply.status, reply.body) == (200, b"{}")
+    assert [str(seen) for seen in member.seen] == 2 * [f"GET {target}"]
+
+
+@pytest.mark.parametrize(
+    ("target", "arrives"),
+    [
+        ("/v2/keys/ü", "/v2/keys/%C3%BC"),
+        ("/v2/keys/a#b", "/v2/keys/a%23b"),
+        ("http://127.0.0.1/version?a=1", "/version?a=1"),
+    ],
+)
+async def test_targets_of_another_form_are_translated(member, client, target, arrives):
+    assert (await client.ask("GET", target)).status == 200
+    assert str(member.seen[0]) == f"GET {arrives}"
+
+
+async def test_a_request_typed_by_hand(member, client):
+    client.writer.write(b"GET /version HTTP/1.1\nHost: 127.0.0.1\n\n")
+    assert (await client.reply()).status == 200
+    assert str(member.seen[0]) == "GET /version"
+
+
+async def test_unknown_methods_arrive_as_one_that_members_refuse(member, client):
+    assert (await client.ask("BREW", "/v2/keys/a")).status == 200
+    assert str(member.seen[0]) == "PATCH /v2/keys/a"
+
+
+async def test_method_headers_and_body_arrive(member, client):
+    form = "Content-Type: application/x-www-form-urlencoded"
+    await client.ask("PUT", "/v2/keys/a", form, "Connection: x-hop", "X-Hop: 1", body=b"value=1")
+    await client.ask("PUT", "/v2/keys/a", form, body=b"value=1")  # by a shorter way
+    for seen in member.seen:
+        assert (str(seen), seen.body) == ("PUT /v2/keys/a", b"value=1")
+        assert seen.headers.get("host") == f"127.0.0.1:{member.port}"
+        assert seen.headers.get("content-type") == "application/x-www-form-urlencoded"
+        assert seen.headers.get("x-forwarded-for") == "127.0.0.1"
+        assert "kvraft-" in seen.headers.get("via", "")
+        for absent in ("x-hop", "connection", "user-agent", "accept", "accept-encoding"):
+            assert seen.headers.get(absent) is None, "the proxy adds nothing of its own"
+    assert len(member.seen) == 2
+
+
+async def test_a_chunked_body_gets_a_length(member, client):
+    client.send("PUT", "/v2/keys/a", "Transfer-Encoding: chunked")
+    client.writer.write(b"3\r\nval\r\n4\r\nue=1\r\n0\r\n\r\n")
+    assert (await client.reply()).status == 200
+    assert member.seen[0].body == b"value=1"
+    assert member.seen[0].headers.get("transfer-encoding") is None
+
+
+async def test_a_large_body_arrives(member, client):
+    body = bytes(range(256)) * 12_000  # 3 MB: does not fit into any buffer on the way
+    assert (await client.ask("PUT", "/v2/keys/a", body=body)).status == 200
+    assert member.seen[0].body == body
+
+
+async def test_the_client_may_wait_for_permission_to_send(member, client):
+    client.send("PUT", "/v2/keys/a", "Expect: 100-continue", "Content-Length: 7")
+    assert await client.head() == (100, [])
+    client.writer.write(b"value=1")
+    assert (await client.reply()).status == 200
+    assert member.seen[0].body == b"value=1"
+    assert member.seen[0].headers.get("expect") is None
+
+
+async def test_the_answer_is_passed_on_with_sorted_headers(member, client):
+    raw = (
+        b"HTTP/1.1 201 Created\r\nX-Etcd-Index: 7\r\nDate: Sat, 21 Nov 2026 15:32:23 GMT\r\n"
+        b"Content-Type: application/json\r\nKeep-Alive: 5\r\nContent-Length: 3\r\n"
+        b"Content-Encoding: gzip\r\n\r\n{}\n"
+    )
+    member.act = sends(raw)
+    reply = await client.ask("GET", "/v2/keys/a")
+    assert reply.status == 201
+    assert reply.headers == [
+        ("Content-Encoding", "gzip"),
+        ("Content-Length", "3"),
+        ("Content-Type", "application/json"),
+        ("Date", "Sat, 21 Nov 2026 15:32:23 GMT"),
+        ("X-Etcd-Index", "7"),
+    ]
+    assert reply.body == b"{}\n", "the body is not unpacked"
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        b"HTTP/1.1 204 No Content\r\nDate: x\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nDate: x\r\nContent-Length: 0\r\n\r\n",
+    ],
+)
+async def test_an_empty_answer_gets_no_type(member, client, raw):
+    member.act = sends(raw)
+    for _ in range(2):  # and the connections stay usable
+        reply = await client.ask("PUT", "/v2/members/1")
+        assert reply.status == int(raw.split()[1])
+        assert reply.header("content-type") is None
+        assert reply.body == b""
+
+
+async def test_an_answer_without_a_date_gets_one(member, client):
+    assert b"Date" not in OK
+    assert "GMT" in ((await client.ask("GET", "/v2/keys/a")).header("date") or "")
+    member.act = sends(OK.replace(b"Content-Type", b"Date: x\r\nContent-Type"))
+    assert (await client.ask("GET", "/v2/keys/a")).header("date") == "x"
+
+
+async def test_head(member, client):
+    raw = b"HTTP/1.1 200 OK\r\nDate: x\r\nContent-Length: 84\r\n\r\n"
+    member.act = sends(raw)
+    for _ in range(2):
+        reply = await client.ask("HEAD", "/v2/keys/a")
+        assert (reply.status, reply.header("content-length")) == (200, "84")
+    assert str(member.seen[0]) == "HEAD /v2/keys/a"
+
+
+@pytest.mark.parametrize("status", [301, 307, 400, 404, 500, 503])
+async def test_errors_and_redirects_of_members_are_passed_on(tmp_path, status):
+    raw = b"HTTP/1.1 %d X\r\nLocation: /a\r\nContent-Length: 1\r\n\r\nx" % status
+    async with (
+        FakeMember(sends(raw)) as one,
+        FakeMember(sends(raw)) as two,
+        proxying(tmp_path, one, two) as (_, connect),
+    ):
+        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == status
+        assert len(one.seen) + len(two.seen) == 1
+
+
+async def test_connections_are_kept_on_both_sides(member, client):
+    for _ in range(3):
+        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+    assert not member.lost.is_set()
+
+
+async def test_an_http_1_0_client_gets_an_unframed_body(member, client):
+    raw = CHUNKED + b"2\r\nab\r\n2\r\ncd\r\n0\r\n\r\n"
+    member.act = sends(raw)
+    client.writer.write(b"GET /v2/keys/a HTTP/1.0\r\n\r\n")
+    status, headers = await client.head()
+    assert status == 200
+    assert "transfer-encoding" not in {name.lower() for name, _ in headers}
+    assert await client.reader.read() == b"abcd"
+
+
+# --- streaming -------------------------------------------------------------------------
+
+
+async def test_head_and_events_of_a_stream_arrive_one_by_one(member, client):
+    more = asyncio.Event()
+
+    async def script(_seen, writer):
+        writer.write(CHUNKED)
+        for number in range(3):
+            await more.wait()
+            more.clear()
+            writer.write(b"2\r\n%d\n\r\n" % number)
+        writer.write(b"0\r\n\r\n")
+
+    member.act = script
+    client.send("GET", "/v2/keys/a?wait=true&stream=true")
+    status, headers = await client.head()  # before there is any event
+    assert status == 200
+    assert headers[-1] == ("Transfer-Encoding", "chunked")
+    for number in range(3):
+        more.set()
+        assert await client.chunk() == b"%d\n" % number
+    assert await client.chunk() == b""
+    assert (await client.ask("GET", "/v2/config/local/proxy")).status == 200
+
+
+async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, lines):
+    member.act = sends(CHUNKED + b"2\r\n0\n\r\n")
+    client.send("GET", "/v2/keys/a?wait=true&stream=true")
+    await client.head()
+    assert await client.chunk() == b"0\n"
+    member.cut()
+    with pytest.raises(asyncio.IncompleteReadError):
+        await client.chunk()
+    assert any("was cut off" in line for line in lines)
+    assert not any("prematurely" in line for line in lines)
+
+
+async def test_an_answer_of_known_length_that_breaks_off(member, client):
+    size = 2 * SMALL_ANSWER_BYTES
+    member.act = breaks(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nabc" % size)
+    client.send("GET", "/v2/keys/a")
+    assert ("Content-Length", str(size)) in (await client.head())[1]
+    assert await client.reader.read() == b"abc"
+
+
+@pytest.mark.parametrize("sized", [True, False])
+async def test_an_answer_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
+    piece, pieces = bytes(1 << 20), 64  # more than all buffers on the way can hold
+    written = 0
+
+    async def script(_seen, writer):
+        nonlocal written
+        length = b"Content-Length: %d" % (pieces * len(piece))
+        writer.write(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n" % (length if sized else b"Connection: close"))
+        for _ in range(pieces):
+            writer.write(piece)
+            await writer.drain()
+            written += 1
+        raise Close
+
+    async with FakeMember(script) as member, proxying(tmp_path, member) as (proxy, connect):
+        client = await connect()
+        client.send("GET", "/v2/keys/a")
+        port = proxy._port
+        await until(lambda: any(connection.paused for connection in port.connections))
+        for _ in range(1000):
+            await asyncio.sleep(0)
+        assert written < pieces
+        assert sum(each.transport.get_write_buffer_size() for each in port.connections) < 4 << 20
+        await client.head()
+        if sized:
+            body = await client.reader.readexactly(pieces * len(piece))
+            assert not body.strip(b"\0")
+        else:
+            received = 0
+            while chunk := await client.chunk():
+                received += len(chunk)
+            assert received == pieces * len(piece)
+
+
+async def test_requests_that_are_sent_at_once_are_answered_in_order(member, client):
+    member.act = sends(lambda seen: answer(200, seen.target))
+    for number in range(20):
+        client.send(("GET", "PUT")[number % 2], f"/v2/keys/{number}")
+    for number in range(20):
+        assert (await client.reply()).body == b"/v2/keys/%d" % number
+    assert len(member.seen) == 20
+
+
+async def test_a_client_that_goes_away_takes_its_request_along(member, client, lines):
+    member.act = say_nothing
+    client.send("GET", "/v2/keys/a?wait=true")
+    await until(lambda: bool(member.seen))
+    host, port = client.writer.get_extra_info("sockname")
+    client.writer.close()
+    async with asyncio.timeout(5):
+        await member.lost.wait()
+    await until(lambda: f"proxy: client {host}:{port} closed request prematurely" in lines)
+
+
+async def test_a_client_that_goes_away_in_a_stream(member, client):
+    member.act = sends(CHUNKED)
+    client.send("GET", "/v2/keys/a?wait=true")
+    await client.head()
+    client.writer.close()
+    async with asyncio.timeout(5):
+        await member.lost.wait()
+
+
+async def test_a_half_closed_client_gets_the_rest_unless_it_is_a_watch(tmp_path, member):
+    goes_on = asyncio.Event()
+
+    async def in_two_pieces(_seen, writer):
+        writer.write(CHUNKED + b"1\r\na\r\n")
+        await goes_on.wait()
+        writer.write(b"1\r\nb\r\n0\r\n\r\n")
+
+    member.act = in_two_pieces
+    async with proxying(tmp_path, member) as (proxy, connect):
+        connections = proxy._port.connections
+        for query, rest in (("recursive=true", [b"b", b""]), ("wait=true", [])):
+            goes_on.clear()
+            client = await connect()
+            client.send("GET", f"/v2/keys/a?{query}")
+            await client.head()
+            assert await client.chunk() == b"a"
+            client.writer.write_eof()
+            await until(lambda: all(each._input_ended for each in connections))
+            goes_on.set()
+            assert [await client.chunk() for _ in rest] == rest
+            assert await client.reader.read() == b"", "and then the end"
+
+
+# --- failures --------------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def in_order(tmp_path, act=answer_ok, clock=None):
+    """Two members, and a client of a proxy that asks the first of them first."""
+    async with (
+        FakeMember(act) as first,
+        FakeMember() as second,
+        proxying(tmp_path, second, clock=clock) as (proxy, connect),
+    ):
+        proxy._director.refresh([first.url])
+        proxy._director.refresh([first.url, second.url])
+        yield first, second, await connect()
+
+
+async def endpoints(client):
+    reply = await client.ask("GET", "/v2/config/local/proxy")
+    return list(json.loads(reply.body)["endpoints"])
+
+
+async def test_the_next_endpoint_is_asked(tmp_path, lines):
+    async with in_order(tmp_path) as (gone, member, client):
+        gone.cut()
+        for method in ("PUT", "GET"):  # nothing was sent: this is for writes, too
+            assert (await client.ask(method, "/v2/keys/a")).status == 200
+        assert len([line for line in lines if "failed to direct request to" in line]) == 1
+        assert f"proxy: marked endpoint {gone.url} unavailable" in lines
+        assert await endpoints(client) == [member.url]
+
+
+async def test_a_write_goes_on_if_tls_does_not_come_about(tmp_path):
+    async with (
+        FakeMember() as plain,
+        FakeMember() as member,
+        proxying(tmp_path, member) as (proxy, connect),
+    ):
+        proxy._director.refresh([f"https://{plain.host}"])
+        proxy._director.refresh([f"https://{plain.host}", member.url])
+        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"value=1")
+        assert reply.status == 200
+        assert (plain.seen, len(member.seen)) == ([], 1)
+
+
+async def test_a_read_is_repeated_when_the_connection_breaks(tmp_path):
+    async with in_order(tmp_path, breaks()) as (bad, member, client):
+        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        assert len(bad.seen) == len(member.seen) == 1
+
+
+@pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
+async def test_a_write_is_never_executed_twice(tmp_path, method):
+    async with in_order(tmp_path, breaks()) as (bad, member, client):
+        reply = await client.ask(method, "/v2/keys/a", body=b"value=1")
+        assert reply.status == 502
+        assert reply.body == (
+            b'{"message":"proxy: unable to get response from 1 endpoint(s); '
+            b'the request may have been executed"}'
+        )
+        assert len(bad.seen) == 1
+        assert member.seen == []
+
+
+async def test_a_write_on_a_connection_that_dies_is_not_repeated(member, client):
+    """Connections are kept, and each of them may turn out to be dead with the next request."""
+    member.act = sends(lambda seen: None if seen.method == "PUT" else OK)
+    assert (await client.ask("GET", "/v2/keys/a")).status == 200
+    assert (await client.ask("PUT", "/v2/keys/a", body=b"value=1")).status == 502
+    assert [seen.method for seen in member.seen] == ["GET", "PUT"]
+
+
+async def test_a_read_on_a_connection_that_dies_gets_a_new_one(member, client):
+    member.act = sends(lambda _: None if len(member.seen) == 2 else OK)
+    for _ in range(2):
+        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+    assert len(member.seen) == 3
+    assert await endpoints(client) == [member.url]
+
+
+async def test_no_endpoint_answers(member, client):
+    member.cut()
+    reply = await client.ask("PUT", "/v2/keys/a", body=b"value=1")
+    assert reply.status == 502
+    assert reply.header("content-type") == "application/json"
+    assert reply.body == b'{"message":"proxy: unable to get response from 1 endpoint(s)"}'
+    reply = await client.ask("GET", "/v2/keys/a")
+    assert reply.status == 503
+    assert reply.header("content-type") == "application/json"
+    assert reply.body == b'{"message":"proxy: zero endpoints currently available"}'
+    shown = (await client.ask("GET", "/metrics")).body.decode()
+    for method, error in (
+        ("PUT", "failed_sending_request"),
+        ("PUT", "failed_getting_response"),
+        ("GET", "zero_endpoints"),
+    ):
+        labels = f'{{method="{method}",proxying_error="{error}"}}'
+        assert f"etcd_proxy_dropped_total{labels} 1.0" in shown
+
+
+async def test_reads_time_out_where_that_is_wanted(tmp_path):
+    flags = ("--proxy-read-timeout", "50")
+    async with (
+        FakeMember(say_nothing) as member,
+        proxying(tmp_path, member, flags=flags) as (_, connect),
+    ):
+        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 502
+
+
+# --- members that take everything and say nothing --------------------------------------
+
+
+@asynccontextmanager
+async def stuck_first(tmp_path, script=say_nothing):
+    """A proxy whose first endpoint no longer shows any sign of life, and whose clock runs."""
+    clock = ManualClock()
+
+    async def run_clock():
+        while True:
+            clock.advance(1_000_000_000)
+            await asyncio.sleep(0.01)
+
+    async with in_order(tmp_path, script, clock) as (stuck, member, client):
+        stuck.life_sign = breaks()
+        running = asyncio.create_task(run_clock())
+        try:
+            yield stuck, member, client
+        finally:
+            running.cancel()
+
+
+@pytest.mark.parametrize("target", ["/v2/keys/a", "/v2/keys/a?quorum=true", "/v2/keys/a?wait=true"])
+async def test_a_read_leaves_a_silent_member(tmp_path, target, lines):
+    async with stuck_first(tmp_path) as (stuck, member, client):
+        assert (await client.ask("GET", target)).status == 200
+        assert len(stuck.seen) == len(member.seen) == 1
+        assert await endpoints(client) == [member.url, stuck.url]
+        assert (await client.ask("PUT", "/v2/keys/a", body=b"value=1")).status == 200
+        assert len(stuck.seen) == 1, "whoever comes later does not wait"
+        text = f"proxy: endpoint {stuck.url} does not answer, the others are asked before it"
+        assert lines.count(text) == 1
+
+
+async def test_a_write_at_a_silent_member_is_not_repeated(tmp_path):
+    async with stuck_first(tmp_path) as (_, member, client):
+        reply = await client.ask("PUT", "/v2/keys/a", body=b"value=1")
+        assert reply.status == 502
+        assert b"; the request may have been executed" in reply.body
+        assert member.seen == []
+
+
+async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
+    async with stuck_first(tmp_path, sends(CHUNKED)) as (_, _, client):
+        client.send("GET", "/v2/keys/a?wait=true")
+        assert (await client.head())[0] == 200
+        with pytest.raises(asyncio.IncompleteReadError):
+            await client.chunk()
+
+
+async def test_late_answers_are_waited_for(tmp_path):
+    """A write without a leader, say: the member is there, and will say how it went."""
+
+    async def script(_seen, writer):
+        checks = slow.checks
+        await until(lambda: slow.checks >= checks + 2 * SILENT_CHECKS)
+        writer.write(OK)
+
+    async with stuck_first(tmp_path, script) as (slow, member, client):
+        slow.life_sign = answer_ok
+        for method in ("GET", "PUT"):
+            assert (await client.ask(method, "/v2/keys/a")).status == 200
+        assert (len(slow.seen), member.seen) == (2, [])
+
+
+async def test_a_body_that_is_no_body(member, client):
+    client.send("PUT", "/v2/keys/a", "Transfer-Encoding: chunked")
+    client.writer.write(b"zz\r\n")
+    reply = await client.reply()
+    assert reply.status in (400, 500)
+    assert member.seen == []
+
+
+async def test_a_body_beyond_the_bound(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.server.proxy.main.MAX_BODY_BYTES", 1000)
+    async with FakeMember() as member, proxying(tmp_path, member) as (proxy, connect):
+        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"x" * 1001)
+        assert reply.status == 413
+        assert b"failed to read request body: http: request body too large" in reply.body
+        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"x" * 1000)
+        assert reply.status == 200
+        assert len(member.seen) == 1
+        assert proxy._port.buffered_bytes == 0
+
+
+async def test_a_request_that_comes_back_is_refused(tmp_path, lines):
+    """Two proxies that take each other for members, a thing that wrong addresses bring about."""
+    async with (
+        FakeMember() as member,
+        proxying(tmp_path / "a", member) as (one, connect),
+        proxying(tmp_path / "b", member) as (two, _),
+    ):
+        for here, there in ((one, two), (two, one)):
+            host, port = there.addresses[0]
+            here._director.refresh([f"http://{host}:{port}"])
+        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"value=1")
+        assert reply.status == 508
+        assert b"leads back to this proxy" in reply.body
+        assert any("runs in a circle" in line for line in lines)
+        assert member.seen == []
+
+
+async def test_a_head_that_is_too_long_is_refused_without_a_trace(member, connect, lines):
+    client = await connect()
+    client.send("GET", "/version", "X-A: " + "x" * MAX_HEAD_BYTES)
+    assert (await client.head())[0] == 431
+    client = await connect()
+    client.writer.write(b"\x16\x03\x01 this is no HTTP\r\n\r\n")
+    assert (await client.head())[0] == 400
+    assert not [line for line in lines if "Traceback" in line or "Error handling" in line]
+    assert member.seen == []
+
+
+# --- what is answered by the proxy -----------------------------------------------------
+
+
+async def test_own_endpoints(member, client):
+    reply = await client.ask("GET", "/v2/config/local/proxy")
+    assert reply.status == 200
+    assert reply.header("content-type") == "text/plain; charset=utf-8"
+    assert reply.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
+    for method in ("PUT", "HEAD"):
+        reply = await client.ask(method, "/v2/config/local/proxy")
+        assert (reply.status, reply.header("allow")) == (405, "GET")
+    assert member.seen == []
+
+
+async def test_own_metrics(member, client):
+    await client.ask("GET", "/v2/keys/a")
+    for method in ("GET", "POST"):
+        reply = await client.ask(method, "/metrics")
+        assert reply.status == 200
+        assert reply.header("content-type") == "text/plain; version=0.0.4; charset=utf-8"
+    assert b'etcd_proxy_handled_total{code="200",method="GET"} 1.0' in reply.body
+    assert len(member.seen) == 1
+
+
+@pytest.mark.parametrize(
+    "target", ["/v2/keys/a", "/nowhere", "/metrics", "/v2/config/local/proxy", "*"]
+)
+async def test_options_is_answered_here(member, client, target):
+    for _ in range(2):
+        reply = await client.ask("OPTIONS", target)
+        assert (reply.status, reply.body) == (200, b"")
+        assert reply.header("content-length") == "0"
+        assert reply.header("server") is None
+    assert member.seen == []
+
+
+@pytest.mark.parametrize("method", ["HEAD", "PUT", "POST", "DELETE", "OPTIONS", "PATCH"])
+@pytest.mark.parametrize("target", ["/v2/keys/a", "/v2/config/local/proxy", "/metrics"])
+@pytest.mark.parametrize("cors", [(), ("--cors", "*")])
+async def test_readonly_takes_get_only(tmp_path, method, target, cors):
+    flags = ("--proxy", "readonly", *cors)
+    async with FakeMember() as member, proxying(tmp_path, member, flags=flags) as (_, connect):
+        client = await connect()
+        # as Go has it, a head alone that stands for an empty body states no length
+        expected = {"Date"} if method == "HEAD" else {"Date", "Content-Length"}
+        for _ in range(2):
+            reply = await client.ask(method, target)
+            assert (reply.status, reply.body) == (501, b"")
+            assert {name for name, _ in reply.headers} == expected
+            assert (await client.ask("GET", target)).status == 200
+
+
+@pytest.mark.parametrize(
+    ("target", "clean"), [("//version", "/version"), ("/v2/keys/./a?b=c", "/v2/keys/a?b=c")]
+)
+async def test_unclean_paths_are_redirected(client, target, clean):
+    reply = await client.ask("GET", target)
+    assert (reply.status, reply.header("location")) == (301, clean)
+    assert reply.body == b'<a href="%b">Moved Permanently</a>.\n\n' % clean.encode()
+    reply = await client.ask("PUT", target)
+    assert (reply.status, reply.body) == (301, b"")
+
+
+@pytest.mark.parametrize(
+    "raw", [b"GET /version HTTP/1.1\r\n\r\n", b"GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n"]
+)
+async def test_malformed_requests_are_refused(member, client, raw):
+    client.writer.write(raw)
+    assert (await client.head())[0] == 400
+    assert member.seen == []
+
+
+# --- who may ask -----------------------------------------------------------------------
+
+
+async def cors_of(client, target, *headers):
+    reply = await client.ask("GET", target, *headers)
+    prefix = "Access-Control-Allow-"
+    found = [field for field in reply.headers if field[0].startswith(prefix)]
+    assert len(found) == len(dict(found)), "each header comes once"
+    return {name.removeprefix(prefix): value for name, value in found}
+
+
+async def test_cors(tmp_path):
+    raw = OK.replace(b"Content-Type", b"Access-Control-Allow-Origin: http://member\r\nContent-Type")
+    flags = ("--cors", "http://a.example")
+    ours = {
+        "Methods": "POST, GET, OPTIONS, PUT, DELETE",
+        "Origin": "http://a.example",
+        "Headers": "accept, content-type, authorization",
+    }
+    async with (
+        FakeMember(sends(raw)) as member,
+        proxying(tmp_path, member, flags=flags) as (_, connect),
+    ):
+        client = await connect()
+        listed = "Origin: http://a.example"
+        for target in ("/v2/keys/a", "/v2/config/local/proxy", "//a"):
+            assert await cors_of(client, target, listed) == ours
+        # A page that this proxy does not know may be known to the members.
+        other = "Origin: http://b.example"
+        assert await cors_of(client, "/v2/keys/a", other) == {"Origin": "http://member"}
+        assert [seen.headers.get("origin") for seen in member.seen] == [None, "http://b.example"]
+        assert (await client.ask("PUT", "/v2/keys/a", listed, body=b"value=1")).status == 200
+        member.cut()
+        for _ in range(2):  # failures carry the headers, too: a page has to see them
+            assert await cors_of(client, "/v2/keys/a", listed) == ours
+
+
+async def test_foreign_pages_change_nothing(member, client):
+    reply = await client.ask("PUT", "/v2/keys/a", "Origin: http://evil.example", body=b"v=1")
+    assert (reply.status, reply.body) == (403, FOREIGN_ORIGIN)
+    assert member.seen == []
+    reply = await client.ask("PUT", "/v2/keys/a", "Origin: http://127.0.0.1")
+    assert reply.status == 200
+    assert member.seen[0].headers.get("origin") is None
+
+
+async def test_the_members_web_page_may_only_read(member, client):
+    page = ("Origin: http://127.0.0.1", "Referer: http://127.0.0.1/ui/")
+    reply = await client.ask("PUT", "/v2/keys/a", *page)
+    assert (reply.status, reply.body) == (403, READS_ONLY)
+    assert member.seen == []
+    assert (await client.ask("GET", "/v2/keys/a", *page)).status == 200
+
+
+async def test_foreign_names_are_refused_to_browsers(client):
+    name = "Host: rebound.example"
+    reply = await client.ask("GET", "/v2/keys/a", name, "User-Agent: Mozilla/5.0")
+    assert reply.status == 403
+    assert b"--host-whitelist" in reply.body
+    assert (await client.ask("GET", "/v2/keys/a", name)).status == 200
+
+
+async def test_too_many_connections(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.server.proxy.main.connection_cap", lambda: 2)
+    more = asyncio.Event()
+
+    async def script(_seen, writer):
+        await more.wait()
+        writer.write(OK)
+
+    async with FakeMember(script) as member, proxying(tmp_path, member) as (_, connect):
+        first = await connect()
+        first.send("GET", "/v2/keys/a")
+        await until(lambda: bool(member.seen))
+        assert (await (await connect()).head())[0] == 503
+        more.set()
+        assert (await first.reply()).status == 200

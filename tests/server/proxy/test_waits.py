@@ -1,0 +1,89 @@
+"""When an endpoint is asked whether it is there, and who gives up if it says nothing."""
+
+from kvraft.lib.clock import ManualClock
+from kvraft.server.proxy.limits import HEAD_PATIENCE_MS, QUIET_MS, SILENT_CHECKS
+from kvraft.server.proxy.waits import Waits
+
+A, B = "http://a:1", "http://b:1"
+
+
+class Fixture:
+    def __init__(self):
+        self.clock = ManualClock()
+        self.waits = Waits(self.clock)
+        self.gave_up = []
+
+    def enter(self, name, endpoint=A, **how):
+        how = {"movable": False, **how}
+        return self.waits.enter(endpoint, lambda: self.gave_up.append(name), **how)
+
+    def wait_ms(self, ms):
+        self.clock.advance(ms * 1_000_000)
+
+
+def test_endpoints_are_checked_only_for_long_waits():
+    fixture = Fixture()
+    assert fixture.waits.due() == []
+    wait = fixture.enter("a")
+    fixture.wait_ms(HEAD_PATIENCE_MS - 1)
+    assert fixture.waits.due() == []
+    fixture.wait_ms(1)
+    assert fixture.waits.due() == [A]
+    fixture.waits.leave(wait)
+    assert fixture.waits.due() == []
+
+
+def test_many_short_requests_are_no_reason_to_ask():
+    fixture = Fixture()
+    for _ in range(10):
+        wait = fixture.enter("a")
+        fixture.wait_ms(HEAD_PATIENCE_MS // 2)
+        fixture.waits.leave(wait)
+    assert fixture.waits.due() == []
+
+
+def test_a_watch_waits_for_ever_at_a_member_that_answers():
+    fixture = Fixture()
+    fixture.enter("watch", begun=True)
+    for _ in range(100):
+        fixture.wait_ms(QUIET_MS - 1)
+        assert fixture.waits.due() == []
+        fixture.wait_ms(1)
+        assert fixture.waits.due() == [A]
+        fixture.waits.checked(A, True)
+    assert fixture.gave_up == []
+
+
+def test_movable_requests_give_up_first():
+    fixture = Fixture()
+    fixture.enter("read", movable=True)
+    fixture.enter("write")
+    fixture.enter("watch", begun=True)
+    fixture.enter("elsewhere", B, movable=True)
+    fixture.waits.checked(A, False)
+    assert fixture.gave_up == ["read"]
+    for _ in range(SILENT_CHECKS - 2):
+        fixture.waits.checked(A, False)
+    assert fixture.gave_up == ["read"]
+    fixture.waits.checked(A, False)
+    assert fixture.gave_up == ["read", "write", "watch"]
+    fixture.waits.checked(A, False)
+    assert fixture.gave_up == ["read", "write", "watch"]
+
+
+def test_one_answer_begins_a_new_count():
+    fixture = Fixture()
+    fixture.enter("write")
+    for _ in range(3):
+        for _ in range(SILENT_CHECKS - 1):
+            fixture.waits.checked(A, False)
+        fixture.waits.checked(A, True)
+    assert fixture.gave_up == []
+
+
+def test_a_silent_member_is_asked_more_often_than_a_quiet_one():
+    fixture = Fixture()
+    fixture.enter("watch", begun=True)
+    fixture.waits.checked(A, False)
+    fixture.wait_ms(HEAD_PATIENCE_MS)
+    assert fixture.waits.due() == [A]

@@ -1,0 +1,198 @@
+"""A member as its peer port sees it, and who calls there: a peer, or raw connections."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from typing import Any
+
+from kvraft.server.api.listener import Listener, listen
+from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.transport.codec import FrameEncoder, head_of
+from kvraft.server.transport.handshake import STREAM_PATH, Hello, request_head
+from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
+from kvraft.server.transport.peer import Peer
+from kvraft.server.transport.snapshot import confirm, pieces
+from kvraft.server.transport.tls import ContextSource, Tls
+from tests.support.loops import until
+from tests.support.sockets import sockets_at
+
+CLUSTER = 0xC1
+SELF, PEER = 1, 2
+HELLO = Hello(CLUSTER, PEER, SELF)
+
+
+class FakeMember:
+    """Notes all that arrives; implements `PeerPort`."""
+
+    def __init__(self, member_id: int = SELF) -> None:
+        self.cluster_id = CLUSTER
+        self.member_id = member_id
+        self.frames: list[Any] = []
+        self.batches = 0
+        self.received_bytes = 0
+        self.removed: set[int] = set()
+        self.callers: list[Hello] = []
+        self.warnings: list[str] = []
+        self.snapshot: list[bytes | None] = []
+        self.snapshot_error: Exception | None = None
+        self.arrived = asyncio.Event()
+
+    def receive_frames(self, frames: list[Any]) -> None:
+        self.frames += frames
+        self.batches += 1
+        self.arrived.set()
+
+    async def receive_snapshot(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        try:
+            async for piece in pieces(reader):
+                self.snapshot.append(piece)
+        except Exception as error:  # the test looks at it
+            self.snapshot_error = error
+            self.arrived.set()
+            return
+        self.snapshot.append(None)  # it was whole
+        await confirm(writer)
+        self.arrived.set()
+
+    def document(self, path: str) -> Document | None:
+        documents = {
+            "/version": Document("application/json", b'{"path":1}\n'),
+            "/members": Document("application/json", b"[]\n", names_cluster=True),
+            "/raft/probing": Document("text/plain; charset=utf-8", b"ok", methods=()),
+        }
+        return documents.get(path)
+
+    def called_by(self, hello: Hello) -> None:
+        self.callers.append(hello)
+
+    def is_removed(self, member_id: int) -> bool:
+        return member_id in self.removed
+
+    def count_received(self, member_id: int, size: int) -> None:
+        self.received_bytes += size
+
+    def warn(self, text: str) -> None:
+        self.warnings.append(text)
+
+
+class Port:
+    """A listening peer port."""
+
+    def __init__(
+        self, member: FakeMember, listener: Listener, connections: set[PeerConnection], scheme: str
+    ) -> None:
+        self.member = member
+        self.listener = listener
+        self.connections = connections
+        self.number: int = listener.sockets[0].getsockname()[1]
+        self.url = f"{scheme}://127.0.0.1:{self.number}"
+
+    def close(self) -> None:
+        self.listener.close()
+        for connection in list(self.connections):
+            connection.abort()
+
+
+@contextlib.asynccontextmanager
+async def listening(
+    member: FakeMember, number: int = 0, tls: Tls | None = None
+) -> AsyncIterator[Port]:
+    connections: set[PeerConnection] = set()
+    factory = peer_protocol_factory(member, frame_from_wire, connections)
+    scheme = "http" if tls is None else "https"
+    url = f"{scheme}://127.0.0.1:{number}"
+    context = None if tls is None else tls.listener(url)
+    loop = asyncio.get_running_loop()
+    listener = await listen(loop, factory, await sockets_at(url), context)
+    port = Port(member, listener, connections, scheme)
+    try:
+        yield port
+    finally:
+        port.close()
+        await until(lambda: not connections)
+        await asyncio.sleep(0.01)  # sockets are closed a turn of the loop later
+        port.close()
+
+
+class Dialler:
+    """A peer and what it has reported."""
+
+    def __init__(self, urls: Sequence[str], context: ContextSource | None) -> None:
+        self.unreachable = 0
+        self.states: list[tuple[bool, str]] = []
+        self.removals: list[int] = []
+        self.peer = Peer(
+            urls,
+            HELLO,
+            encoder(),
+            on_unreachable=self._on_unreachable,
+            on_state=lambda _, connected, reason: self.states.append((connected, reason)),
+            on_removed=self.removals.append,
+            context=context,
+        )
+
+    def _on_unreachable(self, member: int) -> None:
+        assert member == SELF
+        self.unreachable += 1
+
+
+@contextlib.asynccontextmanager
+async def dialling(*urls: str, tls: Tls | None = None) -> AsyncIterator[Dialler]:
+    dialler = Dialler(urls, None if tls is None else tls.client_context)
+    try:
+        yield dialler
+    finally:
+        await dialler.peer.close()
+
+
+def encoder() -> FrameEncoder:
+    return FrameEncoder(FRAME_NUMBERS)
+
+
+def encode(*frames: Any) -> bytes:
+    return encoder().encode(frames)
+
+
+def sealed(body: bytes) -> bytes:
+    """One piece as it travels."""
+    return head_of(body) + body
+
+
+class Caller:
+    """A raw connection to a peer port."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader = reader
+        self.writer = writer
+
+    def send(self, data: bytes) -> None:
+        self.writer.write(data)
+
+    async def head(self) -> str:
+        return (await self.reader.readuntil(b"\r\n\r\n")).decode()
+
+    async def rest(self) -> bytes:
+        """Everything until the other side ends the connection, however it does."""
+        try:
+            return await self.reader.read()
+        except ConnectionError:
+            return b""
+
+    async def upgrade(self, path: str = STREAM_PATH, hello: Hello = HELLO) -> None:
+        self.send(request_head(path, "127.0.0.1", hello))
+        assert (await self.head()).startswith("HTTP/1.1 101 ")
+
+
+@contextlib.asynccontextmanager
+async def calling(port: Port) -> AsyncIterator[Caller]:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port.number)
+    try:
+        yield Caller(reader, writer)
+    finally:
+        writer.transport.abort()
+        with contextlib.suppress(ConnectionError):
+            await writer.wait_closed()

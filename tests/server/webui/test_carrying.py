@@ -1,0 +1,224 @@
+"""Keys that the web page takes along: into a file, from one, under another name."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from kvraft.client.errors import KeyNotFound
+from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
+from tests.cli.conftest import Ran, kvraftctl
+from tests.server.webui.conftest import click, open_key, row
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def choose_file(page, path):
+    with page.expect_file_chooser() as chooser:
+        click(page, "Import")
+    chooser.value.set_files(path)
+
+
+def look(page, to=None):
+    if to is not None:
+        page.get_by_label("New path").fill(to)
+    click(page, "Look at the changes")
+
+
+def ctl(cluster, *words) -> Ran:
+    """Run a command beside the loop on which the browser is driven."""
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(kvraftctl, "--endpoints", cluster.urls[0], *words).result()
+
+
+def rename(page, to, expected):
+    """Say where the chosen key is to go, and agree to what that changes."""
+    click(page, "Rename or copy")
+    look(page, to)
+    expect(page.get_by_role("dialog")).to_contain_text(expected)
+    click(page, "Write")
+
+
+def fill(client):
+    client.set("/app/colour", 'green "ü"\r\n<b>\u2028')
+    client.set("/app/size", "7", ttl=5000)
+    client.make_dir("/app/empty")
+    client.set("/app/deep/er", "")
+
+
+def all_of(client, key):
+    nodes = client.get(key, recursive=True, sorted=True).node.walk()
+    return [(node.key.removeprefix(key), node.dir, node.value or None) for node in nodes]
+
+
+def exists(client, key):
+    try:
+        client.get(key)
+    except KeyNotFound:
+        return False
+    return True
+
+
+@pytest.mark.slow
+def test_a_digest_is_that_of_the_command_line(page, seed):
+    dice = random.Random(seed)
+    texts = [
+        "".join(dice.choices("ab ü€😀\n", k=length))
+        for length in (*range(130), dice.randrange(10_000))
+    ]
+    script = "async (texts) => texts.map((await import('/ui/digest.js')).sha256)"
+    wanted = [hashlib.sha256(text.encode()).hexdigest() for text in texts]
+    assert page.evaluate(script, texts) == wanted, f"seed {seed}"
+
+
+def test_an_exported_folder_is_read_by_the_command_line(page, cluster, tmp_path):
+    client = cluster.client()
+    fill(client)
+    open_key(page, "app/")
+    with page.expect_download() as download:
+        click(page, "Export")
+    assert download.value.suggested_filename == "app.json"
+    path = tmp_path / "app.json"
+    download.value.save_as(path)
+    ran = ctl(cluster, "import-json", "--to", "/copy", str(path))
+    assert (ran.code, ran.err) == (0, "imported: 6 keys written\n")
+    assert all_of(client, "/copy") == all_of(client, "/app")
+    assert 0 < client.get("/copy/size").node.ttl <= 5000
+    for text in reformatted(path.read_text()):
+        path.write_text(text)
+        assert ctl(cluster, "import-json", "--dry-run", str(path)).code == 0
+
+
+def reformatted(text):
+    """An export as `jq .`, `jq -Sa .`, `jq -s .`, `jq -sc .` and `jq -cj .` print it."""
+    documents = [json.loads(line) for line in text.split("\n") if line]
+    return [
+        "\n".join(json.dumps(each, indent=2, ensure_ascii=False) for each in documents),
+        "\n".join(json.dumps(each, indent=2, sort_keys=True) for each in documents),
+        json.dumps(documents, indent=2),
+        json.dumps(documents),
+        "".join(map(json.dumps, documents)),
+    ]
+
+
+@pytest.mark.parametrize("time_s", [1795289388.0, 1795289388.125])
+def test_a_reformatted_export_is_read_as_unchanged(page, time_s):
+    values = ['}{ "] \\', "ü😀\x7f\x85\u2028\0\n"]
+    records = [KeyRecord(f"/{place}", value) for place, value in enumerate(values)]
+    records += [KeyRecord("/_d", None, 5, "2026-11-21T20:29:46Z", 3, 2)]
+    head = ExportHead("/", ("/_d",), 3, time_s, "2.3.8", "kvraftctl")
+    text = b"".join(encode(head, records)).decode()
+    script = """async (text) => {
+        const { decode } = await import("/ui/exported.js");
+        const { nodes, isChanged } = decode(new TextEncoder().encode(text));
+        return [nodes.map((node) => node.value ?? null), isChanged];
+    }"""
+    for each in reformatted(text):
+        assert page.evaluate(script, each) == [[*values, None], False]
+        assert page.evaluate(script, each.replace('"/1"', '"/2"'))[1]
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        "plain",
+        pytest.param("edited elsewhere", marks=pytest.mark.slow),
+        pytest.param("utf-16", marks=pytest.mark.slow),
+    ],
+)
+def test_what_the_command_line_exports_is_imported(page, cluster, tmp_path, saved):
+    client = cluster.client()
+    fill(client)
+    text = ctl(cluster, "export", "-q", "/app").out
+    path = tmp_path / "app.json"
+    if saved == "edited elsewhere":
+        path.write_bytes(b"\xef\xbb\xbf\r\n" + text.replace("\n", "\r\n").encode() + b"\r\n")
+    else:
+        path.write_text(text, encoding="utf-8" if saved == "plain" else "utf-16", newline="")
+    client.set("/copy/size", "8")
+    client.set("/copy/deep/er", "")
+    choose_file(page, path)
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("Import 6 keys from app.json")
+    expect(dialog).not_to_contain_text("Somebody has changed")
+    look(page, "/copy/")
+    expect(dialog).to_contain_text("2 new keys, 1 with another value, 3 there already.")
+    page.get_by_label("Replace 1 value").check()
+    click(page, "Write")
+    expect(page.locator("#notice")).to_have_text("3 keys written.")
+    expect(row(page, "colour")).to_be_visible()
+    assert all_of(client, "/copy") == all_of(client, "/app")
+
+
+def test_a_damaged_file_changes_nothing(page, cluster, tmp_path):
+    client = cluster.client()
+    fill(client)
+    text = ctl(cluster, "export", "-q", "/app").out
+    path = tmp_path / "app.json"
+    cut = "".join(text.splitlines(keepends=True)[:3])
+    for damaged, problem in (
+        (cut, "The file is not whole"),
+        (cut[:-9], "Line 3 of the file is no JSON"),
+        (text.replace('"/app/size"', '"/app/../size"'), "is no key with a value"),
+        (text.replace('"/app/size"', '"/apple/size"'), "is not in /app: /apple/size"),
+        ('{"a": 1}\n', "This is no file of `kvraftctl export`"),
+        ("", "This is no file of `kvraftctl export`"),
+    ):
+        path.write_text(damaged)
+        choose_file(page, path)
+        expect(page.locator("#notice")).to_contain_text(problem)
+    path.write_text(text.replace('"7"', '"8"'))
+    choose_file(page, path)
+    expect(page.get_by_role("dialog")).to_contain_text("Somebody has changed this file")
+    click(page, "Cancel")
+    assert client.get("/app/size").value == "7"
+
+
+def test_a_folder_gets_another_name(page, cluster):
+    client = cluster.client()
+    fill(client)
+    before = all_of(client, "/app")
+    open_key(page, "app/")
+    rename(page, "/new/app", "6 new keys")
+    expect(page.locator("#notice")).to_have_text("6 keys written.")
+    expect(row(page, "app/")).to_have_count(1)
+    assert all_of(client, "/new/app") == before
+    assert not exists(client, "/app")
+
+
+@pytest.mark.slow
+def test_a_renamed_folder_loses_nothing_that_was_not_carried(page, cluster):
+    client = cluster.client()
+    client.set("/a/b", "1")
+    client.set("/a/c", "2")
+    client.set("/a/_hidden", "3")
+    client.set("/new/c", "other")
+    open_key(page, "a/")
+    rename(page, "/new", "1 new key, 1 with another value")
+    expect(page.locator("#notice")).to_contain_text("1 key written. 2 keys stayed")
+    assert {key: client.get(key).value for key in ("/new/b", "/new/c", "/a/c", "/a/_hidden")} == {
+        "/new/b": "1",
+        "/new/c": "other",
+        "/a/c": "2",
+        "/a/_hidden": "3",
+    }
+    assert not exists(client, "/a/b")
+
+
+@pytest.mark.slow
+def test_a_value_is_copied(page, cluster):
+    client = cluster.client()
+    client.set("/a", "1")
+    open_key(page, "a")
+    click(page, "Rename or copy")
+    page.get_by_label("Keep the old one, too").check()
+    look(page, "/folder/b")
+    click(page, "Write")
+    expect(page.locator("#value")).to_have_text("1")
+    expect(page.locator("#chosen h1")).to_have_text("/folder/b")
+    assert client.get("/a").value == client.get("/folder/b").value == "1"

@@ -1,0 +1,136 @@
+"""Dialogs keep what was typed until it is done, and say why it is not."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.server.webui.conftest import click, log_in, open_key, protect, row
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def test_a_new_key_that_is_refused_can_be_mended(page, cluster):
+    client = cluster.client()
+    client.set("/taken", "1")
+    click(page, "New key")
+    dialog = page.get_by_role("dialog")
+    name, value = page.get_by_label("Name in /"), page.get_by_label("Value", exact=True)
+    name.fill("taken")
+    value.fill("long text")
+    click(page, "Create")
+    expect(dialog).to_contain_text("Key already exists: /taken")
+    name.fill("taken/below")
+    click(page, "Create")
+    expect(dialog).to_contain_text("Not a directory: /taken")
+    name.fill("folder/")
+    click(page, "Create")
+    expect(dialog).to_contain_text("A folder has no value")
+    expect(value).to_have_value("long text")
+    name.fill("free")
+    click(page, "Create")
+    expect(page.locator("#value")).to_have_text("long text")
+    expect(dialog).to_have_count(0)
+    assert client.get("/taken").value == "1"
+
+
+@pytest.mark.slow
+def test_a_name_with_a_slash_at_its_end_makes_an_empty_folder(page, cluster):
+    click(page, "New key")
+    page.get_by_label("Name in /").fill("a//b/")
+    page.get_by_label("Seconds to live").fill("100")
+    click(page, "Create")
+    expect(page.locator("#chosen")).to_contain_text("folder with 0 keys")
+    expect(row(page, "b/")).to_be_visible()
+    node = cluster.client().get("/a/b").node
+    assert (node.dir, node.nodes, 0 < node.ttl <= 100) == (True, (), True)
+
+
+@pytest.mark.slow
+def test_a_lifetime_is_changed_and_taken_away(page, cluster):
+    client = cluster.client()
+    client.set("/folder/a", 'one\r\ntwo "ü"\n', ttl=1000)
+    open_key(page, "folder/")
+    for key in ("/folder", "/folder/a"):
+        click(page, "Lifetime")
+        page.get_by_label("Seconds to live").fill("9999999999999999999999")
+        click(page, "Change")
+        expect(page.get_by_role("dialog")).to_contain_text("is not a number")
+        page.get_by_label("Seconds to live").fill("5000")
+        click(page, "Change")
+        expect(page.locator("#ttl")).to_contain_text("expires in 4,9")
+        assert 1000 < client.get(key).node.ttl <= 5000
+        click(page, "Lifetime")
+        page.get_by_label("Seconds to live").fill("")
+        click(page, "Change")
+        expect(page.locator("#ttl")).to_have_count(0)
+        assert client.get(key).node.ttl is None
+        row(page, "a").click()
+    assert client.get("/folder/a").value == 'one\r\ntwo "ü"\n'
+
+
+@pytest.mark.slow
+def test_a_path_that_is_refused_can_be_mended(page, cluster):
+    client = cluster.client()
+    client.set("/a/b", "1")
+    client.set("/value", "2")
+    open_key(page, "a/")
+    click(page, "Rename or copy")
+    dialog = page.get_by_role("dialog")
+    path = page.get_by_label("New path")
+    for wrong, reason in (
+        ("/a", "This is its path already."),
+        ("/a/c", "/a/c is in /a itself."),
+        ("/value/c", "Not a directory: /value"),
+    ):
+        path.fill(wrong)
+        click(page, "Look at the changes")
+        expect(dialog).to_contain_text(reason)
+        expect(path).to_have_value(wrong)
+    path.fill("/c")
+    click(page, "Look at the changes")
+    expect(dialog).to_contain_text("Write to /c?")
+    click(page, "Cancel")
+    expect(path).to_have_value("/c")
+    click(page, "Look at the changes")
+    click(page, "Write")
+    expect(dialog).to_have_count(0)
+    assert client.get("/c/b").value == "1"
+
+
+@pytest.mark.slow
+def test_who_may_not_do_it_logs_in_and_loses_nothing(page, cluster):
+    cluster.client().set("/a", "1")
+    protect(page, cluster, guest_reads=True)
+    click(page, "New key")
+    page.get_by_label("Name in /").fill("b")
+    page.get_by_label("Value", exact=True).fill("2")
+    click(page, "Create")
+    log_in(page, "alice", "wrong")
+    expect(page.get_by_role("dialog")).to_contain_text("The name or the password is wrong.")
+    log_in(page, "alice", "pw")
+    expect(page.get_by_role("dialog")).to_contain_text("This takes a user who may do it.")
+    expect(page.get_by_label("Value", exact=True)).to_have_value("2")
+    click(page, "Create")
+    expect(page.get_by_role("dialog")).to_contain_text("alice may not do that.")
+    log_in(page, "root", "pw")
+    expect(page.locator("#value")).to_have_text("2")
+    click(page, "Edit")
+    page.get_by_label("Value of /b").fill("3")
+    click(page, "Save")
+    expect(page.locator("#value")).to_have_text("3")
+
+
+def test_an_edit_that_is_refused_stays_with_the_reason(page, cluster):
+    cluster.client().set("/a", "1")
+    open_key(page, "a")
+    click(page, "Edit")
+    area = page.get_by_label("Value of /a")
+    area.fill("typed")
+    page.route("**/v2/keys/a?*", lambda route: route.fulfill(status=507, body="no space left"))
+    click(page, "Save")
+    expect(page.get_by_role("alert")).to_have_text("no space left")
+    expect(area).to_have_value("typed")
+    page.unroute("**/v2/keys/a?*")
+    click(page, "Save")
+    expect(page.locator("#value")).to_have_text("typed")

@@ -1,0 +1,126 @@
+"""The routes of the page, which other clients do not notice."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvraft.lib.http.guards import Guards
+from kvraft.server.webui.limits import MAX_FIELDS, MAX_TEXT_BYTES
+from kvraft.server.webui.routes import _files, add_page
+from tests.server.api.protected import basic, protect, put_user
+from tests.server.api.wire import Answer, Wire, answer, get, put, request
+
+BROWSER = b"Accept: text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"
+MAX_SIZE = 100_000
+
+
+def wire(mode: str) -> Wire:
+    wire = Wire(Guards())
+    add_page(wire.port, mode)
+    return wire
+
+
+def ask(wire: Wire, target: bytes, *headers: bytes) -> Answer:
+    client = wire.client()
+    client.send(get(target, *headers))
+    wire.loop.run(100)  # a listing takes some turns
+    return answer(client.take())
+
+
+def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
+    read = wire("read")
+    page = ask(read, b"/", BROWSER)
+    assert (page.status, page.headers[b"Content-Type"]) == (200, b"text/html; charset=utf-8")
+    assert b'data-mode="read"' in page.body
+    assert b"default-src 'self'" in page.headers[b"Content-Security-Policy"]
+    assert ask(read, b"/ui/").body == page.body
+    assert ask(read, b"/mod/dashboard/", BROWSER).body == page.body
+    plain = Wire()
+    for target in (b"/", b"/nothing", b"/ui", b"/mod/dashboard/"):
+        for method in (b"GET", b"POST", b"PUT"):
+            sent = request(method, target)
+            assert read.client().ask(sent) == plain.client().ask(sent)
+    assert ask(read, b"/nothing", BROWSER).status == 404
+
+
+def test_without_a_page_browsers_get_that_too() -> None:
+    assert ask(wire("off"), b"/", BROWSER).status == 404
+    assert ask(wire("off"), b"/ui/").status == 404
+
+
+def test_all_files_are_served_and_small() -> None:
+    read = wire("read")
+    for name in _files():
+        file = ask(read, b"/ui/" + name.encode())
+        assert file.status == 200
+        assert file.headers[b"X-Content-Type-Options"] == b"nosniff"
+    assert sum(map(len, _files().values())) < MAX_SIZE
+    assert ask(read, b"/ui/../routes.py").status == 301
+    assert ask(read, b"/ui/%2e%2e/routes.py").status in (301, 404)
+
+
+def test_names_are_told_with_the_index_of_the_store() -> None:
+    read = wire("read")
+    read.client().ask(put(b"/v2/keys/a%20b/c", b"value=1"))
+    found = ask(read, b"/ui/names/a%20b/")
+    assert json.loads(found.body)["names"] == [["c", False, 1]]
+    assert found.headers[b"Cache-Control"] == b"no-store"
+    assert found.headers[b"X-Etcd-Index"] == b"%d" % read.service.store.index
+    assert json.loads(ask(read, b"/ui/names/?recursive=1&text=B%2FC&limit=5").body)["count"] == 1
+    assert json.loads(ask(read, b"/ui/names/?limit=1").body)["complete"]
+
+
+def test_a_password_is_checked_whatever_the_user_may_do() -> None:
+    edit = wire("edit")
+    protect(edit.service)
+    put_user(edit.service, "alice")
+    for header, known in (
+        (basic("alice:p"), b"true"),
+        (basic("root:wrong"), b"false"),
+        (basic("nobody:p"), b"false"),
+        (b"Authorization: Bearer x", b"false"),
+        (b"X-Nothing: 1", b"false"),
+    ):
+        told = ask(edit, b"/ui/login", header)
+        assert (told.status, told.body.strip()) == (200, known)
+
+
+@pytest.mark.parametrize(
+    ("target", "status", "code"),
+    [
+        (b"/ui/names/nowhere/", 404, 100),
+        (b"/ui/names/a/", 400, 104),
+        (b"/ui/names/?limit=many", 400, 210),
+        (b"/ui/names/?limit=-1", 400, 210),
+        (b"/ui/names/?" + b"a=1&" * (MAX_FIELDS + 1), 400, 210),
+        (b"/ui/names/?text=" + b"a" * (MAX_TEXT_BYTES + 1), 400, 210),
+    ],
+)
+def test_what_has_no_names_is_refused(target: bytes, status: int, code: int) -> None:
+    read = wire("read")
+    read.client().ask(put(b"/v2/keys/a", b"value=1"))
+    refused = ask(read, target)
+    assert (refused.status, json.loads(refused.body)["errorCode"]) == (status, code)
+
+
+@pytest.mark.parametrize(
+    ("mode", "referer", "status"),
+    [
+        ("read", b"http://127.0.0.1:2379/ui/", 403),
+        ("read", b"http://127.0.0.1:2379/ui/?a", 403),
+        ("read", b"http://127.0.0.1:2379/", 201),  # another page, which a proxy serves there
+        ("read", None, 201),
+        ("edit", b"http://127.0.0.1:2379/ui/", 201),
+        ("off", b"http://127.0.0.1:2379/ui/", 201),
+    ],
+)
+def test_only_the_page_itself_is_kept_from_changes(
+    mode: str, referer: bytes | None, status: int
+) -> None:
+    headers = [b"Origin: http://127.0.0.1:2379"]
+    if referer is not None:
+        headers.append(b"Referer: " + referer)
+    sent = request(b"PUT", b"/v2/keys/a", b"value=1", *headers, host=b"Host: 127.0.0.1:2379\r\n")
+    assert answer(wire(mode).client().ask(sent)).status == status

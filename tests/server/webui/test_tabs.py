@@ -1,0 +1,86 @@
+"""Many tabs of one member: a browser opens six connections to it, for all of them together."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+import pytest
+
+from kvraft.testing import Cluster
+from tests.server.webui.conftest import PATIENCE_MS, open_key, row, visit
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def wait_for_streams(page, count):
+    """Until the member has so many watchers."""
+    page.wait_for_function(
+        """async (count) => {
+          const answer = await fetch("/v2/stats/store", {cache: "no-store"});
+          return (await answer.json()).watchers === count;
+        }""",
+        arg=count,
+        timeout=PATIENCE_MS,
+    )
+
+
+def test_seven_tabs_share_one_stream(page, cluster):
+    client = cluster.client()
+    client.set("/a", "1")
+    tabs = [page, *(page.context.new_page() for _ in range(6))]
+    for tab in tabs[1:]:
+        visit(tab, cluster.urls[0])
+    for tab in tabs:
+        tab.bring_to_front()  # a tab in the background is drawn once a second
+        open_key(tab, "a")
+        expect(tab.locator("#value")).to_have_text("1")
+    wait_for_streams(page, 1)
+    client.set("/a", "2")
+    for tab in tabs:
+        expect(tab.locator("#value")).to_have_text("2")
+        expect(tab.locator("#changes li")).to_have_count(2)
+        expect(tab.locator("#notice")).to_be_hidden()
+
+
+@pytest.mark.slow
+def test_a_tab_without_shared_workers_has_a_stream_while_somebody_looks(page, cluster):
+    client = cluster.client()
+    client.set("/a", "1")
+    page.add_init_script("delete window.SharedWorker")
+    page.reload()
+    open_key(page, "a")
+    expect(page.locator("#value")).to_have_text("1")
+    wait_for_streams(page, 1)
+    turn = """(hidden) => {
+      Object.defineProperty(document, "hidden", {value: hidden, configurable: true});
+      document.dispatchEvent(new Event("visibilitychange"));
+    }"""
+    page.evaluate(turn, True)
+    wait_for_streams(page, 0)
+    client.set("/a", "2")
+    client.set("/b", "new")
+    page.evaluate(turn, False)
+    expect(page.locator("#value")).to_have_text("2")
+    expect(row(page, "b")).to_be_visible()
+    client.set("/a", "3")
+    expect(page.locator("#value")).to_have_text("3")
+    expect(page.locator("#changes li")).to_have_count(4)
+
+
+def test_the_keys_of_a_member_that_begins_anew_are_read_anew(page, cluster):
+    client = cluster.client()
+    for number in range(5):
+        client.set("/old", str(number))
+    open_key(page, "old")
+    expect(page.locator("#value")).to_have_text("4")
+    port = urlsplit(cluster.urls[0]).port
+    cluster.close()
+    expect(page.locator("#cluster li")).to_have_text("m1 does not answer, asked here")
+    with Cluster(1, ui="edit", ports=(port,)) as anew:
+        anew.client().set("/new", "1")
+        expect(row(page, "new")).to_be_visible()
+        expect(row(page, "old")).to_have_count(0)
+        expect(page.locator("#chosen")).to_contain_text("This key does not exist.")
+        anew.client().set("/later", "1")
+        expect(row(page, "later")).to_be_visible()

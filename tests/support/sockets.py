@@ -1,0 +1,27 @@
+"""Sockets for tests of what is served at them."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator
+
+from kvraft.server.bootstrap.addresses import Group, take
+
+
+async def sockets_at(url: str) -> tuple[socket.socket, ...]:
+    """The sockets of a URL, bound and not listening yet."""
+    (bound,) = await take(Group((url,)))
+    return bound[url]
+
+
+@contextlib.contextmanager
+def silent_address() -> Iterator[tuple[str, int]]:
+    """An address without answers: its queue is full, so the kernel drops new connections."""
+    with contextlib.ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
+        for _ in range(3):
+            waiting = stack.enter_context(socket.socket())
+            waiting.setblocking(False)
+            waiting.connect_ex(listener.getsockname())
+        yield listener.getsockname()

@@ -1,0 +1,44 @@
+"""A run that is killed leaves nothing running."""
+
+from __future__ import annotations
+
+import os
+import select
+import subprocess
+import sys
+from typing import Final
+
+import pytest
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells who started whom")
+
+PATIENCE_MS: Final = 60_000  # on a busy machine
+RUN: Final = '''
+import subprocess, sys, time
+from tests.support.leftovers import end_with_this_process
+
+end_with_this_process()
+sleep = [sys.executable, "-c", "import time; time.sleep(600)"]
+start = f"""
+import subprocess
+below = subprocess.Popen({sleep}, env={{}})
+print(below.pid, flush=True)
+below.wait()
+"""
+away = subprocess.Popen(sleep, start_new_session=True)
+print(away.pid, flush=True)
+subprocess.run([sys.executable, "-c", start], start_new_session=True)
+'''
+
+
+def test_what_a_killed_run_has_started_ends() -> None:
+    """In a session of its own, too, and with an environment that says nothing of the run."""
+    with subprocess.Popen([sys.executable, "-c", RUN], stdout=subprocess.PIPE, text=True) as run:
+        assert run.stdout is not None
+        started = [os.pidfd_open(int(run.stdout.readline())) for _ in range(2)]
+        run.kill()
+    for process in started:
+        poll = select.poll()
+        poll.register(process, select.POLLIN)
+        assert poll.poll(PATIENCE_MS), "it still runs"
+        os.close(process)

@@ -1,0 +1,72 @@
+"""`python -m tests.support.touched`: the tests of what has changed since main, for `make check`.
+
+Tests mirror the packages. A module that has a test file of its name gets this one, any other module
+all tests of its package; a page of the manual has its examples run. What else depends on a change
+shows in `make test`.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).parents[2]
+MIRRORS: Final = {
+    "kvraft": Path("tests"),
+    "kvraft_cli": Path("tests/cli"),
+    "jepsen_like": Path("tests"),
+    "benchmarks": Path("tests/benchmarks"),
+}
+ALWAYS: Final = ("tests/test_layering.py", "tests/test_tidy.py")
+# The ground under all packages: members in memory run most of it.
+GROUND: Final = "tests/embedded"
+EXAMPLES: Final = "tests/docs/test_examples.py::test_examples_do_what_the_page_shows"
+
+
+def changed() -> list[str]:
+    """The files that differ from where this branch left main, committed or not."""
+    commands = (
+        "git diff --name-only --merge-base main",
+        "git ls-files --others --exclude-standard",
+    )
+    return [
+        line
+        for command in commands
+        for line in subprocess.run(
+            command.split(), cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True
+        ).stdout.splitlines()
+    ]
+
+
+def tests_of(file: str) -> str | None:
+    """The argument of pytest for a file of the repository; None if there is no test for it."""
+    path = Path(file)
+    top = path.parts[0]
+    if path.suffix == ".md":
+        return f"{EXAMPLES}[{file}]" if top == "docs" and (ROOT / path).exists() else None
+    if top == "tests":
+        if path.name.startswith("test_"):
+            return file if (ROOT / path).exists() else None
+        return None if len(path.parts) == 2 else str(path.parent)
+    if top not in MIRRORS:
+        return None
+    place = MIRRORS[top].joinpath(*path.parts[1:-1])
+    while not (ROOT / place).is_dir():
+        place = place.parent
+    own = place / f"test_{path.stem}.py"
+    if (ROOT / own).exists():
+        return str(own)
+    return GROUND if place == Path("tests") else str(place)
+
+
+def touched(files: Iterable[str]) -> list[str]:
+    """The arguments of pytest for these files, each test once."""
+    found = {test for file in files if (test := tests_of(file)) is not None}
+    within = {test for test in found if found & {str(above) for above in Path(test).parents}}
+    return [*ALWAYS, *sorted(found - within - set(ALWAYS))]
+
+
+if __name__ == "__main__":
+    print(*touched(changed()))

@@ -1,0 +1,42 @@
+"""Runs ``replay_confd.py`` with kvraft-confd in the same process, since 243 starts take minutes.
+
+The replayer stays as it is; what it takes for ``subprocess`` calls the program's ``main``.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import redirect_stderr, redirect_stdout
+from types import SimpleNamespace
+
+from kvraft.layers.confd.main import main
+from tests.system.conformance import replay_confd
+
+COMMAND = "kvraft-confd"
+
+
+def run(
+    command: Sequence[str], env: Mapping[str, str], **_: object
+) -> subprocess.CompletedProcess[str]:
+    """As ``subprocess.run``: the program's exit status, and what it has said."""
+    assert command[0] == COMMAND
+    os.environ.clear()
+    os.environ.update(env)
+    said = io.StringIO()
+    status: object = None
+    with redirect_stdout(said), redirect_stderr(said):
+        try:
+            main(command[1:])
+        except SystemExit as end:
+            status = end.code
+    assert isinstance(status, int)
+    return subprocess.CompletedProcess(command, status, said.getvalue(), "")
+
+
+if __name__ == "__main__":
+    replay_confd.subprocess = SimpleNamespace(run=run, TimeoutExpired=subprocess.TimeoutExpired)
+    sys.exit(replay_confd.main())

@@ -1,0 +1,74 @@
+"""Replays the recorded runs of etcdctl 2.3.8 with kvraftctl against real members, byte for byte.
+
+The cases and the replayer are kept as they were recorded; ``replay_cli.py --help`` explains both.
+On one member most commands are calls (``cli_at_once.py``), on three each is a process.
+
+The cases are dealt out to several servers, as most of their time is spent waiting. On one server
+they run one after the other: indices are compared.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+import tempfile
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster.members import KVRAFT, Cluster
+from tests.system.conformance.attempts import dealt, in_time, run_replay
+
+CASES: Final = Path(__file__).with_name("etcdctl.jsonl").read_text("utf-8").splitlines()
+CASE_COUNT: Final = 191
+SERVERS: Final = 6
+LATE: Final = "cluster is unavailable or misconfigured"  # no answer within a second
+TIMED: Final = {  # a command has to start while another waits, or before a key expires
+    json.loads(line)["name"] for line in CASES if '"background"' in line or '"sleep"' in line
+}
+CLI: Final = shlex.join([sys.executable, "-m", "kvraft_cli.main"])
+EACH: Final = (sys.executable, str(Path(__file__).with_name("replay_cli.py")), "--cli", CLI)
+AT_ONCE: Final = (sys.executable, "-m", "tests.system.conformance.cli_at_once", "--cli", CLI)
+
+pytestmark = pytest.mark.timeout(300)
+
+
+def members_needed(line: str) -> int:
+    return int(json.loads(line).get("needs", {}).get("members", 1))
+
+
+def test_there_are_all_cases() -> None:
+    assert len(CASES) == CASE_COUNT
+
+
+def test_on_one_member(tmp_path: Path) -> None:
+    lines = [line for line in CASES if members_needed(line) == 1]
+
+    def replay(some: Sequence[str]) -> str:
+        place = Path(tempfile.mkdtemp(dir=tmp_path))
+        with Cluster(KVRAFT, 1, place) as cluster:
+            (member,) = cluster.start().members
+            options = ("--url", member.client_url, "--data-dir", str(member.data_dir))
+            return run_replay((*AT_ONCE, *options), some, place)
+
+    with ThreadPoolExecutor(SERVERS) as pool:
+        complaints = "".join(pool.map(replay, dealt(lines, SERVERS)))
+    # Each password costs a server 50 ms of a processor, and a request has one second; a watch has
+    # to be there before the change that it is to print.
+    complaints = in_time(lines, complaints, replay, late=LATE, timed=TIMED)
+    if complaints:
+        pytest.fail(complaints, pytrace=False)
+
+
+def test_on_three_members(tmp_path: Path) -> None:
+    lines = [line for line in CASES if members_needed(line) > 1]
+    assert lines
+    with Cluster(KVRAFT, 3, tmp_path) as cluster:
+        member = cluster.start().followers()[0]
+        complaints = run_replay((*EACH, "--url", member.client_url), lines, tmp_path)
+    if complaints:
+        pytest.fail(complaints, pytrace=False)

@@ -1,0 +1,143 @@
+"""Real members find each other by a token of a real service, or do not, and say why."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster.members import call, free_ports, wait_until
+from kvraft.core import ids
+from tests.system.integration.conftest import StartCluster
+from tests.system.integration.discovery import SERVICE, Lab, Service, same_cluster
+
+pytestmark = pytest.mark.timeout(90)
+
+
+@pytest.fixture(scope="module")
+def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
+    """One complete service of ours for the tests that do not hurt it: each has its own token."""
+    with Lab(tmp_path_factory.mktemp("service")) as made:
+        yield made.service()
+
+
+# --- members of ours --------------------------------------------------------------------
+
+
+def test_three_members_by_a_token(lab: Lab, service: Service) -> None:
+    url = service.new(3)
+    members = [lab.member(url) for _ in range(3)]
+    found = same_cluster(members)
+    own = [ids.member_id([member.peer_url], url) for member in members]
+    assert found == ids.format_id(ids.cluster_id(own))
+    for member in members:
+        text = member.log_text()
+        assert f"I | etcdserver: discovery URL= {url}\n" in text
+        assert f"I | etcdserver: initial cluster = {member.initial_cluster}\n" in text
+        assert "N | discovery: found 3 needed peer(s)\n" in text
+        bound = text.index("listening for peers on")
+        assert bound < text.index("N | discovery: found self")
+
+    # a restart needs no service, and says so
+    follower = members[2]
+    follower.terminate()
+    follower.source = ("--discovery", url.replace("127.0.0.1", "127.0.0.9"))
+    follower.start()
+    follower.wait_ready()
+    ignored = "discovery token ignored since a cluster has already been initialized."
+    text = follower.log_text()
+    assert f'{ignored} Valid log found at "{follower.data_dir}/member/wal"\n' in text
+    assert "the server is already initialized as member before, starting as etcd member" in text
+
+
+def test_more_members_than_places(lab: Lab, service: Service) -> None:
+    """Of four that start at once two form the cluster, one gives up, one serves as a proxy."""
+    url = service.new(2)
+    members = [lab.member(url) for _ in range(2)]
+    same_cluster(members)
+    late = lab.member(url, "--discovery-fallback", "exit")
+    assert late.wait_end() == 1
+    assert late.log_text().endswith(
+        f"I | etcdmain: discovery token {url} was used, but failed to bootstrap the cluster.\n"
+        + late.log_text().splitlines()[-1]
+        + "\n"
+    )
+    assert "E | etcdmain: failed to join discovery cluster (discovery: cluster is full)" in (
+        late.log_text()
+    )
+    proxy = lab.member(url)
+    path = "/v2/keys/through-the-proxy"
+
+    def serves() -> bool:
+        return call(proxy.client_url, "PUT", path, {"value": "x"}, 2).status in (200, 201)
+
+    wait_until("the proxy serves", serves)
+    assert call(members[0].client_url, "GET", f"{path}?quorum=true").body["node"]["value"] == "x"
+    text = proxy.log_text()
+    assert "N | etcdmain: discovery cluster full, falling back to proxy\n" in text
+    peers = " ".join(sorted(member.peer_url for member in members))
+    assert f"proxy: using peer urls [{peers}]" in text
+    assert not (proxy.data_dir / "member").exists()
+
+    # it stays a proxy, without asking the service
+    proxy.terminate()
+    proxy.source = ("--discovery", "http://127.0.0.1:1/nowhere")
+    proxy.start()
+    wait_until("the proxy serves again", serves)
+    assert "discovery token ignored since the proxy has already been initialized." in (
+        proxy.log_text()
+    )
+
+
+def test_a_taken_address_is_noticed_before_anything_is_registered(
+    lab: Lab, service: Service
+) -> None:
+    url = service.new(2)
+    port = int(service.url.rpartition(":")[2])
+    member = lab.member(url, "--listen-client-urls", f"http://127.0.0.1:{port}")
+    assert member.wait_end() == 1
+    listing = call(service.url, "GET", url.removeprefix(service.url)).body["node"]
+    assert "nodes" not in listing
+
+
+def test_a_member_can_be_stopped_while_it_waits(lab: Lab, service: Service) -> None:
+    member = lab.member(service.new(2))
+    waiting = "found 1 peer(s), waiting for 1 more"
+    wait_until("the member waits", lambda: waiting in member.log_text())
+    assert member.terminate() == -signal.SIGTERM
+
+
+def test_without_any_service(lab: Lab, start_cluster: StartCluster) -> None:
+    """Any key of a v2 server can be a token: `/v2/keys/discovery/<token>`."""
+    store = start_cluster(1).members[0].client_url
+    path = "/v2/keys/discovery/6c007a14875d53d9bf0ef5a6fc0257c817f0fb83"
+    call(store, "PUT", f"{path}/_config/size", {"value": "2"})
+    same_cluster([lab.member(store + path) for _ in range(2)])
+
+
+# --- the service --------------------------------------------------------------------------
+
+
+def test_the_tokens_survive_and_can_be_read_as_keys(lab: Lab) -> None:
+    port = free_ports(1)[0]
+    data, client_url = str(lab.directory / "data"), f"http://127.0.0.1:{port}"
+    made = lab.service("--embedded", data, "--client-url", client_url)
+    url = made.new(5)
+    path = f"{url.removeprefix(made.url)}/_config/size"
+    assert made.stop() == -signal.SIGTERM
+    made.start()
+    assert call(made.url, "GET", path).body["node"]["value"] == "5"
+    key = call(client_url, "GET", f"/v2/keys/_etcd/registry{path}").body["node"]["key"]
+    assert key == f"/_etcd/registry{path}"
+    assert f"curl -w '\\n' '{made.url}/new?size=3'" in made.log_text()
+
+
+def test_a_service_that_cannot_listen(lab: Lab, service: Service, tmp_path: Path) -> None:
+    port = int(service.url.rpartition(":")[2])
+    made = Service([*SERVICE, "--embedded", str(tmp_path / "d")], tmp_path / "log", port)
+    lab.services.append(made)
+    assert made.run() == 1
+    assert "C | discovery: " in made.log_text()
+    assert "address already in use" in made.log_text()

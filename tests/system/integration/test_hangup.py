@@ -1,0 +1,141 @@
+"""Programs of ours on a terminal that is closed, or whose shell is killed."""
+
+from __future__ import annotations
+
+import os
+import pty
+import signal
+import socket
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster.members import call, free_ports, wait_until
+
+pytestmark = pytest.mark.timeout(120)
+
+SERVER: Final = ("-m", "kvraft")
+SHELL: Final = 'echo $$ > "$0"; "$@" & wait'
+
+
+class Terminal:
+    """A terminal of its own with a program; what that says goes into a file."""
+
+    def __init__(self, words: list[str], log: Path, environ: dict[str, str]) -> None:
+        self.pid, self._screen = pty.fork()
+        if self.pid == 0:
+            out = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+            os.dup2(out, 1)
+            os.dup2(out, 2)
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+            os.execve(words[0], words, os.environ | environ)
+
+    def close(self) -> None:
+        """Close the window."""
+        if self._screen >= 0:
+            os.close(self._screen)
+            self._screen = -1
+
+    def end(self) -> int:
+        """The signal that ended the program."""
+        _, status = os.waitpid(self.pid, 0)
+        self.pid = 0
+        return os.WTERMSIG(status)
+
+
+class Place:
+    """Ports and a directory, and the terminals that were opened."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        client, peer = free_ports(2)
+        self.url, self.peer = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
+        self.terminals: list[Terminal] = []
+
+    def member(self) -> list[str]:
+        return [
+            *(sys.executable, *SERVER, "--data-dir", str(self.directory / "data")),
+            *("--listen-client-urls", self.url, "--advertise-client-urls", self.url),
+            *("--listen-peer-urls", self.peer, "--initial-advertise-peer-urls", self.peer),
+            *("--initial-cluster", f"default={self.peer}"),
+        ]
+
+    def open(self, words: list[str], **environ: str) -> Terminal:
+        terminal = Terminal(words, self.directory / "log", environ)
+        self.terminals.append(terminal)
+        return terminal
+
+    def serves(self) -> bool:
+        try:
+            return call(self.url, "GET", "/version").status == 200
+        except OSError:
+            return False
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Iterator[Place]:
+    made = Place(tmp_path)
+    yield made
+    print((tmp_path / "log").read_text())
+    for terminal in made.terminals:
+        terminal.close()
+        if terminal.pid:
+            os.kill(terminal.pid, signal.SIGKILL)
+            terminal.end()
+
+
+def test_a_closed_terminal_ends_a_member_and_frees_its_ports(place: Place) -> None:
+    for _ in range(2):  # the second start finds the ports free
+        terminal = place.open(place.member())
+        wait_until("it serves", place.serves)
+        terminal.close()
+        assert terminal.end() == signal.SIGHUP
+
+
+def test_a_killed_shell_takes_its_member_along(place: Place) -> None:
+    number = place.directory / "shell"
+    words = ["/bin/sh", "-c", SHELL, str(number), *place.member()]
+    terminal = place.open(words)
+    wait_until("it serves", place.serves)
+    os.kill(int(number.read_text()), signal.SIGKILL)
+    assert terminal.end() == signal.SIGKILL
+    wait_until("the member is gone", lambda: not place.serves())
+
+
+@pytest.mark.parametrize("ignored", [False, True])
+def test_a_member_that_keeps_its_terminal_or_was_started_by_nohup(
+    place: Place, ignored: bool
+) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(place.directory / "notify"))
+        manager.settimeout(60)
+        words = ["/usr/bin/env", "nohup", *place.member()] if ignored else place.member()
+        terminal = place.open(words, NOTIFY_SOCKET=str(place.directory / "notify"))
+        wait_until("it serves", place.serves)
+        if ignored:
+            terminal.close()
+        else:
+            os.kill(terminal.pid, signal.SIGHUP)
+        while not manager.recv(4096).startswith(b"RELOADING=1"):
+            pass
+        assert place.serves()
+
+
+def test_kvraft_dev_and_the_discovery_service(place: Place) -> None:
+    (port,) = free_ports(1)
+    discovery = [sys.executable, "-m", "kvraft.server.discovery", "--addr", f"127.0.0.1:{port}"]
+    dev = [sys.executable, *SERVER, "dev", "--nodes", "1", "--client-port", str(port)]
+    place.url = f"http://127.0.0.1:{port}"
+    for words in (dev, [*discovery, "--embedded", str(place.directory / "d")], dev):
+        terminal = place.open(words)
+        wait_until("somebody listens", lambda: listens(port))
+        terminal.close()
+        assert terminal.end() == signal.SIGHUP
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

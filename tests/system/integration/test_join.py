@@ -1,0 +1,206 @@
+"""`--join` with real processes: members come, and come back, with one command line."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import sys
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member, call, wait_until
+from tests.server.transport.authority import Authority
+from tests.system.integration import ctl
+from tests.system.integration.conftest import StartCluster
+
+pytestmark = pytest.mark.timeout(180)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """One member that runs, and two that are to join; all of them know all client URLs."""
+    with Cluster(KVRAFT, 3, tmp_path) as made:
+        first, *_ = made.members
+        first.initial_cluster = f"{first.name}={first.peer_url}"
+        first.start()
+        first.wait_ready()
+        assert first.call("PUT", "/v2/keys/k", {"value": "kept"}).status == 201
+        for member in made.members:
+            member.initial_cluster = ""
+            member.extra_flags = (f"--join={','.join(one.client_url for one in made.members)}",)
+        yield made
+        print(made.logs())
+
+
+def listed(via: Member) -> list[dict[str, Any]]:
+    members: list[dict[str, Any]] = via.call("GET", "/v2/members").body["members"]
+    return members
+
+
+def has_all(member: Member) -> bool:
+    """It has the keys, and each member has one entry, with its name."""
+    names = sorted(one["name"] for one in listed(member))
+    return names == ["m1", "m2", "m3"] and member.call("GET", "/v2/keys/k").status == 200
+
+
+def test_two_join_at_once_and_each_may_lose_its_disk(cluster: Cluster) -> None:
+    _, *joining = cluster.members
+    for member in joining:
+        member.start()
+    for member in joining:
+        member.wait_ready()
+        wait_until("it has all", partial(has_all, member))
+    for member in cluster.members:
+        wait_until("all vote", partial(all_vote, cluster))
+        member.kill()
+        shutil.rmtree(member.data_dir)
+        member.start()
+        member.wait_ready()
+        wait_until("it is back with all keys", partial(has_all, member))
+
+
+def all_vote(cluster: Cluster) -> bool:
+    metrics: bytes = call(cluster.leader().client_url, "GET", "/metrics").body
+    return b"\nkvraft_voters 3\n" in metrics
+
+
+def test_a_start_that_ended_too_soon_is_repeated(cluster: Cluster) -> None:
+    """The member is killed as soon as the cluster lists it."""
+    first, second, _ = cluster.members
+    second.start()
+    wait_until("it is listed", lambda: len(listed(first)) == 2)
+    second.kill()
+    second.start()
+    second.wait_ready()
+    wait_until("it has a name", lambda: all(one["name"] for one in listed(first)))
+    assert sorted(one["name"] for one in listed(first)) == ["m1", "m2"]
+
+
+def test_with_data_the_flag_has_no_effect(cluster: Cluster) -> None:
+    first, *_ = cluster.members
+    before = listed(first)
+    first.kill()
+    first.extra_flags = ("--join=http://127.0.0.1:1",)
+    first.start()
+    first.wait_ready()
+    assert listed(first) == before
+
+
+def test_a_refused_member_leaves_no_data(cluster: Cluster) -> None:
+    first, second, _ = cluster.members
+    second.name = first.name
+    done = ctl.run(*second.arguments())
+    assert done.returncode == 1
+    assert "runs: stop it, or give this one another --name" in done.stderr
+    assert not list(second.data_dir.glob("member/wal/*.wal"))
+    assert len(listed(first)) == 1
+
+
+def hinted(text: str) -> list[str]:
+    """The words of the last command or flag that a message suggests."""
+    return shlex.split(text.split("`")[-2])
+
+
+def test_a_peer_url_is_named_as_the_cause(cluster: Cluster) -> None:
+    first, second, _ = cluster.members
+    second.extra_flags = (f"--join={first.peer_url}",)
+    done = ctl.run(*second.arguments())
+    assert done.returncode == 1
+    assert f"is a peer URL; give client URLs: --join {first.client_url}\n" in done.stderr
+
+
+def test_one_of_two_processes_with_the_same_name_joins(tmp_path: Path) -> None:
+    with Cluster(KVRAFT, 3, tmp_path) as cluster:
+        first, *twins = cluster.members
+        first.initial_cluster = f"{first.name}={first.peer_url}"
+        first.extra_flags = ("--strict-reconfig-check=false",)  # it would take them in turn
+        for twin in twins:
+            twin.name, twin.initial_cluster = "twin", ""
+            twin.extra_flags = (f"--join={first.client_url}",)
+            twin.start()
+        wait_until("both wait", lambda: all("waiting to be" in one.log_tail() for one in twins))
+        first.start()
+        wait_until("one gives up", lambda: any("another --name" in one.log_tail() for one in twins))
+        wait_until("one has joined", lambda: all(one["name"] for one in listed(first)))
+        assert sorted(one["name"] for one in listed(first)) == ["m1", "twin"]
+
+
+def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(3)
+    lost = cluster.followers()[0]
+    wait_until("all have published", lambda: all(one.knows_addresses() for one in cluster.members))
+    lost.kill()
+    shutil.rmtree(lost.data_dir)
+    flags = hinted(ctl.run(*lost.arguments()).stderr.splitlines()[-1])
+    lost.initial_cluster, lost.extra_flags = "", tuple(flags)
+    assert "add this member." in ctl.run(*lost.arguments(), "--check").stdout
+    lost.start()
+    lost.wait_ready()
+    reservation = f"/v2/keys/_kvraft-joining-{lost.name.encode().hex()}?quorum=true"
+    wait_until("the name is released", lambda: lost.call("GET", reservation).status == 404, 20)
+
+
+def test_a_member_at_a_new_peer_url_takes_part(cluster: Cluster) -> None:
+    """Without it, a cluster of two has no quorum for the change of its record."""
+    first, second, spare = cluster.members
+    second.start()
+    second.wait_ready()
+    metrics = partial(first.call, "GET", "/metrics")
+    wait_until("both vote", lambda: b"\nkvraft_voters 2\n" in metrics().body)
+
+    def is_recorded() -> bool:
+        return [second.peer_url] in [one["peerURLs"] for one in listed(first)]
+
+    shutil.copytree(second.data_dir, spare.data_dir)
+    assert "is a copy of its data" in ctl.run(*spare.arguments()).stderr
+
+    second.kill()
+    second.peer_url, spare.peer_url = spare.peer_url, second.peer_url
+    second.start()
+    wait_until("it has updated its record", is_recorded)
+    wait_until("it has applied that", lambda: listed(second) == listed(first))
+
+    second.kill()
+    second.peer_url, second.extra_flags = spare.peer_url, ()
+    second.start()
+    second.wait_ready()
+    assert not is_recorded()
+    _, *words = hinted(second.log_file.read_text())
+    assert ctl.run(sys.executable, "-m", "kvraft_cli.main", *ctl.PATIENT, *words).returncode == 0
+    wait_until("the record is updated", is_recorded)
+
+
+def test_separate_cas_for_clients_and_members(tmp_path: Path) -> None:
+    clients, members = Authority(tmp_path, "clients"), Authority(tmp_path, "members")
+    peer, served = members.issue("peer", "127.0.0.1"), clients.issue("served", "127.0.0.1")
+    with Cluster(KVRAFT, 2, tmp_path) as cluster:
+        first, second = cluster.members
+        for member in cluster.members:
+            member.client_url = member.client_url.replace("http:", "https:")
+            member.peer_url = member.peer_url.replace("http:", "https:")
+            member.context = clients.context(served)
+            member.extra_flags = (
+                *("--cert-file", served.cert_file, "--key-file", served.key_file),
+                *("--client-cert-auth", "--trusted-ca-file", str(clients.file)),
+                *("--peer-cert-file", peer.cert_file, "--peer-key-file", peer.key_file),
+                *("--peer-client-cert-auth", "--peer-trusted-ca-file", str(members.file)),
+            )
+        first.initial_cluster, second.initial_cluster = f"{first.name}={first.peer_url}", ""
+        first.start()
+        first.wait_ready()
+        second.extra_flags += ("--join", first.client_url)
+        untrusted = ("--cert-file", peer.cert_file, "--key-file", peer.key_file)
+        checked = ctl.run(*second.arguments(), *untrusted, "--check")
+        assert checked.returncode == 1
+        assert "--trusted-ca-file of the running members" in checked.stdout
+        second.start()
+        second.wait_ready()
+
+        backup = ["backup", "-C", first.client_url, "--ca-file", str(clients.file), "--out"]
+        words = hinted(ctl.run(*KVRAFT, *backup, str(tmp_path / "backup")).stderr)[1:]
+        files = {"CERT.pem": served.cert_file, "KEY.pem": served.key_file}
+        assert ctl.run(*KVRAFT, *(files.get(word, word) for word in words)).returncode == 0

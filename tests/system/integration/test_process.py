@@ -1,0 +1,334 @@
+"""The server as a process: command lines, start-up, signals, service manager, and its end."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from jepsen_like.cluster.members import (
+    ETCD,
+    KVRAFT,
+    READY_TIMEOUT_S,
+    Cluster,
+    Member,
+    Proxy,
+    call,
+    wait_until,
+)
+
+CLEAN = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
+STAMP = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} ")
+
+
+def run(
+    *words: str, environ: dict[str, str] | None = None, **options: Any
+) -> subprocess.CompletedProcess[str]:
+    """A process that is expected to end by itself."""
+    return subprocess.run(
+        [*KVRAFT, *words],
+        env={**CLEAN, **(environ or {})},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=READY_TIMEOUT_S,
+        check=False,
+        **options,
+    )
+
+
+def lines(text: str) -> list[str]:
+    """The lines of a log without their dates."""
+    return [STAMP.sub("", line, count=1) for line in text.splitlines()]
+
+
+def log(member: Member) -> list[str]:
+    return lines(member.log_file.read_text())
+
+
+@pytest.fixture
+def one(tmp_path: Path) -> Iterator[Member]:
+    """A member that has not been started yet."""
+    cluster = Cluster(KVRAFT, 1, tmp_path)
+    yield cluster.members[0]
+    print(cluster.logs())
+    cluster.kill()
+
+
+def started(member: Member) -> Member:
+    member.start()
+    member.wait_ready()
+    return member
+
+
+# --- ends by itself ---------------------------------------------------------------------
+
+
+def test_what_needs_no_member() -> None:
+    """One of each kind: nothing but output, a wrong flag, a wrong setting."""
+    shown = run("--version")
+    assert (shown.returncode, shown.stderr) == (0, "")
+    assert shown.stdout.startswith("etcd Version: 2.3.8\n")
+    refused = run("--nope")
+    assert (refused.returncode, refused.stdout) == (2, "")
+    first, usage, *_ = refused.stderr.splitlines()
+    assert first == "flag provided but not defined: -nope"
+    assert usage.startswith("usage: kvraft [flags]")
+    refused = run(environ={"ETCD_SNAPSHOT_COUNT": "x"})
+    assert (refused.returncode, refused.stdout) == (1, "")
+    assert lines(refused.stderr) == [
+        "I | flags: recognized and used environment variable ETCD_SNAPSHOT_COUNT=x",
+        'C | etcdmain: invalid value "x" for ETCD_SNAPSHOT_COUNT: parse error',
+    ]
+
+
+def test_an_address_in_use_leaves_nothing_behind(one: Member) -> None:
+    with socket.create_server(("127.0.0.1", int(one.client_url.rpartition(":")[2]))):
+        ended = run(*one.arguments()[len(KVRAFT) :])
+    assert ended.returncode == 1
+    assert "bind: address already in use" in lines(ended.stderr)[-1]
+    assert not one.data_dir.exists()
+
+
+def test_what_a_fresh_member_says_of_itself(one: Member) -> None:
+    one.name = "\u00e9<&>"
+    one.initial_cluster = f"{one.name}={one.peer_url}"
+    by_name = one.client_url.replace("127.0.0.1", "localhost")  # one address all the same
+    one.extra_flags = ("--listen-client-urls", f"{one.client_url},{by_name},{one.client_url}")
+    started(one)
+    for url in (f"{one.client_url}/v2/members", f"{one.peer_url}/members"):
+        with urllib.request.urlopen(url) as answer:
+            assert '"name":"\u00e9\\u003c\\u0026\\u003e"'.encode() in answer.read()
+    counters = one.call("GET", "/v2/stats/store").body
+    counted_by_etcd = {"getsFail": 1, "setsSuccess": 2, "createSuccess": 1}
+    assert {name: value for name, value in counters.items() if value} == counted_by_etcd
+
+
+@pytest.mark.parametrize("same_ports", [True, False])
+def test_a_second_process_on_the_same_data(one: Member, tmp_path: Path, same_ports: bool) -> None:
+    started(one)
+    other = one if same_ports else Cluster(KVRAFT, 1, tmp_path).members[0]
+    other.name, other.data_dir = one.name, one.data_dir
+    ended = run(*other.arguments()[len(KVRAFT) :])
+    assert ended.returncode == 1
+    assert "C | etcdserver: open wal error: file already locked" in lines(ended.stderr)
+    assert one.ready()
+
+
+@pytest.mark.realetcd
+def test_data_of_an_etcd_are_left_alone(one: Member) -> None:
+    one.command = ETCD
+    started(one)
+    one.terminate()
+    before = {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")}
+    one.command = KVRAFT
+    ended = run(*one.arguments()[len(KVRAFT) :])
+    assert ended.returncode == 1
+    assert "was written by etcd 3" in lines(ended.stderr)[-1]
+    assert {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")} == before
+
+
+def test_check(one: Member) -> None:
+    words = [*one.arguments()[len(KVRAFT) :], "--check"]
+    ended = run(*words)
+    assert (ended.returncode, ended.stderr) == (0, "")
+    assert "It could start" in ended.stdout.splitlines()[-1]
+    assert not one.data_dir.exists()
+    started(one)
+    ended = run(*words)
+    assert ended.returncode == 1
+    assert "Another process works on" in ended.stdout
+    assert "\x1b" not in ended.stdout
+
+
+# --- start-up ---------------------------------------------------------------------------
+
+
+def in_order(found: Sequence[str], wanted: Sequence[str]) -> None:
+    """Each of these beginnings of a line occurs, behind the one before."""
+    rest = iter(found)
+    for beginning in wanted:
+        assert any(line.startswith(beginning) for line in rest), f"{beginning} not in {found}"
+
+
+def test_the_lines_of_a_start(one: Member) -> None:
+    started(one)
+    expected = [
+        "I | etcdmain: etcd Version: 2.3.8",
+        "I | etcdmain: kvraft Version: ",
+        f"I | etcdmain: listening for peers on {one.peer_url}",
+        f"I | etcdmain: listening for client requests on {one.client_url}",
+        f"I | etcdserver: name = {one.name}",
+        f"I | etcdserver: data dir = {one.data_dir}",
+        f"I | etcdserver: member dir = {one.data_dir}/member",
+        "I | etcdserver: heartbeat = 100ms",
+        "I | etcdserver: election = 1000ms",
+        "I | etcdserver: snapshot count = 10000",
+        f"I | etcdserver: advertise client URLs = {one.client_url}",
+        f"I | etcdserver: initial advertise peer URLs = {one.peer_url}",
+        f"I | etcdserver: initial cluster = {one.name}={one.peer_url}",
+        "I | etcdserver: starting member ",
+        "I | etcdserver: starting server... [version: 2.3.8, cluster version: to_be_decided]",
+    ]
+    in_order(log(one), expected)
+    in_order(log(one), [*expected, "I | raft: "])
+    later = {"set the initial cluster version to 2.3", "published {Name:"}
+    wait_until("it is said", lambda: all(part in one.log_file.read_text() for part in later))
+    one.terminate()
+    one.log_file.unlink()
+    started(one)
+    member = "the server is already initialized as member before, starting as etcd member..."
+    in_order(
+        log(one),
+        [
+            f"N | etcdmain: {member}",
+            "I | etcdmain: listening for peers on",
+            "I | etcdserver: name = ",
+            "I | etcdserver: restarting member ",
+            "I | etcdserver: starting server... ",
+        ],
+    )
+    assert not any("initial cluster =" in line for line in log(one))
+
+
+# --- signals ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("number", "name"), [(signal.SIGTERM, "terminated"), (signal.SIGINT, "interrupt")]
+)
+def test_a_process_ends_by_its_signal(one: Member, number: int, name: str) -> None:
+    started(one)
+    assert one.signal(number) == -number
+    assert log(one)[-1] == f"N | osutil: received {name} signal, shutting down..."
+
+
+def test_an_interrupt_that_was_ignored_at_the_start_ends_it_all_the_same(one: Member) -> None:
+    """As with a command that a script has put into the background."""
+    one.command = ("sh", "-c", 'trap "" INT; exec "$@"', "sh", *KVRAFT)
+    started(one)
+    assert one.signal(signal.SIGINT) == -signal.SIGINT
+
+
+def test_other_signals(one: Member) -> None:
+    """Two end nothing, and the last one shows what every thread does."""
+    started(one)
+    for number in (signal.SIGHUP, signal.SIGUSR1):
+        os.kill(one.pid, number)
+        assert call(one.client_url, "PUT", "/v2/keys/a", {"value": "b"}).status in (200, 201)
+    assert one.running
+    assert one.signal(signal.SIGQUIT) == 2
+    assert "most recent call first" in one.log_file.read_text()
+
+
+def test_no_password_is_shown(one: Member) -> None:
+    started(one)
+    one.terminate()
+    host = one.client_url.removeprefix("http://")
+    one.initial_cluster = ""
+    one.extra_flags = (
+        *("--discovery", "http://user:hunter2@discovery.invalid/token"),
+        *("--discovery-proxy=user:hunter2@proxy.invalid:3128", "--enable-pprof"),
+        *("--listen-client-urls", f"http://user:hunter2@{host}"),
+    )
+    one.environment["ETCD_ROOT_PASSWORD"] = "hunter2"
+    started(one)
+    text = one.log_file.read_text()
+    assert "unrecognized environment variable ETCD_ROOT_PASSWORD\n" in text
+    assert f"listening for client requests on http://***@{host}" in text
+    for path in ("/debug/vars", "/debug/pprof/cmdline"):
+        with urllib.request.urlopen(one.client_url + path) as answer:
+            text += answer.read().decode()
+    assert "hunter2" not in text
+    checked = run(*one.arguments()[len(KVRAFT) :], "--check")
+    assert "hunter2" not in checked.stdout + checked.stderr
+
+
+# --- systemd ----------------------------------------------------------------------------
+
+
+class Manager:
+    """A service manager's end of the notification socket."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._socket.bind(str(path))
+        self._socket.settimeout(READY_TIMEOUT_S)
+        self.heard: list[str] = []
+
+    def wait(self, wanted: Callable[[str], bool]) -> str:
+        """The next message of this kind; what comes before is kept in `heard`."""
+        while True:
+            text = self._socket.recv(4096).decode()
+            self.heard.append(text)
+            if wanted(text):
+                return text
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+@pytest.fixture
+def manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Manager]:
+    made = Manager(tmp_path / "notify")
+    monkeypatch.setenv("NOTIFY_SOCKET", str(made.path))
+    monkeypatch.setenv("WATCHDOG_USEC", "400000")
+    yield made
+    made.close()
+
+
+def test_systemd_hears_of_a_members_life(one: Member, manager: Manager) -> None:
+    one.start()
+    manager.wait(lambda text: text == "READY=1")
+    assert one.ready()
+    for _time in range(3):
+        manager.wait(lambda text: text == "WATCHDOG=1")
+    status = next(text for text in manager.heard if text.startswith("STATUS=member"))
+    assert "of cluster" in status
+    os.kill(one.pid, signal.SIGHUP)
+    manager.wait(lambda text: text.startswith("RELOADING=1"))
+    manager.wait(lambda text: text == "READY=1")
+    one.terminate()
+    manager.wait(lambda text: text == "STOPPING=1")
+
+
+def test_an_observer_is_ready_once_it_has_a_copy(
+    tmp_path: Path, manager: Manager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(KVRAFT, 1, tmp_path)
+    observer = Proxy(tmp_path, cluster.members[0].initial_cluster, "--proxy=observe")
+    try:
+        observer.start()
+        manager.wait(lambda text: text == "STATUS=looking for a member to follow")
+        assert "READY=1" not in manager.heard
+        monkeypatch.delenv("NOTIFY_SOCKET")  # the member has no manager
+        cluster.start()
+        manager.wait(lambda text: text == "READY=1")
+        assert observer.call("GET", "/v2/keys/").status == 200
+        source = cluster.members[0].peer_url
+        manager.wait(lambda text: text == f"STATUS=answering reads, following {source}")
+    finally:
+        observer.kill()
+        cluster.kill()
+
+
+def test_a_member_without_a_majority_is_not_ready_and_asks_for_time(
+    tmp_path: Path, manager: Manager
+) -> None:
+    cluster = Cluster(KVRAFT, 3, tmp_path)
+    try:
+        cluster.members[0].start()
+        manager.wait(lambda text: text.startswith("EXTEND_TIMEOUT_USEC="))
+        manager.wait(lambda text: text.endswith("without a leader"))
+        assert "READY=1" not in manager.heard
+    finally:
+        cluster.kill()

@@ -1,0 +1,308 @@
+"""Members with TLS as processes: they find each other, turn strangers away, renew certificates."""
+
+from __future__ import annotations
+
+import json
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait_until
+from kvraft.client.errors import DidNotHappen, ReadFailed
+from kvraft.client.sync import SyncClient
+from kvraft.server.transport.tls import TlsFiles
+from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
+from tests.system.integration import ctl
+
+pytestmark = pytest.mark.timeout(120)
+
+
+def flags(files: TlsFiles, prefix: str = "") -> tuple[str, ...]:
+    given = [f"--{prefix}cert-file={files.cert_file}", f"--{prefix}key-file={files.key_file}"]
+    if files.client_cert_auth:
+        given.append(f"--{prefix}client-cert-auth")
+    if files.trusted_ca_file:
+        given.append(f"--{prefix}trusted-ca-file={files.trusted_ca_file}")
+    return tuple(given)
+
+
+def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None:
+    """Give every member a certificate for each of its ports, signed by these."""
+    for member, authority in zip(cluster.members, peers, strict=True):
+        member.client_url = member.client_url.replace("http:", "https:")
+        member.peer_url = member.peer_url.replace("http:", "https:")
+        peer_files = authority.issue(f"{member.name}-peer")
+        client_files = clients.issue(f"{member.name}-client", "127.0.0.1")
+        member.extra_flags = (*flags(client_files), *flags(peer_files, "peer-"))
+        member.context = clients.context(clients.issue("somebody"))
+    initial = ",".join(f"{member.name}={member.peer_url}" for member in cluster.members)
+    for member in cluster.members:
+        member.initial_cluster = initial
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[Cluster]:
+    """Three members with TLS and client certificates on both ports."""
+    with Cluster(KVRAFT, 3, tmp_path_factory.mktemp("tls")) as running:
+        secure(running, authority, [authority] * 3)
+        yield running.start()
+        print(running.logs())
+
+
+def value(member: Member, path: str) -> str | None:
+    answer = member.call("GET", path)
+    node = answer.body.get("node", {})
+    found: str | None = node.get("value")
+    return found
+
+
+def test_a_write_reaches_all_members(cluster: Cluster) -> None:
+    follower = cluster.followers()[0]
+    assert follower.call("PUT", "/v2/keys/reached", {"value": "1"}).status == 201
+    for member in cluster.members:
+        wait_until("it is there", partial(value, member, "/v2/keys/reached"))
+        assert value(member, "/v2/keys/reached") == "1"
+
+    def urls() -> list[str]:
+        """Of all members; the client URLs of one are there when it has published them."""
+        members = follower.call("GET", "/v2/members").body["members"]
+        return [url for m in members for url in m["peerURLs"] + m["clientURLs"]]
+
+    wait_until("all are published", lambda: len(urls()) == 6)
+    assert all(url.startswith("https:") for url in urls())
+
+
+def test_a_large_value_and_a_watch(cluster: Cluster) -> None:
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    text = "x" * 3_000_000
+    index = leader.call("PUT", "/v2/keys/large", {"value": text}).body["node"]["modifiedIndex"]
+    event = follower.call("GET", f"/v2/keys/large?wait=true&waitIndex={index}").body
+    assert event["node"]["value"] == text
+
+
+def test_strangers_are_turned_away(cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
+    member = cluster.members[0]
+    stranger = Authority(tmp_path, "stranger")
+    for context in (
+        authority.context(),
+        authority.context(stranger.issue("stranger")),
+        authority.context(authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)),
+        stranger.context(),
+    ):
+        member.context, kept = context, member.context
+        try:
+            with pytest.raises(OSError, match=r"(?i)ssl|certificate|alert"):
+                member.call("GET", "/v2/keys/a")
+        finally:
+            member.context = kept
+    wait_until("it is logged", lambda: "rejected connection from" in member.log_file.read_text())
+
+
+def output(*command: str) -> tuple[int, str]:
+    """The exit status of a command, and what it has written on both streams."""
+    done = subprocess.run(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+    )
+    return done.returncode, done.stdout
+
+
+def curl(*arguments: str) -> tuple[int, str]:
+    return output("curl", "-sS", "--max-time", "10", *arguments)
+
+
+def test_curl(cluster: Cluster, authority: Authority) -> None:
+    url = cluster.members[0].client_url + "/v2/keys/curl"
+    trust = ("--cacert", str(authority.file))
+    files = authority.issue("curl")
+    own = ("--cert", files.cert_file, "--key", files.key_file)
+    status, text = curl(*trust, *own, "-X", "PUT", "-d", "value=hi", url)
+    assert (status, '"value":"hi"' in text) == (0, True)
+    status, text = curl(*trust, url)
+    assert status != 0
+    assert "certificate required" in text
+    other_name = url.replace("127.0.0.1", "localhost")
+    status, text = curl(*trust, *own, "-4", other_name)
+    assert status == 60, text  # the certificate names the address only
+    status, text = curl("-i", url.replace("https:", "http:"))
+    assert status == 0
+    assert text == ("HTTP/1.0 400 Bad Request\n\nClient sent an HTTP request to an HTTPS server.\n")
+
+
+def test_a_late_refusal_is_told_by_all_clients(
+    cluster: Cluster, authority: Authority, tmp_path: Path
+) -> None:
+    """With TLS 1.3 a member sees the client's certificate when the client has sent already."""
+    url = cluster.members[0].client_url
+    stranger = Authority(tmp_path, "stranger").issue("stranger")
+    old = authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
+    for files, reason in (
+        (TlsFiles(), "certificate required"),
+        (stranger, "unknown certificate authority"),
+        (old, "expired certificate"),
+    ):
+        text = f"remote error: tls: {reason}"
+        own = ("--cert-file", files.cert_file, "--key-file", files.key_file) * bool(files.cert_file)
+        words = ("--endpoints", url, "--ca-file", str(authority.file), *own, "get", "/a")
+        assert text in output(sys.executable, "-m", "kvraft_cli.main", *words)[1]
+        client = SyncClient(
+            url,
+            ca_file=str(authority.file),
+            cert_file=files.cert_file or None,
+            key_file=files.key_file or None,
+        )
+        with client:
+            with pytest.raises(ReadFailed, match=text):
+                client.get("/a")
+            with pytest.raises(DidNotHappen, match=text):
+                client.set("/a", "1")
+        own = ("--cert", files.cert_file, "--key", files.key_file) * bool(files.cert_file)
+        words = ("--endpoint", url, "--cacert", str(authority.file), *own)
+        assert text in output(*KVRAFT, "backup", *words, "--out", str(tmp_path / "backup"))[1]
+
+
+@pytest.mark.etcdctl
+def test_etcdctl(cluster: Cluster, authority: Authority) -> None:
+    files = authority.issue("ctl")
+    words = [
+        *("--endpoints", ",".join(member.client_url for member in cluster.members)),
+        *("--ca-file", str(authority.file)),
+        *("--cert-file", files.cert_file, "--key-file", files.key_file),
+    ]
+
+    def etcdctl(*arguments: str) -> str:
+        return ctl.etcdctl(*words, *arguments)
+
+    assert etcdctl("set", "/ctl", "v") == "v\n"
+    assert etcdctl("get", "--quorum", "/ctl") == "v\n"  # the next member may be a moment behind
+    assert etcdctl("cluster-health").endswith("cluster is healthy\n")
+
+
+def connected(member: Member) -> ssl.SSLSocket:
+    plain = socket.create_connection((LOCALHOST, member.ports[0]), 5)
+    return member.context.wrap_socket(plain, server_hostname=LOCALHOST)
+
+
+def shown_certificate(member: Member) -> bytes | None:
+    with connected(member) as connection:
+        return connection.getpeercert(binary_form=True)
+
+
+def test_renewed_certificates_need_no_restart(cluster: Cluster, authority: Authority) -> None:
+    member = cluster.leader()
+    before = shown_certificate(member)
+    with connected(member) as open_before:
+        open_before.send(b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert open_before.recv(1000).startswith(b"HTTP/1.1 200 OK")
+        authority.issue(f"{member.name}-client", "127.0.0.1")
+        authority.issue(f"{member.name}-peer")
+        assert member.process is not None
+        member.process.send_signal(signal.SIGHUP)
+        wait_until("the new one is shown", lambda: shown_certificate(member) != before)
+        assert cluster.members[0].call("PUT", "/v2/keys/a", {"value": "2"}).status in (200, 201)
+        assert b'"value":"2"' in open_before.recv(1000), "old connections live on"
+    for side in ("client", "peer"):
+        line = f"new connections on the {side} side use the changed files"
+        wait_until(line, lambda: line in member.log_file.read_text())  # noqa: B023 - at once
+    follower = cluster.followers()[0]
+    follower.kill()
+    follower.start()  # both dial each other anew, one of them with the new certificate
+    follower.wait_ready()
+
+
+def with_one_alone(cluster: Cluster, authority: Authority) -> tuple[Member, Member]:
+    """The first of two members, which has founded a cluster, and one that is to join it."""
+    secure(cluster, authority, [authority] * 2)
+    first, second = cluster.members
+    first.initial_cluster = f"{first.name}={first.peer_url}"
+    first.start()
+    first.wait_ready()
+    return first, second
+
+
+def test_a_member_joins(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    with Cluster(KVRAFT, 2, tmp_path) as cluster:
+        first, second = with_one_alone(cluster, authority)
+        assert first.call("PUT", "/v2/keys/a", {"value": "1"}).status == 201
+        body = json.dumps({"peerURLs": [second.peer_url]})
+        files = authority.issue("admin")
+        own = ("--cacert", str(authority.file), "--cert", files.cert_file, "--key", files.key_file)
+        json_type = "Content-Type: application/json"
+        url = first.client_url + "/v2/members"
+        assert curl(*own, "-f", "-d", body, "-H", json_type, url)[0] == 0
+        second.initial_cluster_state = "existing"
+        second.start()
+        second.wait_ready()
+        assert value(second, "/v2/keys/a") == "1"
+        print(cluster.logs())
+
+
+def test_a_member_joins_by_itself_with_a_user(tmp_path: Path) -> None:
+    """It calls the client port of others with its peer certificate, as a proxy does."""
+    authority = Authority(tmp_path)
+    with Cluster(KVRAFT, 2, tmp_path) as cluster:
+        first, second = with_one_alone(cluster, authority)
+        with SyncClient(first.client_url, tls=first.context) as client:
+            client.auth.add_user("root", "secret")
+            client.auth.enable()
+        second.initial_cluster = ""
+        url = first.client_url.replace("//", "//root:secret@")
+        second.environment = {"ETCD_JOIN": url}
+        second.start()
+        second.wait_ready()
+        assert "secret" not in second.log_file.read_text()
+        print(cluster.logs())
+
+
+def test_members_of_different_authorities_do_not_talk_and_say_why(tmp_path: Path) -> None:
+    authorities = [Authority(tmp_path, f"ca{number}") for number in range(3)]
+    with Cluster(KVRAFT, 3, tmp_path) as apart:
+        secure(apart, authorities[0], authorities)
+        for member in apart.members:
+            member.start()
+        first = apart.members[0]
+        wait_until("it serves", lambda: first.call("GET", "/version").status == 200)
+        text = "the member's certificate does not verify: "
+        wait_until("the reason is logged", lambda: first.log_file.read_text().count(text) >= 2)
+        wait_until(
+            "and the other side's", lambda: "rejected connection from" in first.log_file.read_text()
+        )
+        assert first.call("GET", "/version").body["etcdcluster"] == "not_decided"
+        assert first.call("GET", "/v2/members/leader").status == 503
+        assert first.call("GET", "/v2/keys/").status == 200
+        log = first.log_file.read_text()
+        assert "certificate does not verify: self-signed certificate" in log
+        assert log.count(text) == 2, "once for each of the others"
+        assert "became leader" not in log
+
+
+def test_an_expired_certificate_is_warned_of(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    files = authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        (member,) = cluster.members
+        member.client_url = member.client_url.replace("http:", "https:")
+        member.extra_flags = (
+            *flags(files._replace(client_cert_auth=False)),
+            *flags(files, "peer-"),
+        )
+        member.context = ssl.create_default_context()
+        member.context.check_hostname = False
+        member.context.verify_mode = ssl.CERT_NONE
+        member.start()
+        member.wait_ready()
+        log = member.log_file.read_text()
+    assert f"the certificate in {files.cert_file} expired on 2020-01-02 03:04:05 UTC" in log
+    assert f"The scheme of peer url {member.peer_url} is http while peer key/cert files" in log

@@ -1,0 +1,95 @@
+"""A Debian 12 for packages, with a disk, a systemd and a network of its own.
+
+What it is installed from is unpacked once. Each machine sees that and keeps its changes to itself.
+There is no way out of its network, so what apt may install has to be in its cache.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import shutil
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from jepsen_like.cluster import machines
+
+ROOT: Final = Path(__file__).parents[3]
+MIRROR: Final = "http://deb.debian.org/debian"
+_BOOT: Final = Path(__file__).with_name("debian.sh")
+_INCLUDED: Final = "--include=systemd-sysv,dbus,iproute2"
+
+
+def missing() -> str:
+    """Why there can be no such machine here; empty if there can."""
+    if shutil.which("debootstrap") is None:
+        return "there is no debootstrap here (Debian: apt-get install debootstrap)"
+    return machines.missing()
+
+
+def unpacked(*packages: str) -> Path:
+    """A Debian whose cache has these packages with all they need. It is kept for the next tests."""
+    place = ROOT / "build" / "debian"
+    place.parent.mkdir(exist_ok=True)
+    with open(place.with_suffix(".packages"), "a+") as note:
+        fcntl.flock(note, fcntl.LOCK_EX)  # tests run beside each other
+        note.seek(0)
+        if note.read().split() != [*packages]:
+            note.truncate(0)
+            shutil.rmtree(place, ignore_errors=True)
+            _unpack(place, packages)
+            note.write(" ".join(packages))
+    return place
+
+
+def _unpack(place: Path, packages: Sequence[str]) -> None:
+    _run("debootstrap", "--variant=minbase", _INCLUDED, "bookworm", place, MIRROR)
+    shutil.copy("/etc/resolv.conf", place / "etc" / "resolv.conf")
+    _run("chroot", place, "apt-get", "install", "--yes", "--download-only", *packages)
+    (place / "etc" / "machine-id").write_text("")
+    (place / "etc" / "hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
+
+
+def _run(*words: str | Path) -> None:
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{words}: {done.stdout[-2000:]}{done.stderr}"
+
+
+class Debian(machines.Machine):
+    """A machine that boots when entered. Its folder has to be empty, and keeps its changes."""
+
+    def __init__(self, disk: Path, folder: Path, machine_id: str) -> None:
+        super().__init__(folder, machine_id)
+        self._disk = disk
+
+    def _boot_command(self) -> list[str | Path]:
+        return [*machines.NAMESPACES, "--net", "sh", _BOOT, self._disk, self.folder]
+
+    def _is_up(self) -> bool:
+        self._init = int((self.folder / "init").read_text() or 0)
+        return self.systemctl("is-system-running") in ("running\n", "degraded\n")
+
+    def command(self, *words: str) -> list[str]:
+        """What runs a command inside, for as long as it lives itself."""
+        enter = ["nsenter", "-t", str(self._init), *"-m -u -i -n -p -C --".split()]
+        clean = ["env", "-i", "HOME=/root", "LANG=C.UTF-8", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"]
+        return [*enter, "setpriv", "--pdeathsig", "KILL", *clean, *words]
+
+    def run(self, line: str) -> tuple[int, str]:
+        """The status of a shell's line, and all that it prints."""
+        done = subprocess.run(
+            self.command("sh", "-c", line),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        return done.returncode, done.stdout
+
+    def do(self, line: str) -> str:
+        """The output of a line of shell, which has to succeed."""
+        status, said = self.run(line)
+        assert status == 0, f"{line}: status {status}\n{said}"
+        return said

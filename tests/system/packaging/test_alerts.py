@@ -1,0 +1,96 @@
+"""Each alert in `promtool test rules`, at the default intervals of Prometheus."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.system.packaging.test_files import PACKAGING, alerts
+
+ZERO: Final = "0x20"
+ONE: Final = "1x20"
+GROWING: Final = "0+5x20"
+
+
+def histogram(name: str) -> dict[str, tuple[str, str]]:
+    """Between 0.1 and 1 second on the bad instance, less on the good one."""
+    return {
+        f'{name}_bucket{{le="0.1"}}': (ZERO, GROWING),
+        f'{name}_bucket{{le="1"}}': (GROWING, GROWING),
+        f'{name}_bucket{{le="+Inf"}}': (GROWING, GROWING),
+    }
+
+
+# alert -> series -> its values on an instance that must fire, and on one that must not
+CASES: Final = {
+    "KvraftDown": {"up": (ZERO, ONE)},
+    "KvraftNoLeader": {"kvraft_has_leader": (ZERO, ONE)},
+    "KvraftManyLeaderChanges": {"kvraft_leader_changes_total": (GROWING, "1x5 2x14")},
+    "KvraftDiskFull": {"kvraft_disk_full": (ONE, ZERO)},
+    "KvraftDiskSlow": histogram("etcd_wal_fsync_durations_seconds"),
+    "KvraftDataDiffer": {"kvraft_corrupt_check_failures_total": ("0x5 1x14", ZERO)},
+    "KvraftProposalsFail": {"etcd_server_proposal_failed_total": (GROWING, ONE)},
+    "KvraftApplyLag": {"kvraft_apply_lag_entries": ("6000x20", "100x20")},
+    # 1,000 writes a second; the good member is scraped 50 s before the one that leads.
+    "KvraftMemberFallsBehind": {
+        "kvraft_commit_index": ("50000+60000x20", "0+60000x20"),
+        "kvraft_applied_index": ("0+30000x20", "0+60000x20"),
+    },
+    "KvraftPeerLost": {"kvraft_peer_connected": (ZERO, ONE)},
+    "KvraftPeersSlow": {"kvraft_peer_round_trip_seconds": ("0.2x20", "0.01x20")},
+    "KvraftClocksDiffer": {"kvraft_peer_clock_difference_seconds": ("-2x20", "0.1x20")},
+    "KvraftSnapshotsFail": {"kvraft_snapshot_failed_total": ("0x5 1x14", ZERO)},
+    "KvraftLoopLate": histogram("kvraft_loop_lag_seconds"),
+    "KvraftDescriptorsRunOut": {
+        "process_open_fds": ("900x20", "100x20"),
+        "process_max_fds": ("1000x20", "1000x20"),
+    },
+    "KvraftProxyWithoutMembers": {
+        'etcd_proxy_dropped_total{proxying_error="zero_endpoints"}': (GROWING, ONE)
+    },
+}
+# A proxy retries its endpoints after 5 s, so infrequent requests never find zero endpoints.
+QUIET_PROXY: Final = {
+    'etcd_proxy_dropped_total{proxying_error="failed_getting_response"}': (GROWING, GROWING),
+    'etcd_proxy_handled_total{code="200"}': (ONE, GROWING),
+}
+
+
+def rule_test(alert: str, case: dict[str, tuple[str, str]]) -> dict[str, object]:
+    inputs = []
+    for series, both in case.items():
+        name, _, labels = series.removesuffix("}").partition("{")
+        for instance, values in zip(("bad", "good"), both, strict=True):
+            selector = f'{name}{{job="kvraft",instance="{instance}",{labels}}}'
+            inputs.append({"series": selector, "values": values})
+    firing = {
+        "expr": f'count by (instance) (ALERTS{{alertname="{alert}",alertstate="firing"}})',
+        "eval_time": "15m",
+        "exp_samples": [{"labels": '{instance="bad"}', "value": 1}],
+    }
+    return {"interval": "1m", "input_series": inputs, "promql_expr_test": [firing]}
+
+
+def test_each_alert_has_a_case() -> None:
+    assert list(CASES) == list(alerts())
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool here (Debian: prometheus)")
+def test_each_alert_fires_for_the_bad_instance_only(tmp_path: Path) -> None:
+    cases = [*CASES.items(), ("KvraftProxyWithoutMembers", QUIET_PROXY)]
+    suite = {
+        "rule_files": [str(PACKAGING / "prometheus" / "alerts.yml")],
+        # Evaluations do not coincide with scrapes; if they did, a range of 1m would hold 2 samples.
+        "evaluation_interval": "61s",
+        "tests": [rule_test(alert, case) for alert, case in cases],
+    }
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps(suite))
+    command = ["promtool", "test", "rules", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,239 @@
+"""The packages for Debian 12, on a Debian 12: installed, used, upgraded, removed.
+
+They are the ones in dist, which `make deb` makes.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster.members import wait_until
+from tests.docs.terminal import Terminal
+from tests.system.packaging.debian import ROOT, Debian, missing, unpacked
+
+NEEDED: Final = ("python3", "iptables", "curl", "etcd-server", "etcd-client")
+RESOURCE: Final = """\
+[template]
+src = "a.j2"
+dest = "/root/a.conf"
+keys = ["/port"]
+"""
+CLOUD_CONFIG: Final = """\
+#cloud-config
+coreos:
+  etcd2: {name: node01}
+  fleet: {metadata: role=web}
+  units:
+    - {name: etcd2.service, command: start}
+    - {name: fleet.service, command: start}
+"""
+DOCKER: Final = """\
+[Unit]
+Requires=kvraft-flanneld.service
+After=kvraft-flanneld.service
+[Service]
+ExecStart=/bin/sleep inf
+"""
+SERVICES: Final = ("kvraft", "kvraft-confd", "kvraft-discovery", "kvraft-flanneld", "kvraft-fleetd")
+
+
+def package(name: str) -> Path | None:
+    """The newest one in dist."""
+    found = sorted(ROOT.glob(f"dist/{name}_*.deb"), key=lambda path: path.stat().st_mtime)
+    return found[-1] if found else None
+
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(900),  # most of it to unpack a Debian, on a machine that may have others
+    pytest.mark.skipif(bool(missing()), reason=missing()),
+    pytest.mark.skipif(package("kvraft") is None, reason="there is no package: `make deb` first"),
+]
+
+
+def newer(debian: Debian) -> str:
+    """What installs a later version of the package, with a setting more."""
+    root = debian.root / "root"
+    tree = root / "tree"
+    subprocess.run(["dpkg-deb", "-R", root / "kvraft.deb", tree], check=True)
+    control = tree / "DEBIAN" / "control"
+    control.write_text(control.read_text().replace("\nVersion: ", "\nVersion: 9", 1))
+    with open(tree / "etc" / "kvraft" / "confd.env", "a") as settings:
+        settings.write("# of the next version\n")
+    command = ["dpkg-deb", "--root-owner-group", "-Znone", "-b", tree, root / "newer.deb"]
+    subprocess.run(command, check=True, capture_output=True)
+    return apt("install ./newer.deb")
+
+
+@pytest.fixture
+def debian(tmp_path: Path) -> Iterator[Debian]:
+    """It has the packages in /root."""
+    with Debian(unpacked(*NEEDED), tmp_path, "d" * 32) as machine:
+        for name in ("kvraft", "kvraft-coreos-names"):
+            made = package(name)
+            assert made is not None
+            shutil.copy(made, machine.root / "root" / f"{name}.deb")
+        yield machine
+    shutil.rmtree(tmp_path)
+
+
+def apt(words: str, frontend: str = "noninteractive") -> str:
+    return f"cd /root && DEBIAN_FRONTEND={frontend} apt-get --yes --quiet {words}"
+
+
+def state(debian: Debian, unit: str) -> str:
+    return debian.systemctl("is-active", unit).strip()
+
+
+def started(debian: Debian, *units: str) -> None:
+    """Start them; no start waits for ever."""
+    debian.do(f"timeout 60 systemctl start {' '.join(units)}")
+
+
+def members(debian: Debian, flags: str = "") -> str:
+    """One a line; empty without an answer."""
+    return debian.run(f"kvraftctl {flags} member list")[1]
+
+
+def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
+    said = debian.do(apt("install ./kvraft.deb"))
+    assert "systemctl enable --now kvraft" in said
+    assert [state(debian, unit) for unit in SERVICES] == ["inactive"] * 5
+
+    debian.do("systemctl start kvraft")
+    assert debian.do("kvraftctl set /greeting hello") == "hello\n"
+    debian.do("systemctl restart kvraft")
+    assert debian.do("kvraftctl get /greeting") == "hello\n"
+    assert "compiled build" in debian.do("kvraft --version")
+
+    # an upgrade: settings, data and what runs stay
+    debian.do("echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/kvraft/kvraft.env")
+    before = debian.systemctl("show", "--property=MainPID", "kvraft")
+    debian.do(newer(debian))
+    assert debian.systemctl("show", "--property=MainPID", "kvraft") != before
+    assert debian.do("kvraftctl get /greeting") == "hello\n"
+    assert "ETCD_SNAPSHOT_COUNT=5000" in debian.do("cat /etc/kvraft/kvraft.env")
+    assert "next version" in debian.do("cat /etc/kvraft/confd.env")
+    assert [state(debian, unit) for unit in SERVICES[1:]] == ["inactive"] * 4
+
+    # removed, and installed again
+    debian.do(apt("remove kvraft"))
+    assert state(debian, "kvraft") == "inactive"
+    assert debian.run("ls /usr/lib/kvraft /usr/bin/kvraft*")[0] != 0
+    debian.do(apt("install ./kvraft.deb"))
+    debian.do("systemctl start kvraft")
+    assert debian.do("kvraftctl get /greeting") == "hello\n"
+
+    # purged, without a person to ask, and with one who says yes
+    said = debian.do(apt("purge kvraft"))
+    assert "still in /var/lib/kvraft" in said
+    assert debian.run("ls /etc/kvraft")[0] != 0
+    debian.do("test -d /var/lib/kvraft/member")
+    debian.do(apt("install ./kvraft.deb"))
+    terminal = Terminal(
+        ROOT, os.environ, shlex.join(debian.command("sh", "-c", apt("purge kvraft", "teletype")))
+    )
+    wait_until("it asks", lambda: "They are in" in "\n".join(terminal.peek()))
+    terminal.type("yes")
+    wait_until("the data is gone", lambda: debian.run("ls /var/lib/kvraft")[0] != 0)
+    terminal.close()
+    debian.do("getent passwd kvraft")
+
+
+def test_all_services(debian: Debian) -> None:
+    """Each does its work; an upgrade starts again what ran, and no unit of the fleet notices."""
+    debian.do(apt("install ./kvraft.deb iptables curl"))
+    assert debian.do("systemd-analyze verify --man=no /lib/systemd/system/kvraft*.service") == ""
+    (debian.root / "etc/confd/templates/a.j2").write_text('port={{ getv("/port") }}\n')
+    (debian.root / "etc/confd/conf.d/a.toml").write_text(RESOURCE)
+    started(debian, *SERVICES)
+    debian.do("kvraftctl set /port 80")
+    wait_until("confd writes", lambda: debian.run("cat /root/a.conf")[1] == "port=80\n")
+    assert debian.do("curl -sf 127.0.0.1:8087/new?size=3").startswith("http://")
+    assert "FLANNEL_SUBNET=10.5." in debian.do("cat /run/flannel/subnet.env")
+    (debian.root / "root/sleeper.service").write_text("[Service]\nExecStart=/bin/sleep inf\n")
+    debian.do("cd /root && kvraft-fleetctl start sleeper.service && kvraft-fleetctl wait sleeper")
+    sleeper = debian.systemctl("show", "--property=MainPID", "sleeper")
+
+    debian.do("systemctl stop kvraft-discovery")
+    (debian.root / "etc/systemd/system/docker.service").write_text(DOCKER)
+    started(debian, "docker")
+    debian.do(newer(debian))
+    wait_until("systemd is idle", lambda: not debian.systemctl("list-jobs", "--no-legend"))
+    assert state(debian, "docker") == "active"
+    states = {unit: state(debian, unit) for unit in SERVICES}
+    assert states == dict.fromkeys(SERVICES, "active") | {"kvraft-discovery": "inactive"}
+    assert debian.systemctl("show", "--property=MainPID", "sleeper") == sleeper
+
+    debian.do(apt("remove kvraft"))
+    assert {state(debian, unit) for unit in (*SERVICES, "sleeper")} == {"inactive"}
+
+
+def test_a_leader_that_is_stopped_hands_over(debian: Debian) -> None:
+    """As each upgrade stops it. Three members are three services of one machine."""
+    debian.do(apt("install ./kvraft.deb"))
+    cluster = ",".join(f"m{n}=http://127.0.0.1:238{n}" for n in range(3))
+    for n in range(3):
+        flags = (
+            f"--name m{n} --data-dir /var/lib/m{n} --initial-cluster {cluster}"
+            f" --initial-advertise-peer-urls http://127.0.0.1:238{n}"
+            f" --listen-peer-urls http://127.0.0.1:238{n} --election-timeout 10000"
+            f" --listen-client-urls http://127.0.0.1:237{n}"
+            f" --advertise-client-urls http://127.0.0.1:237{n}"
+        )
+        debian.do(f"systemd-run --unit m{n} /usr/bin/kvraft {flags}")
+
+    def leader(asked: int) -> str:
+        """The leader, as that member knows it; empty if there is none."""
+        endpoint = f"--no-sync --endpoints http://127.0.0.1:237{asked}"
+        found = re.search(r"name=(\w+) .*isLeader=true", members(debian, endpoint))
+        return found[1] if found else ""
+
+    first = wait_until("somebody leads", lambda: leader(0), 60)
+    debian.do(f"systemctl stop {first}")
+    other = next(n for n in range(3) if first != f"m{n}")
+    # an election would begin after ten seconds
+    wait_until("another one leads", lambda: leader(other) not in ("", first), 5)
+
+
+def test_beside_debians_etcd_and_with_its_names(debian: Debian) -> None:
+    debian.do(apt("install etcd-server etcd-client ./kvraft.deb"))
+    assert state(debian, "etcd") == "active"
+    assert debian.run("timeout 60 systemctl start kvraft")[0] != 0
+    assert "address already in use" in debian.systemctl("status", "kvraft")
+    debian.do("systemctl stop kvraft")
+
+    said = debian.do(apt("install ./kvraft-coreos-names.deb"))
+    assert "systemctl disable --now etcd" in said
+    debian.do("systemctl disable --now etcd")
+    (debian.root / "root/cloud-config.yml").write_text(CLOUD_CONFIG)
+    debian.do("coreos-cloudinit --from-file /root/cloud-config.yml")
+    assert "name=node01" in members(debian)
+    wait_until("the fleet is there", lambda: "role=web" in debian.run("fleetctl list-machines")[1])
+    debian.do("test -d /var/lib/etcd2/member")
+    network = '{"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}'
+    assert debian.do(f"etcdctl set /coreos.com/network/config '{network}'").strip() == network
+    started(debian, "flanneld", "confd")
+    debian.do("test -e /run/flannel/subnet.env")
+    assert "etcdctl version 2.3.8" in debian.do("etcdctl --version")
+
+    before = debian.systemctl("show", "--property=MainPID", "etcd2")
+    debian.do(newer(debian))
+    assert debian.systemctl("show", "--property=MainPID", "etcd2") != before
+    assert state(debian, "etcd2") == "active"
+
+    debian.do("systemctl enable etcd2 fleet")
+    debian.do(apt("purge kvraft-coreos-names"))
+    assert debian.do("find /etc/systemd/system -xtype l") == ""
+    assert "3.4" in debian.do("etcdctl version")
+    assert debian.run("ls /usr/bin/fleetctl /usr/bin/*.distrib")[0] != 0
+    assert debian.do("systemctl is-active etcd2 fleet || true").split() == ["inactive"] * 2

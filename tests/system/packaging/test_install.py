@@ -1,0 +1,118 @@
+"""Packages built from the sources install into a new environment, and work there.
+
+Nothing is downloaded: what kvraft needs comes from the environment that runs the tests. pip still
+compares it with what kvraft asks for.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import venv
+import zipfile
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster.members import Cluster
+
+ROOT: Final = Path(__file__).parents[3]
+# As `make dist` does.
+BUILD: Final = "import setuptools.build_meta as b; b.build_sdist('dist'); b.build_wheel('dist')"
+PIP: Final = ("install", "--quiet", "--no-index", "--no-build-isolation", "--no-compile")
+
+pytestmark = [
+    pytest.mark.skipif(shutil.which("git") is None, reason="there is no git here"),
+    pytest.mark.timeout(600),  # seconds of computing, on a machine that may have others to do
+]
+
+
+def run(*words: str | Path, cwd: Path = ROOT) -> str:
+    """The output of a command; the errors of one that fails are shown."""
+    # a hook's own repository must not be taken for another one, nor the sources for the package
+    left_out = ("GIT_", "PYTHONPATH", "ETCD", "PIP_")
+    environ = {k: v for k, v in os.environ.items() if not k.startswith(left_out)}
+    done = subprocess.run(words, cwd=cwd, env=environ, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+@pytest.fixture
+def repository(tmp_path: Path) -> Path:
+    """The sources as they stand here, committed or not, in a repository of their own."""
+    place = tmp_path / "kvraft.git"
+    run("git", "init", "--quiet", "--bare", place)
+    git = ("git", "--git-dir", place, "--work-tree", ROOT)
+    run(*git, "add", "--all")
+    who = ("-c", "user.name=tests", "-c", "user.email=tests@localhost")
+    run(*git, *who, "commit", "--quiet", "--message", "as it stands")
+    return place
+
+
+def installed(place: Path, package: str) -> Path:
+    """The programs of a new environment with this package and its requirements."""
+    venv.create(place)
+    (packages,) = place.glob("lib/*/site-packages")
+    there = place / "there-already"
+    there.mkdir()
+    for path in Path(sysconfig.get_path("purelib")).iterdir():
+        if "kvraft" not in path.name:
+            (there / path.name).symlink_to(path)
+    (packages / "there-already.pth").write_text(f"{there}\n")
+    python = place / "bin" / "python"
+    run(sys.executable, "-m", "pip", "--python", python, *PIP, package, cwd=place)
+    return place / "bin"
+
+
+def serves(programs: Path, place: Path) -> None:
+    """The main job: a member takes a write from the command line, and gives it back."""
+    with Cluster((str(programs / "kvraft"),), 1, place) as cluster:
+        (member,) = cluster.members
+        member.start()
+        member.wait_ready(timeout_s=120)  # the first start compiles what it imports
+        ctl = (programs / "kvraftctl", "--endpoints", member.client_url)
+        assert run(*ctl, "set", "/greeting", "hello", cwd=place) == "hello\n"
+        assert run(*ctl, "get", "/greeting", cwd=place) == "hello\n"
+
+
+def test_archive_and_wheel(repository: Path, tmp_path: Path) -> None:
+    source = tmp_path / "source"
+    run("git", "clone", "--quiet", repository, source)
+    kept = set(run("git", "ls-files", cwd=source).splitlines())
+    old = source / "build" / "lib" / "kvraft" / "gone.py"  # of an earlier version
+    old.parent.mkdir(parents=True)
+    old.touch()
+
+    run(sys.executable, "-c", BUILD, cwd=source)
+
+    (archive,) = source.glob("dist/*.tar.gz")
+    with tarfile.open(archive) as files:
+        names = {member.name.partition("/")[2] for member in files if member.isfile()}
+    assert {name for name in names if "egg-info" not in name} == kept | {"PKG-INFO"}
+
+    (wheel,) = source.glob("dist/*.whl")
+    with zipfile.ZipFile(wheel) as files:
+        names = {name for name in files.namelist() if ".dist-info/" not in name}
+        (about,) = (name for name in files.namelist() if name.endswith("/METADATA"))
+        description = files.read(about).decode()
+    assert names == {name for name in kept if name.startswith(("kvraft/", "kvraft_cli/"))}
+    assert "# kvraft" in description
+    assert "](docs/" not in description  # leads nowhere on a package index
+
+    serves(installed(tmp_path / "new", str(wheel)), tmp_path)
+
+
+@pytest.mark.slow
+def test_address_of_a_repository(repository: Path, tmp_path: Path) -> None:
+    """With all that is optional."""
+    # an address without a host is none to pip's parser of requirements
+    package = f"kvraft[confd,flannel,fleet] @ git+file://localhost{repository}"
+    programs = installed(tmp_path / "new", package)
+    serves(programs, tmp_path)
+    for name in ("kvraft-confd", "kvraft-flanneld", "kvraft-fleetctl", "kvraft-fleetd"):
+        run(programs / name, "--version", cwd=tmp_path)

@@ -1,0 +1,166 @@
+"""The manual names flags, files, metrics and pages that exist."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from kvraft.layers.fleet.settings import USAGE as FLEETD_USAGE
+from kvraft.server.bootstrap import serverflags
+from kvraft.tools.admin import commands as tools
+from kvraft_cli import table
+from kvraft_cli.extracommand import parser_of
+from tests.system.packaging.test_files import (
+    METRIC,
+    PACKAGING,
+    ROOT,
+    SUFFIXES,
+    alerts,
+    shown_metrics,
+    variables,
+)
+
+DOCS: Final = ROOT / "docs"
+PAGES: Final = [*sorted((DOCS / "operations").glob("*.md")), DOCS / "members.md", DOCS / "proxy.md"]
+FLAG: Final = re.compile(r"(?<![\w-])--([a-z][a-z0-9-]*)")
+KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$)")
+TOOLS: Final = tuple(tools.COMMANDS)
+# In running text a flag may also be one of these programs'.
+OTHERS: Final = frozenset(("no-block", "roles", "enable-v2", "embedded"))
+
+
+def command_lines(page: Path) -> Iterator[str]:
+    """The lines of the blocks that are typed in, those that go on with a backslash joined."""
+    for block in re.findall(r"^```(?:sh)?\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
+        yield from re.sub(r"\\\n\s*", "", block).splitlines()
+
+
+def flags_of_tool(command: str, capsys: pytest.CaptureFixture[str]) -> set[str]:
+    with pytest.raises(SystemExit):
+        tools.COMMANDS[command](["--help"])
+    return set(FLAG.findall(capsys.readouterr().out))
+
+
+def flags_of_kvraftctl() -> set[str]:
+    """Those of its own commands, and the global ones."""
+    found = {name for flag in table.GLOBAL_FLAGS for name in flag.names}
+    for command in table.EXTRA:
+        found |= set(FLAG.findall(parser_of(command).format_help()))
+    return found
+
+
+def known_flags(capsys: pytest.CaptureFixture[str]) -> dict[str, set[str]]:
+    """The flags of the server under the empty name, and those of each sub-command."""
+    known = {"": set(serverflags.new_flag_set()._flags)}
+    return known | {command: flags_of_tool(command, capsys) for command in TOOLS}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_flags_in_commands_exist(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    known = known_flags(capsys)
+    wrong = []
+    for line in command_lines(page):
+        for command in re.split(r"\||;|&&", line):
+            found = KVRAFT.search(command)
+            if found is None:
+                continue
+            words = command[found.end() :].split()
+            tool = words[0] if words and words[0] in TOOLS else ""
+            wrong += [
+                f"kvraft {tool} --{flag}"
+                for flag in FLAG.findall(" ".join(words))
+                if flag not in known[tool]
+            ]
+    assert not wrong
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_flags_in_the_text_exist(page: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    known = set().union(*known_flags(capsys).values()) | OTHERS | flags_of_kvraftctl()
+    text = re.sub(r"^```.*?^```$", "", page.read_text(), flags=re.DOTALL | re.MULTILINE)
+    words = re.findall(r"`([^`\n]+)`", text)
+    assert not {flag for word in words for flag in FLAG.findall(word)} - known
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_variables_exist(page: Path) -> None:
+    used = set(re.findall(r"\bETCD_([A-Z]+(?:_[A-Z]+)*)\b(?!_)", page.read_text()))
+    assert not used - variables()
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_metrics_exist(page: Path) -> None:
+    known = shown_metrics()
+    names = {word for word in re.findall(r"`([^`\n]+)`", page.read_text()) if METRIC.match(word)}
+    wanted = {name for word in names for name in METRIC.findall(word) if not word.endswith("*")}
+    assert not {name for name in wanted if SUFFIXES.sub("", name) not in known}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_files_exist(page: Path) -> None:
+    for path in re.findall(r"`(packaging/[\w./-]+)`", page.read_text()):
+        assert (ROOT / path).exists(), path
+
+
+def test_blocks_say_where_they_are_typed() -> None:
+    place = re.compile(r"# (?:anywhere|on each|on 10\.0\.0\.[1-4])\n")
+    for page in sorted((DOCS / "operations").glob("*.md")):
+        for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
+            assert place.match(block), f"{page.name}: {block}"
+
+
+def test_every_alert_is_explained() -> None:
+    text = (DOCS / "operations" / "monitoring.md").read_text()
+    assert re.findall(r"^\| (Kvraft\w+) \|", text, re.MULTILINE) == list(alerts())
+
+
+def test_every_page_is_in_the_index() -> None:
+    index = (DOCS / "operations" / "README.md").read_text()
+    for page in PAGES:
+        if page.parent.name == "operations" and page.name != "README.md":
+            assert f"]({page.name})" in index
+
+
+def test_units_and_files_are_told_of() -> None:
+    text = "".join(page.read_text() for page in PAGES)
+    for file in PACKAGING.rglob("*"):
+        if file.is_file() and not {"__pycache__", "deb"} & set(file.parts):
+            assert file.name in text or file.suffix in (".dockerignore", ".py", ".sh"), file
+
+
+def test_the_settings_of_fleetd_and_their_defaults() -> None:
+    known = {}  # name -> default as it is typed; empty if it has none
+    for entry in re.split(r"^  (?=-)", FLEETD_USAGE, flags=re.MULTILINE)[1:]:
+        default = re.search(r"\(default (\S+)\)", entry)
+        for name in re.findall(r"(?<!\S)-([a-z-]+)", re.split(r"  |\n", entry)[0]):
+            known[name.replace("-", "_")] = default[1].removesuffix(".0") if default else ""
+    page = (DOCS / "fleet.md").read_text()
+    section = page.partition("## Settings of kvraft-fleetd")[2].partition("\n## ")[0]
+    rows = dict(re.findall(r"^\| `(\w+)`[^|]*\|([^|]*)\|", section, re.MULTILINE))
+    named = set(re.findall(r"`(\w+)`", section))
+    assert known.keys() - named == {"config", "version", "help"}
+    assert not rows.keys() - known.keys()
+    for name, cell in rows.items():
+        default = cell.strip(" `")
+        assert default == known[name] or not (default and known[name]), name
+
+
+def test_the_speeds_in_the_readme_are_those_of_the_builds_it_installs() -> None:
+    text = (DOCS / "benchmarks.md").read_text().partition("### The plain build")[2]
+    row = r"^\| (\d.*?) +\| (.+?) +\| +(\d+) \| +(\S+) \| +(\S+) \|"
+    cells = re.findall(row, text, re.MULTILINE)
+    plain = {" ".join(case): ratio for *case, ratio, _ in cells}
+    compiled = {" ".join(case): ratio for *case, _, ratio in cells}
+    builds = (compiled, plain)
+    readme = (ROOT / "README.md").read_text()
+    rows = [
+        [f"{build['3, at leader PUT 32']} to {build['3, at follower PUT 32']}" for build in builds],
+        [build["3, at leader PUT 1"] for build in builds],
+        [build["1 GET 32"] for build in builds],
+    ]
+    shown = re.findall(r"^  \| .*(?:write|read).* \| (.+) \| (.+) \|$", readme, re.MULTILINE)
+    assert shown == [tuple(row) for row in rows]

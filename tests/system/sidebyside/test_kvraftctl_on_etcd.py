@@ -1,0 +1,53 @@
+"""kvraftctl on a real etcd passes what was recorded from etcdctl 2.3.8, but for what is listed.
+
+Debian's etcd is a 3.4, which still serves the v2 API with --enable-v2. The list is exact: a case
+that begins to fail, or to pass, is noticed.
+"""
+
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster.members import ETCD, Cluster
+from tests.system.conformance.attempts import dealt, failed, in_time, run_replay
+from tests.system.conformance.test_cli import AT_ONCE, CASES, LATE, TIMED, members_needed
+
+SERVERS = 8
+# A watch must have reached the server before the next command changes something.
+SETTLE_S = "2"
+
+# Name of the case -> why it cannot pass there.
+EXPLAINED = {
+    "backup-live": "kvraftctl copies data directories of kvraft, and refuses those of an etcd by"
+    " name; each server keeps a format of its own"
+}
+
+pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(300)]
+
+
+def replay(lines, members, directory):
+    place = Path(tempfile.mkdtemp(dir=directory))
+    with Cluster(ETCD, members, place) as cluster:
+        member = cluster.start().members[0]
+        options = ("--url", member.client_url, "--settle", SETTLE_S)
+        command = (*AT_ONCE, *options, "--data-dir", str(member.data_dir))
+        return run_replay(command, lines, place)
+
+
+def test_on_one_member(tmp_path):
+    lines = [line for line in CASES if members_needed(line) == 1]
+
+    def on_one(some):
+        return replay(some, 1, tmp_path)
+
+    with ThreadPoolExecutor(SERVERS) as pool:
+        report = "".join(pool.map(on_one, dealt(lines, SERVERS)))
+    report = in_time(lines, report, on_one, late=LATE, timed=TIMED)
+    assert failed(report) == set(EXPLAINED), report
+
+
+def test_on_three_members(tmp_path):
+    lines = [line for line in CASES if members_needed(line) > 1]
+    assert replay(lines, 3, tmp_path) == ""

@@ -1,0 +1,87 @@
+"""kvraft/main.py: the first word, which may make it something else than a server."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster.members import KVRAFT, Cluster
+from kvraft.main import main
+from kvraft.server.bootstrap import serverflags
+
+
+@pytest.mark.parametrize(
+    ("words", "first_line"),
+    [
+        (["version"], "etcd Version: 2.3.8"),
+        (["help"], serverflags.USAGE.splitlines()[0]),
+        (["help", "verify"], "usage: kvraft verify"),
+        (["help", "dev"], "usage: kvraft dev"),
+    ],
+)
+def test_words_that_ask(
+    words: list[str], first_line: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit) as ended:
+        main(words)
+    assert not ended.value.code
+    out, err = capsys.readouterr()
+    assert out.startswith(first_line)
+    assert err == ""
+
+
+def test_a_word_that_is_no_command(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def said(*words: str) -> str:
+        with pytest.raises(SystemExit) as ended:
+            main(list(words))
+        assert ended.value.code == 1
+        return capsys.readouterr().err.splitlines()[-1]
+
+    assert "is not a valid flag" in said("dve")
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    assert said("dve", "--nodes", "1") == 'hint: did you mean "kvraft dev --nodes 1"?'
+    assert said("zzz").startswith('hint: "kvraft dev" starts a cluster')
+
+
+# An interpreter with this in its environment writes the name of each module that it loads.
+LISTING = {"PYTHONPROFILEIMPORTTIME": "1"}
+
+
+def loaded(written: str) -> set[str]:
+    return {line.rpartition("|")[2].strip() for line in written.splitlines()}
+
+
+def test_the_version_is_told_without_a_server() -> None:
+    command = (*KVRAFT, "--version")
+    done = subprocess.run(
+        command, env=os.environ | LISTING, capture_output=True, text=True, check=True
+    )
+    modules = loaded(done.stderr)
+    assert done.stdout.startswith("etcd Version: 2.3.8\n")
+    assert "kvraft.lib.versions" in modules
+    assert not modules.intersection(
+        ("kvraft.lib.program", "kvraft.server.bootstrap", "asyncio", "logging")
+    )
+
+
+def test_a_member_loads_only_what_it_needs(tmp_path: Path) -> None:
+    """Modules for few members or rare requests are loaded when needed: starts are many."""
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        (member,) = cluster.members
+        member.environment = LISTING
+        cluster.start()
+        modules = loaded(member.log_file.read_text())
+    assert "kvraft.server.lifecycle" in modules
+    unused = (
+        "aiohappyeyeballs aiohttp bcrypt dataclasses decimal email encodings.idna http.client"
+        " platform prometheus_client rich kvraft.server.api.profiling kvraft.client"
+        " kvraft.server.discovery"
+        " kvraft.lib.go.gojson kvraft.server.proxy kvraft.server.bootstrap.forcenewcluster"
+        " kvraft.server.bootstrap.runningcluster kvraft.tools"
+    )
+    assert not modules.intersection(unused.split())

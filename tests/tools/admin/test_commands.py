@@ -1,0 +1,649 @@
+"""The commands of operators: what they print, how they end, and that they touch nothing else."""
+
+import asyncio
+import base64
+import contextlib
+import io
+import itertools
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import bcrypt
+import pytest
+
+from kvraft.core.auth.model import User, stored_user, user_record, user_record_json
+from kvraft.core.replica.replica import TIMED_OUT
+from kvraft.core.storage import PosixFiles, Storage, datadirstatus
+from kvraft.core.storage.backups import open_state
+from kvraft.core.store.codec import Restorer
+from kvraft.core.store.event import Event
+from kvraft.core.store.request import Op, Request
+from kvraft.errors import Corrupt
+from kvraft.lib.program.refusal import StartRefused
+from kvraft.server import backup
+from kvraft.server.api.port import ClientPort
+from kvraft.server.bootstrap import settings
+from kvraft.server.bootstrap.initialstate import open_member
+from kvraft.server.bootstrap.replay import census_of
+from kvraft.tools.admin import commands as tools
+from kvraft.tools.admin import newcluster
+from tests.cli.conftest import closed_url
+from tests.server import directories
+from tests.server.inprocess import running
+from tests.server.transport.authority import Authority
+from tests.support.scripted import Stub, answer, breaks, says, sends
+
+THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
+URLS = dict(part.split("=") for part in THREE.split(","))
+
+
+@pytest.fixture
+def run(capsys):
+    """Runs a command as main would, and returns what it printed."""
+
+    def runner(*words):
+        name, *rest = map(str, words)
+        try:
+            code = tools.COMMANDS[name](rest)
+        except SystemExit as ended:
+            code = int(ended.code or 0)
+        out, err = capsys.readouterr()
+        return SimpleNamespace(code=code, out=out, err=err)
+
+    return runner
+
+
+def store_of(path):
+    """The store in the snapshot that a directory begins with."""
+    files = PosixFiles()
+    found = datadirstatus.read(files, str(path))
+    restorer = Restorer()
+    for chunk in datadirstatus.read_snapshot(files, str(path), found.identity, found.snapshot):
+        restorer.feed(chunk)
+    return restorer.finish()
+
+
+def flipped(data, place):
+    return data[:place] + bytes([data[place] ^ 0x40]) + data[place + 1 :]
+
+
+# --- the command lines ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", sorted(tools.COMMANDS))
+def test_help_has_examples(run, name):
+    shown = run(name, "--help")
+    assert shown.code == 0
+    assert shown.out.count(f"kvraft {name}") > 2
+    assert all(len(line) <= 100 for line in shown.out.splitlines())
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("backup",),
+        ("backup", "--out", "x", "--backup-dir", "y"),
+        ("backup", "--endpoint", "http://a:1", "--data-dir", "d", "--out", "x"),
+        ("backup", "--backup-dir", "x"),
+        ("backup", "--outt", "x"),
+        ("backup", "--endpoint", "127.0.0.1:2379", "--out", "x"),
+        ("backup", "--endpoint", "http://", "--out", "x"),
+        ("backup", "--endpoint", "http://127.0.0.1:2379x", "--out", "x"),
+        ("backup", "--endpoint", "http://127.0.0.1:99999", "--out", "x"),
+        ("backup", "--endpoint", "http://127.0.0.1:1,http://[::1:2379", "--out", "x"),
+        ("verify",),
+        ("restore", "x"),
+        ("restore", "--data-dir", "x"),
+    ],
+)
+def test_bad_command_lines(run, words):
+    refused = run(*words)
+    assert refused.code == 2
+    assert refused.err.startswith(f"kvraft {words[0]}: ")
+    assert f"see kvraft {words[0]} --help" in refused.err
+
+
+def test_a_backup_asks_the_cluster_that_kvraftctl_asks(run, monkeypatch):
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "http://")
+    refused = run("backup", "--out", "x")
+    assert refused.code == 2
+    assert "ETCDCTL_ENDPOINTS: 'http://' is not a URL" in refused.err
+
+
+# --- verify ---------------------------------------------------------------------------------
+
+
+def test_verify_shows_a_directory_and_leaves_it_alone(run, tmp_path):
+    directories.make(tmp_path / "d", keys=30, snapshots_at=(12, 20))
+    before = directories.contents(tmp_path)
+    shown = run("verify", tmp_path / "d")
+    assert (shown.code, shown.err) == (0, "")
+    rows = dict(line.split(None, 1) for line in shown.out.splitlines()[1:-1])
+    assert rows["keys"] == "31"
+    assert rows["directories"] == "2"
+    assert rows["snapshots"] == "2, in use: 20"
+    assert rows["log"] == "ends at 36, 1 segments"
+    assert rows["members"] == "1"
+    assert shown.out.splitlines()[-1] == "whole and readable"
+    digest = rows["digest"]
+    found = backup.open_directory(PosixFiles(), str(tmp_path / "d"), None)
+    assert (
+        digest == found.replica.store.digest().hex() == census_of(found.replica.store).digest.hex()
+    )
+    assert directories.contents(tmp_path) == before
+
+
+def test_verify_finds_every_kind_of_damage(run, tmp_path):
+    directories.make(tmp_path / "d", keys=30, snapshots_at=(12, 20), segment_bytes=900)
+    files = [p for p in (tmp_path / "d").rglob("*") if p.suffix in (".wal", ".snap")]
+    assert len(files) > 4
+    for file in files:
+        whole = file.read_bytes()
+        for place in (3, len(whole) // 2, len(whole) - 2):
+            file.write_bytes(flipped(whole, place))
+            found = run("verify", tmp_path / "d")
+            assert found.code == 1, (file, place)
+            assert str(file) in found.err
+            assert "kvraftctl member remove" in found.err
+        file.write_bytes(whole)
+    assert run("verify", tmp_path / "d").code == 0
+
+
+def test_verify_tells_of_uncertain_entries(run, tmp_path):
+    directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
+    shown = run("verify", tmp_path / "d")
+    assert shown.code == 0
+    assert "not counted are the last 6 of the log's entries" in shown.out
+    assert "committed       up to 12 of term 2" in shown.out
+
+
+def test_verify_refuses_missing_and_foreign_files(run, tmp_path):
+    (tmp_path / "empty").mkdir()
+    (tmp_path / "text").write_text("hello")
+    for name, text in (("none", "No such file"), ("empty", "no log"), ("text", "neither a backup")):
+        found = run("verify", tmp_path / name)
+        assert found.code == 1
+        assert text in found.err
+
+
+# --- backup out of files --------------------------------------------------------------------
+
+
+def test_a_backup_out_of_files_is_whole_and_nothing_else_changes(run, tmp_path):
+    directories.make(tmp_path / "d", keys=30, snapshots_at=(12,))
+    before = directories.contents(tmp_path / "d")
+    out = tmp_path / "x.backup"
+    saved = run("backup", "--data-dir", tmp_path / "d", "--out", out)
+    assert (saved.code, saved.err) == (0, "")
+    assert saved.out == f"saved {out}: etcd index 34, raft index 36\n"
+    assert directories.contents(tmp_path / "d") == before
+    assert out.stat().st_mode & 0o777 == 0o600
+    assert sorted(p.name for p in tmp_path.iterdir()) == ["d", "x.backup"]
+    shown = run("verify", out)
+    assert shown.code == 0
+    assert "keys            31" in shown.out
+    of_directory = run("verify", tmp_path / "d").out
+    assert [line for line in shown.out.splitlines() if "digest" in line] == [
+        line for line in of_directory.splitlines() if "digest" in line
+    ]
+
+
+def test_uncertain_entries_are_left_out_of_a_backup(run, tmp_path):
+    directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
+    saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
+    assert "left out the last 6" in saved.out
+    assert newcluster.prove(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
+
+
+def test_a_backup_directory_has_other_ids_and_the_same_data(run, tmp_path):
+    log = directories.make(tmp_path / "d", founders=3, keys=30, snapshots_at=(12, 20))
+    directories.make(tmp_path / "small", keys=3)
+    for name in ("d", "small"):
+        words = ("--data-dir", tmp_path / name, "--backup-dir", tmp_path / f"{name}.copy")
+        assert run("backup", *words).code == 0
+        again = run("backup", *words)
+        assert (again.code, "already exists" in again.err) == (1, True)
+    source = datadirstatus.read(PosixFiles(), str(tmp_path / "d"))
+    storage, found = Storage.open(PosixFiles(), str(tmp_path / "d.copy"))
+    storage.close()
+    assert found.identity.member_id not in (1, 2, 3)
+    assert found.identity.cluster_id != log.identity.cluster_id
+    assert found._replace(identity=source.identity) == source
+    assert run("verify", tmp_path / "d.copy").code == 0
+    assert run("verify", tmp_path / "small.copy").code == 0
+
+
+# --- restore --------------------------------------------------------------------------------
+
+
+def restore_words(file, name, data_dir, *more):
+    return [
+        *("restore", file, "--data-dir", data_dir, "--name", name, "--initial-cluster", THREE),
+        *("--initial-advertise-peer-urls", URLS[name], *more),
+    ]
+
+
+@pytest.fixture
+def saved(run, tmp_path):
+    directories.make(tmp_path / "d", founders=3, keys=30, snapshots_at=(20,))
+    out = tmp_path / "x.backup"
+    assert run("backup", "--data-dir", tmp_path / "d", "--out", out).code == 0
+    return out
+
+
+def test_all_founders_restore_one_new_cluster(run, tmp_path, saved):
+    for name in "abc":
+        done = run(*restore_words(saved, name, tmp_path / name))
+        assert (done.code, done.err) == (0, "")
+        assert "restore the same file" in done.out
+    found = [datadirstatus.read(PosixFiles(), str(tmp_path / name)) for name in "abc"]
+    ids = {one.identity.member_id for one in found}
+    assert len(ids) == 3
+    assert ids.isdisjoint((1, 2, 3))
+    assert len({one.identity.cluster_id for one in found} - {directories.CLUSTER_ID}) == 1
+    assert len({one.snapshot for one in found}) == 1
+    assert found[0].snapshot.membership.voters == tuple(sorted(ids))
+    assert all(one.entries == [] for one in found)
+    stores = [store_of(tmp_path / name) for name in "abc"]
+    assert len({store.digest() for store in stores}) == 1
+    assert run("verify", tmp_path / "a").code == 0
+
+
+def test_a_cluster_of_one_is_pointed_out(run, tmp_path, saved):
+    done = run("restore", saved, "--data-dir", tmp_path / "alone")
+    assert done.code == 0
+    assert "note: this is a cluster of one" in done.err
+
+
+def test_keys_indices_and_ttls_are_kept(run, tmp_path, saved):
+    run(*restore_words(saved, "a", tmp_path / "a"))
+    before = backup.open_directory(PosixFiles(), str(tmp_path / "d"), None).replica.store
+    after = store_of(tmp_path / "a")
+    assert (after.index, after.now_ns) == (before.index, before.now_ns)
+    whole = [store.get_body(b"/", True, True, before.now_ns) for store in (before, after)]
+    assert whole[0] == whole[1]
+    assert after.has_ttls()
+    assert after.get_record(b"/2/users/root") == b'{"user":"root"}'
+    members = [name for name in after.records() if name.startswith(b"/0/members/")]
+    assert len(members) == 3
+    assert not set(members) & set(before.records())
+
+
+def test_another_token_or_file_makes_another_cluster(run, tmp_path, saved):
+    run(*restore_words(saved, "a", tmp_path / "a"))
+    run(*restore_words(saved, "a", tmp_path / "b", "--initial-cluster-token", "other"))
+    directories.make(tmp_path / "d2", founders=3, keys=31)
+    other = tmp_path / "y.backup"
+    run("backup", "--data-dir", tmp_path / "d2", "--out", other)
+    run(*restore_words(other, "a", tmp_path / "c"))
+    found = {datadirstatus.read(PosixFiles(), str(tmp_path / name)).identity for name in "abc"}
+    assert len({identity.cluster_id for identity in found}) == 3
+
+
+def test_a_snapshot_file_can_be_restored(run, tmp_path):
+    directories.make(tmp_path / "d", founders=3, keys=30, snapshots_at=(20,))
+    (snapshot,) = (tmp_path / "d" / "member" / "snap").glob("*.snap")
+    moved = tmp_path / "elsewhere"
+    moved.write_bytes(snapshot.read_bytes())
+    assert run("verify", moved).code == 0
+    assert run(*restore_words(moved, "a", tmp_path / "a")).code == 0
+    assert store_of(tmp_path / "a").index == 18
+
+
+def test_a_damaged_backup_is_not_restored(run, tmp_path, saved):
+    saved.write_bytes(flipped(saved.read_bytes(), 500))
+    assert run("restore", saved, "--data-dir", tmp_path / "r").code == 1
+    assert not (tmp_path / "r").exists()
+
+
+def test_nothing_is_restored_over_a_member_or_by_bad_flags(run, tmp_path, saved):
+    before = directories.contents(tmp_path / "d")
+    over = run(*restore_words(saved, "a", tmp_path / "d"))
+    assert (over.code, "holds a member already" in over.err) == (1, True)
+    assert directories.contents(tmp_path / "d") == before
+    words = restore_words(saved, "a", tmp_path / "r")
+    unknown = run(*[("z" if word == "a" else word) for word in words])
+    assert unknown.code == 1
+    assert 'couldn\'t find local name "z"' in unknown.err
+    moved = run(*words[:-1], "http://127.0.0.1:9")
+    assert moved.code == 1
+    assert "--initial-cluster must include" in moved.err
+    assert not (tmp_path / "r").exists()
+
+
+class Killed(BaseException):
+    """Ends a command as SIGKILL does: none of its later disk calls has any effect."""
+
+
+def kill_at(monkeypatch, step):
+    """Kill the command at that call among those that read or change files."""
+    calls = itertools.count(1)
+
+    def guarded(name):
+        real = getattr(PosixFiles(), name)
+
+        def call(_, *arguments):
+            if next(calls) >= step:
+                raise Killed
+            return real(*arguments)
+
+        return call
+
+    for name in ("open_read", "write", "sync", "sync_dir", "rename", "remove"):
+        monkeypatch.setattr(PosixFiles, name, guarded(name))
+    monkeypatch.setattr(PosixFiles, "lock", PosixFiles.create)  # a dead process holds no lock
+
+
+@pytest.mark.parametrize("command", ["restore", "backup"])
+def test_a_killed_command_leaves_no_directory_that_starts_empty(
+    run, tmp_path, saved, monkeypatch, command
+):
+    monkeypatch.setattr(PosixFiles, "sync", staticmethod(lambda _: None))
+    monkeypatch.setattr(PosixFiles, "sync_dir", lambda *_: True)
+    rejected = 0
+    for step in itertools.count(1):
+        target = tmp_path / f"r{step}"
+        words = restore_words(saved, "a", target)
+        if command == "backup":
+            words = ["backup", "--data-dir", tmp_path / "d", "--backup-dir", target]
+        with monkeypatch.context() as patch, contextlib.suppress(Killed):
+            kill_at(patch, step)
+            assert run(*words).code == 0
+            break
+        if not target.exists():
+            continue
+        if not list(target.glob("member/wal/*.wal")):
+            rejected += 1
+            given = settings.parse(["--data-dir", str(target)], {})
+            with pytest.raises(StartRefused) as refusal:
+                asyncio.run(open_member(given, None))
+            assert "run the same kvraft restore" in refusal.value.lines[-1].text
+            assert run(*words).code == 0
+        Storage.open(PosixFiles(), str(target))[0].close()
+        assert [path.name for path in target.iterdir()] == ["member"]
+        assert "keys            31" in run("verify", target).out
+    assert rejected > 10
+
+
+def test_a_damaged_backup_does_not_clear_the_mark_of_an_interrupted_restore(
+    run, tmp_path, saved, monkeypatch
+):
+    words = restore_words(saved, "a", tmp_path / "r")
+    with monkeypatch.context() as patch:
+        patch.setattr(newcluster, "prove", lambda *_: signal.default_int_handler(2, None))
+        assert run(*words).err == "kvraft: interrupted\n"
+    saved.write_bytes(flipped(saved.read_bytes(), 500))
+    assert run(*words).code == 1
+    assert "is incomplete" in run("verify", tmp_path / "r").err
+
+
+# --- over the network -----------------------------------------------------------------------
+
+
+@contextlib.asynccontextmanager
+async def serving(path):
+    """A member with a client port."""
+    async with running(1, path) as cluster:
+        loop = asyncio.get_running_loop()
+        port = ClientPort(cluster.members[0].member, loop)
+        server = await loop.create_server(port.connection, "127.0.0.1", 0)
+        port.start()
+        await cluster.leader()
+        try:
+            yield cluster.members[0], f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        finally:
+            server.close()
+            await port.drain(1)
+
+
+@pytest.mark.asyncio
+async def test_a_backup_of_a_running_member(tmp_path, capsys):
+    async with serving(tmp_path) as (member, url):
+        for first in range(0, 3000, 100):  # few enough at a time for a busy machine
+            keys = range(first, first + 100)
+            await asyncio.gather(*(member.put(f"k{number}", b"v" * 500) for number in keys))
+        index = member.replica.store.index
+        out = tmp_path / "x.backup"
+        words = ["--endpoint", f" {closed_url()} , {url}/ ,", "--out", str(out)]
+        saving = asyncio.create_task(asyncio.to_thread(tools.backup, words))
+        late = 0
+        while not saving.done():
+            late += 1
+            await member.put("late", b"x")
+        assert await saving == 0
+        shown, err = capsys.readouterr()
+        assert err == ""  # no progress without a terminal
+        proved = newcluster.prove(PosixFiles(), str(out))
+        assert proved.census.keys in (3000, 3001)
+        assert index <= proved.etcd_index <= index + late
+        assert f"etcd index {proved.etcd_index}" in shown
+        assert proved.info.cluster_id == member.member.cluster_id
+        local = [*words, "--local"]
+        assert await asyncio.to_thread(tools.backup, local) == 0
+
+
+@pytest.mark.asyncio
+async def test_a_stranger_gets_no_hashes_of_passwords_while_auth_is_off(tmp_path, capsys):
+    password_hash = bcrypt.hashpw(b"p", bcrypt.gensalt(4, prefix=b"2a")).decode()
+    users = {name: User(name, password_hash, ("app",)) for name in ("root", "web")}
+    async with serving(tmp_path) as (member, url):
+        await member.put("key")
+        for name, user in users.items():
+            record = Request(Op.PUT_RECORD, user_record(name), user_record_json(user))
+            written = asyncio.get_running_loop().create_future()
+            member.member.propose(record, written.set_result)
+            assert isinstance(await written, Event)
+        words = ["--endpoint", url, "--out"]
+        theirs, ours = str(tmp_path / "theirs"), str(tmp_path / "ours")
+        assert await asyncio.to_thread(tools.backup, [*words, theirs]) == 0
+        assert "left out the passwords of users" in capsys.readouterr().out
+        login = ["--user", "root:p"]
+        assert await asyncio.to_thread(tools.backup, [*words, ours, *login]) == 0
+        assert "left out" not in capsys.readouterr().out
+    for file, password in ((theirs, ""), (ours, password_hash)):
+        restored = Path(f"{file}.d")
+        command, *rest = map(str, restore_words(Path(file), "a", restored))
+        assert tools.COMMANDS[command](rest) == 0
+        store = store_of(restored)
+        assert store.get(b"/key")
+        web = stored_user("web", store.get_record(user_record("web")))
+        assert web == users["web"]._replace(password=password)
+        assert (store.get_record(user_record("root")) is None) == (file == theirs)
+        found = b"".join(open_state(PosixFiles(), file).chunks())
+        assert (password_hash.encode() in found) == (file == ours)
+
+
+@pytest.fixture
+def server():
+    """A server that is no member."""
+    with Stub(lambda _: None) as found:
+        yield found
+
+
+def sent(backup):
+    return answer(200, backup, Connection="close")
+
+
+def test_a_broken_download_leaves_the_old_file(run, tmp_path, saved, server):
+    whole = saved.read_bytes()
+    out = tmp_path / "y.backup"
+    out.write_bytes(b"the one of yesterday")
+    words = ("backup", "--endpoint", server.url, "--out", out)
+    for act, text in (
+        (breaks(sent(whole)[:-100]), "unexpected EOF"),
+        (sends(sent(whole[:-100])), "cut off"),
+        (sends(sent(flipped(whole, 500))), "checksum"),
+        (sends(sent(b"<html>")), "neither a backup"),
+        (sends(sent(b"")), "empty"),
+    ):
+        server.act = act
+        failed = run(*words)
+        assert failed.code == 1
+        assert text in failed.err
+        assert out.read_bytes() == b"the one of yesterday"
+        assert sorted(p.name for p in tmp_path.iterdir()) == ["d", "x.backup", "y.backup"]
+    server.act = sends(sent(whole))
+    assert run(*words).code == 0
+    assert out.read_bytes() == whole
+
+
+def test_refusals_of_members_are_explained(run, tmp_path, server):
+    words = ("backup", "--endpoint", server.url, "--out", tmp_path / "x")
+    for status, body, text in (
+        (401, b'{"message":"Insufficient credentials"}', "the name or password is wrong, or"),
+        (404, b"404 page not found\n", "is it the client URL of a kvraft member?"),
+        (503, b'{"message":"2 backups are being sent already"}', "2 backups are being sent"),
+    ):
+        server.act = says(status, body)
+        refused = run(*words, "--user", "root:secret")
+        assert refused.code == 1
+        assert text in refused.err
+        assert "secret" not in refused.err
+    assert str(server.seen[0]) == "GET /v2/admin/backup?quorum=true"
+    assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
+    server.act = says(401, b'{"message":"Insufficient credentials"}')
+    assert "auth is on: give --user root" in run(*words).err
+    assert "not a URL" in run("backup", "--endpoint", "10.0.0.1:2379", "--out", "x").err
+    assert "refused" in run("backup", "--endpoint", closed_url(), "--out", "x").err
+
+
+@pytest.mark.parametrize("source", ["--endpoint", "--data-dir"])
+def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, server, source):
+    server.act = sends(sent(saved.read_bytes()))
+    place = server.url if source == "--endpoint" else tmp_path / "d"
+    words = [sys.executable, "-m", "kvraft", "backup", source, place, "--out", "-"]
+    done = subprocess.run(words, capture_output=True, check=True, cwd=tmp_path)
+    assert done.stderr.startswith(b"saved -: etcd index")
+    (tmp_path / "piped").write_bytes(done.stdout)
+    assert newcluster.prove(PosixFiles(), str(tmp_path / "piped")).census.keys == 31
+    with open("/dev/full", "wb") as full:
+        done = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, check=False)
+    assert done.returncode == 1
+    assert done.stderr == b"kvraft: cannot write standard output: no space left on device\n"
+
+
+def test_a_stream_is_verified_and_never_gets_a_second_attempt(run, tmp_path, saved, server):
+    whole = saved.read_bytes()
+    words = ("backup", "--endpoint", f"{server.url},{server.url}", "--out")
+    server.act = sends(sent(flipped(whole, 500)))
+    assert "checksum" in run(*words, os.devnull).err
+    server.act = breaks(sent(whole)[:-100])
+    for out, attempts in ((os.devnull, 1), (tmp_path / "y", 2)):
+        server.seen.clear()
+        assert (run(*words, out).code, len(server.seen)) == (1, attempts)
+
+
+def test_a_terminal_gets_no_backup(run, tmp_path, saved, monkeypatch):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    refused = run("backup", "--data-dir", tmp_path / "d", "--out", "-")
+    assert (refused.code, refused.out, "terminal" in refused.err) == (1, "", True)
+
+
+def hinted(failed):
+    """The words of the command in the last hint."""
+    assert failed.code == 1
+    return shlex.split(failed.err.split("`")[-2])[1:]
+
+
+def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, monkeypatch):
+    authority = Authority(tmp_path)
+    client = authority.issue("client")
+    monkeypatch.chdir(tmp_path)
+    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context()) as stub:
+        Path("CA.pem").write_bytes(authority.file.read_bytes())
+        assert run(*hinted(run("backup", "-C", stub.url, "--out", "y"))).code == 0
+    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context(ask=True)) as stub:
+        given = {"ca": authority.file, "cert": client.cert_file, "key": client.key_file}
+        for names in (("--ca-file", "--cert-file", "--key-file"), ("--cacert", "--cert", "--key")):
+            flags = itertools.chain(*zip(names, given.values(), strict=True))
+            assert run("backup", "--endpoints", stub.url, *flags, "--out", "y").code == 0
+        Path("both").write_text(
+            Path(client.cert_file).read_text() + Path(client.key_file).read_text()
+        )
+        monkeypatch.setenv("ETCDCTL_PEERS", stub.url)
+        monkeypatch.setenv("ETCDCTL_CA_FILE", str(authority.file))
+        assert run("backup", "--cert", "both", "--out", "y").code == 0
+        monkeypatch.setenv("ETCDCTL_CERT_FILE", client.cert_file)
+        monkeypatch.setenv("ETCDCTL_KEY_FILE", client.key_file)
+        assert run("backup", "--no-sync", "--timeout", "1m", "--out", "y").code == 0
+
+
+@pytest.mark.parametrize("flag", ["--endpoints", "--endpoint", "--peers"])
+def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatch, flag):
+    server.act = sends(sent(saved.read_bytes()))
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", closed_url())
+    assert run("backup", flag, server.url, "--out", tmp_path / "y").code == 0
+
+
+def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
+    server.act = sends(sent(saved.read_bytes()))
+    url = f"http://root:p%40ss@{server.host}/behind/a proxy/"
+    assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
+    assert str(server.seen[0]) == "GET /behind/a%20proxy/v2/admin/backup?quorum=true"
+    assert base64.b64decode(server.seen[0].headers["authorization"][6:]) == b"root:p@ss"
+    late = run("backup", "--endpoint", url, "--total-timeout", "1ns", "--out", tmp_path / "y")
+    assert "--total-timeout exceeded" in late.err
+    assert "p%40ss" not in late.err
+
+
+def test_without_a_quorum_the_hint_saves_what_the_member_has(run, tmp_path, saved, monkeypatch):
+    def answering(seen):
+        if "quorum" in seen.target:
+            return answer(503, {"message": TIMED_OUT})
+        return sent(saved.read_bytes())
+
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
+    with Stub(answering) as stub:
+        failed = run("backup", "-C", stub.url, "-u", "root:secret", "--out", tmp_path / "y z")
+        assert "secret" not in failed.err
+        assert run(*hinted(failed)).code == 0
+
+
+def test_progress_is_for_terminals(run, tmp_path, saved, server, monkeypatch):
+    server.act = sends(sent(saved.read_bytes()))
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    shown = run("backup", "--endpoint", server.url, "--out", tmp_path / "y")
+    assert "\rreceived 0.0 MiB" in shown.err
+
+
+def test_a_script_sends_the_password(run, tmp_path, server, monkeypatch):
+    """Like a nightly cron job, which mails all other output."""
+    server.act = says(401, b'{"message":"no"}')
+    for sent_in, user in ((b"secret\nmore\n", b"root:secret"), (b"p\xe4\r\n", b"root:p\xe4")):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(sent_in), "utf-8"))
+        refused = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
+        assert refused.out == ""
+        assert refused.err.startswith(f"kvraft: {server.url}: no; ")
+        assert base64.b64decode(server.seen[-1].headers["authorization"][6:]) == user
+    for nothing in (io.TextIOWrapper(io.BytesIO()), None):  # /dev/null, closed
+        monkeypatch.setattr("sys.stdin", nothing)
+        refused = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
+        assert refused.err == "kvraft: there is no password of root on standard input\n"
+
+
+# --- reading what changes meanwhile ---------------------------------------------------------
+
+
+def test_damage_counts_only_if_it_is_found_twice(monkeypatch):
+    monkeypatch.setattr(backup, "_PAUSE_S", 0.0)
+    outcomes = [Corrupt("/a", 1, "moved", ""), 7]
+
+    def attempt():
+        outcome = outcomes.pop(0)
+        if isinstance(outcome, Corrupt):
+            raise outcome
+        return outcome
+
+    assert backup.reread_if_damaged(attempt) == 7
+    outcomes += [Corrupt("/a", 1, "bad", ""), Corrupt("/a", 1, "bad", ""), 7]
+    with pytest.raises(Corrupt, match="bad"):
+        backup.reread_if_damaged(attempt)
+    assert outcomes == [7]
+    outcomes[:0] = [Corrupt("/a", number, "moves on", "") for number in range(1, 9)]
+    with pytest.raises(Corrupt, match="moves on"):
+        backup.reread_if_damaged(attempt)

@@ -1,0 +1,221 @@
+"""The commands that `kvraft dev` takes, on a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kvraft.testing.control import AsyncCluster
+from kvraft.tools.dev import keys
+from kvraft.tools.dev.console import COMMANDS, Console
+from kvraft.tools.dev.keys import Tell
+from tests.support.loops import until
+
+pytestmark = pytest.mark.asyncio
+
+
+@asynccontextmanager
+async def console(size: int, tell: Tell | None = None) -> AsyncIterator[Console]:
+    async with AsyncCluster(size) as cluster:
+        console = Console(cluster, tell)
+        try:
+            yield console
+        finally:
+            await console.close()
+
+
+async def test_a_tour() -> None:
+    async with console(3) as mended:
+        cluster = mended.cluster
+
+        async def say(line: str) -> str:
+            return (await mended.execute(line)).text
+
+        assert await say("wait") == "m1 leads."
+        first = "m1"
+        assert f"{first}  {cluster.url(first)}    leader     term " in await say("status")
+        assert await say("kill") == (
+            f'{first} is dead, as after kill -9; "start {first}" brings it back.'
+        )
+        assert "stopped" in await say("status")
+        assert "Nobody leads" in await say("status")
+        second = await cluster.wait_leader()
+        assert await say(f"start {first}") == f"{first} is back at {cluster.url(first)}."
+        await cluster.wait_leader()
+        assert await say(f"stop {first}") == f'{first} has stopped; "start {first}" brings it back.'
+        await say(f"start {first}")
+        assert await say(f"pause {second}") == (
+            f'{second} stands still, as after SIGSTOP; "resume {second}" lets it go on.'
+        )
+        assert f"{second}  {cluster.url(second)}    paused " in await say("status")
+        assert await say("resume") == f"{second} goes on."
+        assert await say("resume") == "Nobody was paused."
+        await say("pause m1")
+        await say("pause m2")
+        assert await say("resume") == "m1, m2 go on."
+        await cluster.wait_leader()
+        assert await say("partition m1") == (
+            'Cut: m1 | m2 m3; clients still reach every member. "heal" joins them again.'
+        )
+        assert (await say("partition m1,m2 m3")).startswith("Cut: m1 m2 | m3;")
+        await cluster.wait_leader()
+        assert "Cut: " in await say("partition")
+        assert await say("heal") == "All members reach each other."
+        await cluster.wait_leader()
+        assert await say("set /a 1 --ttl 30") == "1"
+        assert await say("advance 30") == "30 seconds have passed for keys with a TTL."
+        assert await say("ls") == "/ is empty."
+
+
+async def test_observers_take_the_commands_of_members() -> None:
+    async with console(1) as mended:
+        cluster = mended.cluster
+        await cluster.add_observer()
+
+        async def say(line: str) -> str:
+            return (await mended.execute(line)).text
+
+        row = f"  o1  {cluster.url('o1'):<24}  "
+        assert (await say("status")).endswith(f"{row}observer   term 2, index 3, follows m1")
+        assert await say("partition o1") == (
+            'Cut: o1 | m1; clients still reach every member. "heal" joins them again.'
+        )
+        assert (await say("status")).endswith("index 3, follows nobody")
+        assert await say("heal") == "All members reach each other."
+        assert await say("set /a 1") == "1"
+        assert await say("wait") == "m1 leads."
+        status = await mended.execute("status")
+        assert status.facts is not None
+        assert status.facts["observers"] == [
+            {
+                "name": "o1",
+                "url": cluster.url("o1"),
+                "state": "observer",
+                "term": 2,
+                "index": 4,
+                "source": "m1",
+            }
+        ]
+        assert await say("pause o1") == (
+            'o1 stands still, as after SIGSTOP; "resume o1" lets it go on.'
+        )
+        assert (await say("status")).endswith(f"{row}paused     term 2, index 4")
+        assert await say("kill o1") == 'o1 is dead, as after kill -9; "start o1" brings it back.'
+        assert (await say("status")).endswith(f"{row}stopped")
+        assert await say("start o1") == f"o1 is back at {cluster.url('o1')}."
+        assert mended.complete("kill ") == ["m1", "o1"]
+
+
+async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "TIMEOUT_S", 60.0)
+    told: asyncio.Queue[str] = asyncio.Queue()
+    async with console(1, told.put) as using, asyncio.timeout(60):
+        for line, answer in (
+            ("watch", "Nothing is watched."),
+            ("watch /a", 'It tells of changes at /a and below; "watch" alone ends that.'),
+            ("set /a/b 'two words'", "two words"),
+            ('set /a/c "\x1b[31m" --ttl 9', "\\x1b[31m"),
+            ("set /other 1", "1"),
+            ("get /a/b", "two words"),
+            ("get /a", '/a is a directory; "ls /a" lists it.'),
+            ("get /x", "100: Key not found (/x) [6]"),
+            ("ls", "/a/\n/a/b\n/a/c\n/other"),
+            ("ls /a", "/a/b\n/a/c"),
+            ("ls /other", "/other"),
+            (
+                "set /a",
+                "It takes a key and a value; quote a value with spaces. Usage: set KEY VALUE",
+            ),
+            ("set /a b --ttl x", "Invalid TTL 'x': expected a duration such as 500ms"),
+            ("set /a 'b", "No closing quotation: set /a 'b"),
+        ):
+            assert (await using.execute(line)).text.startswith(answer), line
+        assert [await told.get(), await told.get()] == [
+            "[set] /a/b two words",
+            "[set] /a/c \\x1b[31m",
+        ]
+        assert (await using.execute("watch")).text == "It tells of no changes any more."
+        await using.execute("set /a/b 3")
+        assert told.empty()
+        status = await using.execute("status")
+        assert status.text.endswith("index 7")
+        assert status.facts is not None
+        (member,) = status.facts["members"]
+        assert member == {
+            "name": "m1",
+            "url": using.cluster.url("m1"),
+            "state": "leader",
+            "term": 2,
+            "index": 7,
+        }
+
+
+async def test_no_command_ends_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with console(3) as broken:
+        cluster = broken.cluster
+        async with cluster.client() as client:
+            ids = {member.name: member.id for member in await client.members()}
+            await client.remove_member(ids["m3"])
+        await until(lambda: not cluster.status("m3").running)
+        assert (await broken.execute("start m3")).text == (
+            "m3 was removed from the cluster, and stays out"
+        )
+        assert "  removed" in (await broken.execute("status")).text
+
+        async def fail(name: str) -> None:
+            raise OSError(28, "No space left on device")
+
+        await broken.execute("kill m2")
+        monkeypatch.setattr(cluster, "restart", fail)
+        assert await broken.execute("start m2") == (
+            "start m2: [Errno 28] No space left on device",
+            None,
+        )
+
+
+async def test_words_are_completed() -> None:
+    async with console(2) as typed:
+        await typed.execute("set /colours/sky blue")
+        await typed.execute("set /size 7")
+        await typed.execute("ls")
+        for text, choices in (
+            ("get /c", ["/colours/", "/colours/sky"]),
+            ("watch ", ["/colours/", "/colours/sky", "/size"]),
+            ("set /size /", []),
+            ("st", ["status", "stop", "start"]),
+            ("q", ["quit"]),
+            ("kill ", ["m1", "m2"]),
+            ("partition m1,m", ["m1", "m2"]),
+            ("heal m", []),
+            ("explode m", []),
+        ):
+            assert typed.complete(text) == choices, text
+
+
+async def test_what_is_not_understood() -> None:
+    examples = "expected a duration such as 500ms, 30s, 1h30m or 1d"
+    async with console(1) as asked:
+        for line, answer in (
+            ("", ""),
+            ("   ", ""),
+            ("explode", 'There is no command "explode"; "help" lists them.'),
+            ("stop", "A word is missing. Usage: stop MEMBER"),
+            ("start m1 m2", "'m2' is one word too many. Usage: start MEMBER"),
+            ("heal all", "'all' is one word too many. Usage: heal"),
+            ("advance soon", f"Invalid time 'soon': {examples}. Usage: advance SECONDS"),
+            ("advance -1", f"Invalid time '-1': {examples}. Usage: advance SECONDS"),
+            ("stop m2", "there is no member 'm2'; there are m1"),
+            ("start m1", "m1 runs already"),
+            ("partition m1,m1", "a member can be in one group only"),
+        ):
+            assert (await asked.execute(line)).text == answer, line
+
+
+async def test_help_names_every_command() -> None:
+    async with console(1) as asked:
+        lines = (await asked.execute("help")).text.splitlines()
+    assert [line.split()[0] for line in lines] == [*COMMANDS, "quit"]
+    assert all(len(line) < 80 for line in lines)

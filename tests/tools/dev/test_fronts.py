@@ -1,0 +1,125 @@
+"""The output of `kvraft dev` at a terminal and in a pipe."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kvraft.testing.control import AsyncCluster
+from kvraft.tools.dev import fronts, limits
+from kvraft.tools.dev.fronts import PipeFront, TerminalFront
+from kvraft.tools.dev.screen import Screen
+from tests.support.loops import until
+from tests.tools.dev.test_screen import Terminal
+
+pytestmark = pytest.mark.asyncio
+
+
+class _SlowToKill(AsyncCluster):
+    """Has killed a member long before it says so."""
+
+    async def kill(self, name: str | None = None) -> str:
+        killed = await super().kill(name)
+        await asyncio.sleep(20 * fronts.WATCH_S)
+        return killed
+
+
+@asynccontextmanager
+async def typing(cluster: AsyncCluster, out: io.StringIO) -> AsyncIterator[Callable[[str], None]]:
+    """A front whose user types lines; at the end it has been told to quit."""
+    front = TerminalFront(cluster, Screen(out, {}), None)
+    running = asyncio.create_task(front.run())
+    yield front._lines.put_nowait
+    front._lines.put_nowait("quit")
+    await running
+    await front.close()
+
+
+async def shown(out: io.StringIO, text: str) -> None:
+    await until(lambda: text in out.getvalue())
+
+
+async def test_news_come_after_the_answer_that_explains_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(fronts, "WATCH_S", 0.001)
+    out = io.StringIO()
+    async with _SlowToKill(3) as cluster, typing(cluster, out) as say:
+        say("kill")
+        await shown(out, " leads in term ")
+    assert out.getvalue().startswith("m1 is dead, as after kill -9;")
+
+
+async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fronts, "WATCH_S", 0.001)
+    out = io.StringIO()
+    async with AsyncCluster(3) as cluster:
+        await cluster.add_observer()
+        source = cluster.source("o1")
+        async with typing(cluster, out) as say:
+            say(f"kill {source}")
+            await shown(out, "o1 follows m")
+        assert f"o1 follows {source}" not in out.getvalue()
+
+
+async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fronts, "PATIENCE_S", 0.005)
+    out = Terminal()
+    async with AsyncCluster(3) as cluster, typing(cluster, out) as say:
+        await cluster.kill("m2")
+        await cluster.kill("m3")
+        say("wait")
+        await shown(out, 'still at "wait": nobody leads a majority')
+        await cluster.restart("m2")
+        await shown(out, " leads.\n")
+
+
+async def test_a_member_that_ends_by_itself_is_named() -> None:
+    out = io.StringIO()
+    async with AsyncCluster(3) as cluster, typing(cluster, out):
+        async with cluster.client() as client:
+            ids = {member.name: member.id for member in await client.members()}
+            await client.remove_member(ids["m2"])
+        await shown(out, "m2 has ended: it was removed from its cluster\n")
+
+
+# --- a pipe ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("given", "answers"),
+    [
+        (b"", []),
+        (b"heal\n\nadvance 1", [{"ok": True}] * 3),
+        (b"heal\nquit\nheal\n", [{"ok": True}] * 2),
+        (
+            b"watch /\nset /a " + b"x" * 50 + b"\nheal\n",
+            [
+                {"ok": False, "error": "watch is for terminals: programs watch at one of the URLs"},
+                {"ok": False, "error": "a line has 40 bytes or more"},
+            ],
+        ),
+    ],
+)
+async def test_commands_are_answered_until_there_are_no_more(
+    given: bytes, answers: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "LINE_MAX_BYTES", 40)
+    read, write = os.pipe()
+    out = io.StringIO()
+    with os.fdopen(read):
+        os.write(write, given)
+        os.close(write)
+        async with AsyncCluster(1) as cluster, asyncio.timeout(60):
+            front = PipeFront(cluster, Screen(out, {}), read)
+            await front.run()
+            await front.close()
+    first, *rest = map(json.loads, out.getvalue().splitlines())
+    assert (first["leader"], len(first["members"])) == ("m1", 1)
+    assert rest == answers

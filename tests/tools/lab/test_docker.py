@@ -1,0 +1,84 @@
+"""The parts of the stand-in for docker that need no network."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+
+from kvraft.errors import CallerError
+from kvraft.tools.lab import containers, docker
+from kvraft.tools.lab.containers import Container
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(containers, "FOLDER", str(tmp_path))
+    containers.save(
+        Container(
+            "web", "a" * 64, "nginx", ["nginx", "-g"], 2.0, "10.1.5.2", os.getpid(), ((80, 8),)
+        )
+    )
+    containers.save(Container("old", "b" * 64, "redis", [], 1.0, "10.1.5.3", exit_code=3))
+
+
+def test_ps(capsys):
+    docker.ps([])
+    head, line = capsys.readouterr().out.splitlines()
+    assert head.split("  ")[0] == "CONTAINER ID"
+    assert line.split() == ["a" * 12, "nginx", '"nginx', '-g"', "Up", "0.0.0.0:80->8/tcp", "web"]
+    docker.ps(["-a"])
+    assert "Exited (3)" in capsys.readouterr().out
+
+
+def test_inspect(capsys):
+    docker.inspect(
+        ["--format", "{{ .NetworkSettings.IPAddress }} {{.State.Running}}", "web", "bbb"]
+    )
+    assert capsys.readouterr().out == "10.1.5.2 true\n10.1.5.3 false\n"
+    docker.inspect(["web"])
+    assert json.loads(capsys.readouterr().out)[0]["Config"]["Image"] == "nginx"
+
+
+def test_pull(capsys):
+    docker.pull(["busybox"])
+    docker.pull(["busybox:1"])
+    assert capsys.readouterr().out == (
+        "Using default tag: latest\nStatus: Image is up to date for busybox:latest\n"
+        "Status: Image is up to date for busybox:1\n"
+    )
+
+
+def test_nothing_is_done_to_what_is_not_there_or_runs():
+    with pytest.raises(CallerError, match="Cannot kill container: No such container: no"):
+        docker.kill(["no"])
+    with pytest.raises(CallerError, match="it runs"):
+        docker.rm(["web"])
+    docker.rm(["old"])
+    assert [each.name for each in containers.every()] == ["web"]
+
+
+@pytest.mark.parametrize(
+    ("text", "ports"), [("80", (80, 80)), ("81:80", (81, 80)), ("127.0.0.1:81:80/tcp", (81, 80))]
+)
+def test_ports(text, ports):
+    assert docker._published(text) == ports
+
+
+def test_options_end_before_the_command(monkeypatch):
+    """Options for docker are ignored, and options behind the image belong to the program."""
+    seen = []
+
+    def connect(container):
+        seen.append(container)
+        return container
+
+    async def look_after(_container, _environ):
+        return 0
+
+    monkeypatch.setattr(containers, "connect", connect)
+    monkeypatch.setattr(docker, "_look_after", look_after)
+    options = "--privileged -it -h name -v /a:/b:ro --name a -p 80:80"
+    assert docker.run([*options.split(), "busybox", "ls", "-it", "--rm"]) == 0
+    assert (seen[0].name, seen[0].command) == ("a", ["ls", "-it", "--rm"])

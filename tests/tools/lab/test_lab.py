@@ -1,0 +1,167 @@
+"""A real lab of one host, with namespaces of its own and without."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from kvraft.errors import CallerError
+from kvraft.tools.lab import control, isolation
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+NEEDED = "bash cat env grep ip sh sleep".split()
+AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
+
+
+class Lab:
+    """One lab with a name of its own."""
+
+    def __init__(self, environ, user=()):
+        self.name = f"test-{os.getpid()}"
+        self.environ = environ
+        self.python = (*user, sys.executable)
+
+    def words(self, command, *words):
+        return [*self.python, "-m", "kvraft", "lab", command, "--name", self.name, *words]
+
+    def run(self, command, *words):
+        done = subprocess.run(
+            self.words(command, *words),
+            env=self.environ,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return done.stdout + done.stderr
+
+    def is_gone(self):
+        """Wait until the lab has ended."""
+        while True:
+            try:
+                control.ask(self.name, "status")
+            except control.NoLab:
+                return True
+            time.sleep(0.05)
+
+
+def is_served(address, user):
+    """Whether the store at an address answers a user of this machine."""
+    before = os.geteuid()
+    os.seteuid(user)
+    try:
+        client = socket.socket()
+    finally:
+        os.seteuid(before)
+    with client, suppress(ConnectionResetError):
+        client.connect(address)
+        client.sendall(b"GET /version HTTP/1.0\r\n\r\n")
+        return b" 200 " in client.recv(100)
+    return False
+
+
+def traces_of(home):
+    """Processes with this home directory, and the folder of a lab without namespaces."""
+    found = [str(path) for path in Path(tempfile.gettempdir()).glob(f"kvraft-lab-*{os.getpid()}")]
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"HOME={home}".encode() in (process / "environ").read_bytes().split(b"\0"):
+                found.append((process / "cmdline").read_text())
+    return found
+
+
+@pytest.fixture(params=["namespaces", "shared"])
+def lab(request, tmp_path):
+    environ = {**os.environ, "HOME": str(tmp_path)}  # by which its processes are found
+    user = ()
+    if request.param == "shared":
+        for name in NEEDED:
+            (tmp_path / name).symlink_to(str(shutil.which(name)))
+        environ["PATH"] = str(tmp_path)
+    elif not isolation.supervisor_command():
+        pytest.skip("no namespaces are allowed here")
+    elif request.param == "namespaces of a user":
+        user = AS_NOBODY
+        tried = (*user, "env", sys.executable, "-c", "import kvraft")  # like the processes of a lab
+        if subprocess.run(tried, check=False).returncode:
+            pytest.skip("these tests are not root's, or nobody else may run this Python")
+    yield Lab(environ, user)
+    deadline_s = time.monotonic() + 60
+    while (left := traces_of(tmp_path)) and time.monotonic() < deadline_s:
+        time.sleep(0.1)
+    assert not left
+
+
+@pytest.mark.parametrize("lab", ["namespaces", "namespaces of a user", "shared"], indirect=True)
+def test_a_host_from_its_start_to_its_end(lab):
+    shown = lab.run("up", "--central", "1", "--workers", "0")
+    assert "central1  172.17.8.101  ready" in shown.replace("127.17.0", "172.17.8"), shown
+    assert "is a lab of the name" in lab.run("up")
+    owner = 65534 if lab.python[0] == AS_NOBODY[0] else os.getuid()
+    places = re.findall(r"(127\.\S+?)(?:$|:(\d+)|(?= ))", shown, re.MULTILINE)
+    for host, port in places:  # without namespaces the host's own address is another one
+        address = (host, int(port or 2379))
+        assert is_served(address, owner)
+        if os.getuid() == 0:
+            assert is_served(address, 0)
+            assert not is_served(address, 65533), "another user could run programs as the owner"
+    assert lab.run("enter", "central1", "etcdctl", "set", "/a", "1") == "1\n"
+    address = re.findall(r"\S+\.101", shown)[0]
+    there = lab.run("enter", "central1", "ssh", f"core@{address}", "etcdctl get /a; exit 3")
+    assert there == "1\n"
+    if "172.17.8" in shown:  # it has a bridge of its own for containers
+        at_bridge = ("etcdctl", "--no-sync", "--endpoints", "http://172.17.0.1:2379", "get", "/a")
+        assert lab.run("enter", "central1", "timeout", "20", *at_bridge) == "1\n"
+    edit = "sudo sed -i s/role=central/role=edited/ $KVRAFT_LAB_ROOT/usr/share/oem/cloud-config.yml"
+    assert lab.run("enter", "central1", "sh", "-c", edit) == ""
+    lab.run("kill", "central1")
+    assert "off" in lab.run("status")
+    assert "central1 is off" in lab.run("enter", "central1", "true")
+    assert lab.run("start", "central1") == ""
+    assert lab.run("enter", "central1", "etcdctl", "get", "/a") == "1\n", "its disk is still there"
+    assert "role=edited" in lab.run("enter", "central1", "fleetctl", "list-machines")
+    assert "systemctl start etcd2.service" in lab.run("logs")
+    assert "none of central1" in lab.run("kill", "central2")
+    assert lab.run("down") == ""
+    assert "no lab" in lab.run("status")
+
+
+def test_nothing_is_left_if_it_is_killed(lab):
+    lab.run("up", "--central", "1", "--workers", "0")
+    os.kill(control.ask(lab.name, "status")["supervisor"], signal.SIGKILL)
+    assert lab.is_gone()
+
+
+def test_nothing_is_left_if_the_start_is_interrupted(lab, tmp_path):
+    with subprocess.Popen(lab.words("up"), env=lab.environ, stderr=subprocess.PIPE) as starting:
+        while not any("kvraft.tools.lab.supervisor" in trace for trace in traces_of(tmp_path)):
+            time.sleep(0.05)
+        starting.send_signal(signal.SIGINT)
+    assert starting.returncode == 130
+
+
+def test_a_document_with_a_mistake_starts_nothing(lab, tmp_path):
+    document = tmp_path / "cloud-config.yml"
+    document.write_text("#cloud-config\ncoreos:\n  units:\n    - name: a\n      command: launch\n")
+    assert "line 5: error: invalid value launch" in lab.run("up", str(document))
+    assert "no lab" in lab.run("status")
+
+
+def test_the_place_of_a_lab_that_another_user_has_taken():
+    """Its answers could make `enter` run the other user's programs."""
+    name = f"test-{os.getpid()}"
+    with control.listener(name) as listening, pytest.MonkeyPatch.context() as patch:
+        listening.listen()
+        patch.setattr(control, "peer", lambda _: (os.getpid(), os.getuid() + 1))
+        with pytest.raises(CallerError, match=f"has taken the name {name}"):
+            control.ask(name, "enter", "central1")
