@@ -34,23 +34,43 @@ CORE := build/core
 COMPILED_RUNS := 20
 ON_BOTH := tests/core/raft tests/core/store tests/core/replica tests/embedded/test_odd_values.py \
            tests/system/conformance/test_keys.py tests/system/conformance/test_admin.py
+# The percentage of the core's lines and branches that its own tests must reach.
+CORE_COVERAGE := 90
 # Further arguments for pytest, the benchmarks, the fault tests ...
 ARGS ?=
 # The tests start thousands of processes: each would compile anew what it needs of tests and harness.
 export PYTHONDONTWRITEBYTECODE :=
 
+# What a benchmark needs besides .venv.
+NEEDS.plots        := $(PLOTS)
+NEEDS.replicated   := $(VENV)-pysyncobj/.ready
+OPTIONS.replicated := --pysyncobj $(VENV)-pysyncobj/bin/python
+
+# Earlier names of targets, each with what it stands for.
+ALIAS.scenarios    := unit tests/core/raft/test_scenarios.py
+ALIAS.conformance  := unit tests/system/conformance
+ALIAS.integration  := unit tests/system/integration
+ALIAS.etcdctl-diff := test-slow tests/system/sidebyside/test_etcdctl_diff.py
+ALIAS.fates        := sim-layers
+ALIAS.observing    := jepsen fanout --seed $(SEED) \
+                      --minutes $(if $(filter file,$(origin MINUTES)),10,$(MINUTES))
+ALIAS.proxies      := bench proxy
+ALIAS.passwords    := bench auth
+$(foreach name,control migrate upgrades,$(eval ALIAS.$(name) := jepsen $(name)))
+$(foreach name,plots watchers starting replicated capacity recovery observers page coldstart, \
+    $(eval ALIAS.$(name) := bench $(name)))
+ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
+
 .DEFAULT_GOAL := help
-.PHONY: help venv run test check touched core on-core nightly fmt lint types layering library unit pythons lowest \
-        test-slow scenarios conformance integration etcdctl-diff sim jepsen fuzz mutants \
-        observing story migrate fates control bench plots watchers starting replicated capacity \
-        recovery proxies observers passwords page coldstart cover docs dist wheel deb compiled examples \
-        upgrade upgrades clean release installed
+.PHONY: help venv run test docs fmt check touched lint types layering unit test-slow examples story \
+        pythons lowest core on-core library compiled cover cover-core nightly sim sim-layers fuzz \
+        mutants jepsen bench dist wheel deb installed release upgrade clean $(ALIASES)
 
 help:
-	@echo "Every target installs what it needs by itself, into $(VENV). ARGS are handed on:"
-	@echo "make run ARGS='--nodes 5', make integration ARGS='-k proxy'."
+	@echo "Every target installs what it needs into $(VENV). ARGS are passed on:"
+	@echo "make run ARGS='--nodes 5', make bench ARGS=watchers. CONTRIBUTING.md lists more targets."
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
-	    /^[a-z-]+:.*## / { printf "  make %-13s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	    /^[a-z-]+:.*## / { printf "  make %-9s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # $(call install,DIRECTORY,PYTHON,WHAT). One at a time: `make run` and `make test` may be typed at once.
 # setuptools, which builds the package in an environment of its own, is pinned through
@@ -75,29 +95,29 @@ $(READY): $(PINNED) $(COPY)
 	@$(BIN)/python -m compileall -q kvraft kvraft_cli jepsen_like benchmarks
 	@touch $(KVRAFT) $@
 
-##@ To begin with
+##@ Getting started
 
-run: $(KVRAFT) ## start a cluster of three on this machine, to try things out; Ctrl-C ends it
+run: $(KVRAFT) ## start a three-member cluster in memory; Ctrl-C stops it
 	@echo "--- kvraftctl, for a second terminal: $(BIN)/kvraftctl" >&2
 	@exec $(BIN)/kvraft dev $(ARGS)
 
 # The types are checked beside the tests. If anything is wrong, they are checked again behind them, which
 # takes seconds, so that no mistake stands only in the midst of the progress.
-test: lint ## everything that has to pass: linter, types and tests; 5 minutes on two cores
+test: lint ## lint, type-check and run the tests; about 7 minutes on two cores
 	@$(MAKE) --no-print-directory -j3 types core unit \
 	    || { $(MAKE) --no-print-directory types; exit 1; }
 
-docs: $(READY) ## the manual, into docs/_build/html
+docs: $(READY) ## build the manual into docs/_build/html
 	@$(BIN)/python -m sphinx -q -W --keep-going -c docs -d docs/_build/trees . docs/_build/html
 	@echo "open docs/_build/html/docs/index.html"
 
-##@ While you change it
+##@ Development
 
-fmt: $(READY) ## put the code into shape
+fmt: $(READY) ## format the code and sort its imports
 	$(BIN)/ruff check --fix --quiet .
 	$(BIN)/ruff format --quiet .
 
-check: lint ## after an edit: linter, types, and the tests of what differs from main; a minute
+check: lint ## lint, type-check and run the tests of what differs from main; a minute
 	@$(MAKE) --no-print-directory -j2 types touched
 
 touched: $(READY)
@@ -107,42 +127,42 @@ touched: $(READY)
 lint: $(READY)
 	@echo "--- ruff"
 	@$(BIN)/ruff check .
+	@$(BIN)/ruff format --check --quiet . || { echo "run 'make fmt'" >&2; exit 1; }
+	@echo "--- import-linter"
+	@report=$$($(BIN)/lint-imports --no-cache --no-logo) || { echo "$$report"; exit 1; }
 
 # Niced, as tests that run meanwhile may measure something.
 types: $(READY)
 	@echo "--- mypy --strict"
 	@nice $(BIN)/mypy
 
-layering: $(READY) ## who may import what, and house style, in ten seconds
+# The import contracts and the house style alone.
+layering: lint
 	$(BIN)/pytest -q tests/test_layering.py tests/test_tidy.py
 
 unit: $(READY)
 	@echo "--- pytest"
 	@$(BIN)/pytest -q -n $(JOBS) --dist worksteal $(ARGS)
 
-scenarios: $(READY) ## the written Raft scenarios
-	$(BIN)/pytest -q tests/core/raft/test_scenarios.py $(ARGS)
-
-conformance: $(READY) ## replay the recorded cases against kvraft
-	$(BIN)/pytest -q -n $(JOBS) tests/system/conformance $(ARGS)
-
-integration: $(READY) ## real processes, driven from outside
-	$(BIN)/pytest -q -n $(JOBS) --dist worksteal tests/system/integration $(ARGS)
-
-examples: $(READY) ## run the manual's examples (ARGS=--update: renew what they show)
+# Runs the manual's examples; ARGS=--update renews their output.
+examples: $(READY)
 	$(BIN)/python -m tests.docs $(ARGS)
 
-test-slow: $(READY) ## the tests, including the slow ones
+# The tests, including the slow ones.
+test-slow: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --slow $(ARGS)
 
 # $(call python,VERSION): where it is, if it is. Under pyenv a version may be installed and not chosen.
 python = $(firstword $(shell python$(1) -c 'import sys; print(sys.executable)' 2>/dev/null) \
     $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1)))
 
-pythons: ## the tests of what differs between versions of Python, on PYTHONS="3.12 3.13 3.14"
+# The tests of what differs between Python versions. A version that PYTHONS names on the command
+# line must be installed; one of the default list is skipped if it is not.
+pythons:
 	@$(foreach version,$(PYTHONS),$(if $(call python,$(version)), \
 	    $(MAKE) --no-print-directory on-python$(version), \
-	    echo "--- pytest on Python $(version): not run, there is no python$(version) here") &&) true
+	    echo "--- pytest on Python $(version): not run, there is no python$(version) here" \
+	    $(if $(filter file,$(origin PYTHONS)),,&& false)) &&) true
 
 on-python%: $(VENV)-%/.ready
 	@echo "--- pytest on Python $*"
@@ -156,7 +176,8 @@ $(VENV)-%/.ready: $(PINNED)
 	@touch $@
 
 # Tools stay at their pinned versions; what kvraft imports gets the lowest one that it allows.
-lowest: ## the same tests with the lowest versions of everything that setup.cfg allows
+# The same tests with the lowest versions that setup.cfg allows.
+lowest:
 	@$(PYTHON) -m venv --clear $(VENV)-lowest
 	@sed -nE 's/^    ([a-z_]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
 	@$(VENV)-lowest/bin/python -m pip install --quiet --disable-pip-version-check \
@@ -178,7 +199,8 @@ on-core: $(CORE)/.ready
 library:
 	@if command -v cc >/dev/null; then $(MAKE) --no-print-directory $(COMPILED)/.ready; fi
 
-compiled: library ## core, store, replica and the simulator on the compiled build; needs a C compiler
+# Core and simulator on the compiled build; needs a C compiler.
+compiled: library
 	@if [ -e $(COMPILED)/.ready ]; then \
 	    echo "--- pytest on the compiled build"; \
 	    $(ON_COMPILED) -m pytest -q -n $(JOBS) --dist worksteal $(ON_BOTH) \
@@ -187,72 +209,55 @@ compiled: library ## core, store, replica and the simulator on the compiled buil
 	    echo "--- pytest on the compiled build: not run, there is no C compiler here"; \
 	fi
 
-cover: $(READY) ## the tests with coverage
+cover: $(READY) ## run the tests with branch coverage
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -q --ignore tests/system/integration --ignore tests/system/conformance $(ARGS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html --quiet
 
-# A failure in one part does not keep the others from running.
-nightly: $(READY) ## what `make test` leaves out, from slow tests to jepsen; 80 minutes on two cores
-	@$(MAKE) --no-print-directory -k test-slow compiled pythons mutants fuzz sim fates jepsen
+cover-core: $(READY)
+	@echo "--- branch coverage of kvraft/core, by its own tests"
+	@$(BIN)/coverage erase
+	@$(BIN)/coverage run --source kvraft/core -m pytest -q tests/core
+	@$(BIN)/coverage combine --quiet
+	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
-##@ Simulated and real clusters under faults
+# A failure in one part does not keep the others from running.
+nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 80 minutes on two cores
+	@$(MAKE) --no-print-directory -k test-slow cover-core compiled pythons mutants fuzz sim \
+	    sim-layers jepsen
+
+##@ Faults and speed
 
 sim: $(READY) ## simulate whole clusters under faults: SEED=1 RUNS=2000; 8 to 16 minutes
 	$(BIN)/python -m jepsen_like sim --seed $(SEED) --runs $(RUNS) $(ARGS)
 
-fuzz: $(READY) ## damage a small log in every way, and cut the power at every moment; 2 minutes
+# The same for fleet, flannel, confd and locks; 4 to 10 minutes.
+sim-layers: $(READY)
+	$(BIN)/python -m jepsen_like sim-layers --seed $(SEED) --runs $(RUNS) $(ARGS)
+
+fuzz: $(READY) ## corrupt a small log in every way, and cut the power at every step; 2 minutes
 	$(BIN)/python -m jepsen_like fuzz $(ARGS)
 
-mutants: $(READY) ## plant known bugs, see that the run named for each finds it; 2 minutes
+mutants: $(READY) ## inject known bugs, and check that each is caught; 2 minutes
 	$(BIN)/python -m jepsen_like mutants $(ARGS)
 
-fates: $(READY) ## let fleets, networks, locks and files live through faults: SEED=1 RUNS=2000; 4 to 10 minutes
-	$(BIN)/python -m jepsen_like fates --seed $(SEED) --runs $(RUNS) $(ARGS)
+jepsen: $(READY) ## run the fault matrix on real members: MINUTES=30; or ARGS=fanout, control, migrate, upgrades
+	$(BIN)/python -m jepsen_like $(if $(filter-out -%,$(firstword $(ARGS))),,run --minutes $(MINUTES)) $(ARGS)
 
-jepsen: $(READY) ## the whole fault matrix on real members: MINUTES=30
-	$(BIN)/python -m jepsen_like run --minutes $(MINUTES) $(ARGS)
-
-observing: MINUTES := 10
-observing: $(READY) ## hold 20 000 watchers at observers while everybody is struck: MINUTES=10 SEED=1
-	$(BIN)/python -m jepsen_like observing --minutes $(MINUTES) --seed $(SEED) $(ARGS)
-
-upgrades: $(READY) ## from released packages to those of today, member by member under load; 3 minutes, at first 10
-	@$(BIN)/python -m jepsen_like upgrades $(ARGS)
-
-##@ Beside a real etcd (Debian: etcd-server, etcd-client), and how fast
-
-etcdctl-diff: $(READY) ## Debian's etcdctl on kvraft and on a real etcd: what differs
-	@$(BIN)/pytest -q --slow tests/system/sidebyside/test_etcdctl_diff.py $(ARGS)
-
-control: $(READY) ## the harness on a real etcd and on kvraft: stale reads have to be found on both; 3 minutes
-	@$(BIN)/python -m jepsen_like control $(ARGS)
-
-story: $(READY) ## a guide from its first line to its last, on five hosts; ARGS='--kill 10': one of them dies
+# A CoreOS guide from start to finish, on five hosts; ARGS='--kill 10' kills one of them.
+story: $(READY)
 	@$(BIN)/python -m tests.tools.lab.story $(ARGS)
 
-migrate: $(READY) ## move from a real etcd to kvraft under load, compare; 2 minutes (needs etcd-server)
-	$(BIN)/python -m jepsen_like migrate $(ARGS)
+bench: $(READY) $(NEEDS.$(firstword $(ARGS))) ## compare speed with a real etcd; 8 minutes; ARGS=--help lists the other benchmarks
+	@$(BIN)/python -m benchmarks $(ARGS) $(OPTIONS.$(firstword $(ARGS)))
 
-bench: $(READY) ## compare with a real etcd, and with our goals; 8 minutes (needs etcd-server, wrk)
-	@$(BIN)/python -m benchmarks.compare $(ARGS)
-
-# Only pictures need matplotlib, so it comes with the first of them.
+# Only plots need matplotlib, so it comes with the first of them.
 $(PLOTS): $(READY)
-	@echo "--- installing what draws pictures into $(VENV): 150 MB"
+	@echo "--- installing matplotlib into $(VENV): 150 MB"
 	$(call install,$(VENV),$(PYTHON),.[plots])
 	@touch $@
-
-plots: $(PLOTS) ## pictures of speed by connections, members and keys, into docs/plots; 10 minutes
-	@$(BIN)/python -m benchmarks.plots $(ARGS)
-
-watchers: $(READY) ## one change to ten thousand watchers, directly and through proxies; 3 minutes
-	@$(BIN)/python -m benchmarks.watchers $(ARGS)
-
-starting: $(READY) ## the first write of new members, and a restart with a million keys; 5 minutes
-	@$(BIN)/python -m benchmarks.starting $(ARGS)
 
 # By itself: neither kvraft nor its tests need it.
 $(VENV)-pysyncobj/.ready:
@@ -260,48 +265,28 @@ $(VENV)-pysyncobj/.ready:
 	@$(VENV)-pysyncobj/bin/python -m pip install --quiet --disable-pip-version-check pysyncobj==0.3.17
 	@touch $@
 
-replicated: $(READY) $(VENV)-pysyncobj/.ready ## replicated writes a second, beside PySyncObj; 5 minutes
-	@$(BIN)/python -m benchmarks.replicated --pysyncobj $(VENV)-pysyncobj/bin/python $(ARGS)
+##@ Maintenance
 
-capacity: $(READY) ## how many connections, watchers and keys one member holds; 5 minutes
-	@$(BIN)/python -m benchmarks.capacity $(ARGS)
-
-recovery: $(READY) ## how long writes stand still when the leader is killed, beside a real etcd; 5 minutes
-	@$(BIN)/python -m benchmarks.recovery $(ARGS)
-
-proxies: $(READY) ## how fast requests are through a proxy, ours and etcd's
-	@$(BIN)/python -m benchmarks.proxy $(ARGS)
-
-observers: $(READY) ## what observers cost the members, and how soon they hear of a change; 2 minutes
-	@$(BIN)/python -m benchmarks.observers $(ARGS)
-
-passwords: $(READY) ## what users and passwords cost a request, beside a real etcd; 2 minutes
-	@$(BIN)/python -m benchmarks.auth $(ARGS)
-
-page: $(READY) ## how quick the web page is, and what it costs other clients (needs chromium)
-	@$(BIN)/python -m benchmarks.page
-
-coldstart: $(READY) ## how long one kvraftctl get takes, from fork to exit
-	@$(BIN)/python -m benchmarks.coldstart $(ARGS)
-
-##@ Packages and the environment
-
-dist: $(READY) ## the source archive and the wheel, into dist
+# The source archive and the wheel.
+dist: $(READY)
 	@$(BIN)/python -c "import setuptools.build_meta as b; b.build_sdist('dist'); b.build_wheel('dist')" \
 	    >/dev/null
 	@ls dist/*
 
-release: ## all that is published, into dist, each tried by itself; needs a C compiler; 3 minutes a Python
+release: ## build and test everything that is published, into dist; 3 minutes per Python
 	@packaging/release.sh $(foreach version,3.11 $(PYTHONS),$(call python,$(version)))
 
-deb: wheel ## the packages for Debian 12, into dist; needs a C compiler, and Python 3.11 in .venv
+# The packages for Debian 12; needs a C compiler, and Python 3.11 in .venv.
+deb: wheel
 	@packaging/deb/build.sh $(BIN)/python "$$(ls -t dist/kvraft-*-cp311-*.whl | head -n 1)"
 	@ls dist/*.deb
 
-installed: ## tests on each wheel in dist, as it is installed; 4 minutes a Python
+# Tests each wheel in dist as it is installed; 4 minutes per Python.
+installed:
 	@packaging/installed.sh $(foreach version,3.11 $(PYTHONS),$(call python,$(version)))
 
-wheel: $(READY) ## the compiled wheel for this machine's Python, into dist; needs a C compiler
+# The compiled wheel for this machine's Python; needs a C compiler.
+wheel: $(READY)
 	@KVRAFT_COMPILED=1 $(BIN)/python -c "import setuptools.build_meta as b; b.build_wheel('dist')" \
 	    >/dev/null
 	@ls dist/*.whl
@@ -322,16 +307,21 @@ $(CORE)/.ready: $(READY) setup.py $(shell find kvraft kvraft_cli -name '*.py')
 	@echo "--- compiling the core: half a minute on one core"
 	$(call compile,$(CORE),core)
 
-venv: $(READY) ## install kvraft and its tools into .venv
+# Installs kvraft and its tools.
+venv: $(READY)
 
-upgrade: ## take the newest versions of everything into constraints.txt
+upgrade: ## pin the newest version of every dependency in constraints.txt
 	$(PYTHON) -m venv --clear $(VENV)
 	$(BIN)/python -m pip install --quiet --upgrade $(EDITABLE) '.[dev,plots]' auditwheel build patchelf
 	sed -i '/^[^#]/d' constraints.txt
 	$(BIN)/python -m pip freeze --all --exclude-editable --exclude pip >> constraints.txt
 	touch $(KVRAFT) $(READY) $(PLOTS)
 
-clean: ## remove everything that was made here, .venv too
+$(ALIASES):
+	@$(MAKE) --no-print-directory $(firstword $(ALIAS.$@)) \
+	    ARGS='$(wordlist 2,99,$(ALIAS.$@)) $(subst ','\'',$(ARGS))'
+
+clean: ## remove everything that was generated, including .venv
 	rm -rf $(VENV) $(VENV)-* build dist docs/_build htmlcov .coverage .coverage.* .hypothesis
 	rm -rf .mypy_cache .pytest_cache .ruff_cache *.egg-info
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

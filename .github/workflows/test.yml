@@ -26,7 +26,7 @@ jobs:
         with:
           fetch-depth: 0 # clusters of released versions, which the tests upgrade, come from there
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run --strict
       - if: github.event_name == 'schedule'
         run: make nightly
 

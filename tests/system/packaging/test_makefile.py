@@ -35,3 +35,35 @@ def test_a_copy_of_the_sources_is_replaced_by_the_sources(tmp_path: Path) -> Non
     assert [installs(target) for target in targets] == [False, False]
     (packages / "kvraft").mkdir()
     assert [installs(target) for target in targets] == [True, True]
+
+
+def make(*words: str) -> subprocess.CompletedProcess[str]:
+    env = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
+    return subprocess.run(
+        ["make", *words], cwd=ROOT, env=env, capture_output=True, text=True, check=False
+    )
+
+
+def test_help_shows_few_targets() -> None:
+    assert 10 <= make("help").stdout.count("\n  make ") <= 16
+
+
+@pytest.mark.parametrize(
+    ("target", "command"),
+    [
+        ("conformance", "tests/system/conformance -k 'a b'"),
+        ("fates", "jepsen_like sim-layers --seed 1 --runs 2000 -k 'a b'"),
+        ("observing", "jepsen_like fanout --seed 1 --minutes 10 -k 'a b'"),
+        ("migrate", "jepsen_like migrate -k 'a b'"),
+        ("passwords", "benchmarks auth -k 'a b'"),
+        ("replicated", "benchmarks replicated -k 'a b' --pysyncobj"),
+    ],
+)
+def test_old_targets_keep_working(target: str, command: str) -> None:
+    assert command in " ".join(make("-n", target, "ARGS=-k 'a b'").stdout.split())
+
+
+def test_a_python_that_is_requested_by_name_must_exist() -> None:
+    done = make("pythons", "PYTHONS=3.0")
+    assert done.returncode != 0
+    assert "there is no python3.0 here" in done.stdout

@@ -21,7 +21,8 @@ def test_what_a_workflow_runs_exists(workflow: Path) -> None:
     made = {target for command in commands for target in re.findall(r"^make (\S+)", command, re.M)}
     assert made
     assert made <= targets
-    assert all((ROOT / command).exists() for command in commands if command.startswith(".ci/"))
+    scripts = [command.split()[0] for command in commands if command.startswith(".ci/")]
+    assert all((ROOT / script).exists() for script in scripts)
 
 
 def test_each_declared_python_is_tested_and_released() -> None:
