@@ -40,13 +40,13 @@ COMPILED: Final = f"""
     kvraft/server/member kvraft/server/metrics kvraft/server/peerstats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
     kvraft/server/transport/listener kvraft/server/transport/peer kvraft/server/api/access
-    kvraft/server/api/budget kvraft/server/api/connection kvraft/server/api/exchange
-    kvraft/server/api/excerpt kvraft/server/api/keys kvraft/server/api/keysroute
+    kvraft/server/http/scheduling kvraft/server/http/connection kvraft/server/http/exchange
+    kvraft/server/api/excerpt kvraft/server/api/keys kvraft/server/api/keys_route
     kvraft/server/api/limits kvraft/server/api/mediatype kvraft/server/api/outbox
-    kvraft/server/api/params kvraft/server/api/standstill kvraft/server/api/percent
-    kvraft/server/api/port kvraft/server/api/response kvraft/server/api/routes
-    kvraft/server/api/service kvraft/server/api/slow kvraft/server/api/target
-    kvraft/server/api/longanswers
+    kvraft/server/api/params kvraft/server/http/paused kvraft/server/api/percent
+    kvraft/server/api/client_port kvraft/server/http/response kvraft/server/http/router
+    kvraft/server/api/service kvraft/server/api/slow kvraft/server/http/target
+    kvraft/server/api/streams
 """.split()
 # Programs derive exceptions of their own from these classes, which no compiled class allows.
 PLAIN: Final = "kvraft/core/store/machine.py"

@@ -21,8 +21,8 @@ from typing import NamedTuple
 import pytest
 
 from kvraft.embedded.pipe import join
-from kvraft.server.api.listener import listen
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
+from kvraft.server.http.listener import listen
 from kvraft.server.transport.handshake import (
     ACCEPTANCE,
     SNAPSHOT_PATH,

@@ -32,12 +32,12 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.program.refusal import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
-from kvraft.server.api.listener import Listener, listen
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, bootstrap
 from kvraft.server.bootstrap.addresses import Bound, Group
 from kvraft.server.bootstrap.initialstate import OpenedMember, open_member, other_cluster
 from kvraft.server.diskqueue import DiskThread, InlineQueue, MakeQueue
+from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.memory import MemoryNetwork

@@ -24,7 +24,7 @@ from kvraft.lib.program import logs
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
-    from kvraft.server.api.requestmetrics import HttpMetrics
+    from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.metrics import Metrics
     from kvraft.server.peerstats import PeerStats
     from kvraft.server.transport.links import PeerLinks

@@ -26,8 +26,7 @@ from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus
 from kvraft.lib.program.refusal import StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
-from kvraft.server.api.listener import Listener, listen
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, bootstrap, datadirkind
 from kvraft.server.bootstrap.addresses import Bound, Group
 from kvraft.server.bootstrap.certificates import Certificates
@@ -36,6 +35,7 @@ from kvraft.server.bootstrap.discoveryerrors import ClusterFull
 from kvraft.server.bootstrap.initialstate import OpenedMember, open_member
 from kvraft.server.collector import Collector
 from kvraft.server.diskqueue import PromptDisk
+from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.webui.routes import add_page
 

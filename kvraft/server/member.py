@@ -40,8 +40,6 @@ from kvraft.lib.versions import SERVER_VERSION, Downgrade
 from kvraft.server import limits
 from kvraft.server.addressbook import AddressBook
 from kvraft.server.announcer import Announcer
-from kvraft.server.api.listener import Listener, close_between_calls, listen
-from kvraft.server.api.response import go_json
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.peerdocument import CALLERS_PATH, LEADER_PATH
 from kvraft.server.clockprobe import ClockProbe
@@ -50,6 +48,8 @@ from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
 from kvraft.server.diskqueue import DiskThread, MakeQueue
 from kvraft.server.driver import Driver
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
+from kvraft.server.http.listener import Listener, close_between_calls, listen
+from kvraft.server.http.response import go_json
 from kvraft.server.metrics import Metrics
 from kvraft.server.peerstats import PeerStats
 from kvraft.server.transport.codec import FrameEncoder, MalformedFrame

@@ -35,12 +35,12 @@ from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.lib.versions import BUILD
-from kvraft.server.api.requestmetrics import COUNTED
+from kvraft.server.api.request_metrics import COUNTED
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.core.store.stats import Stats
-    from kvraft.server.api.requestmetrics import HttpMetrics
+    from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.diagnostics import MemberParts
     from kvraft.server.metrics import Metrics
 

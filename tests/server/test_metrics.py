@@ -15,7 +15,7 @@ from kvraft.core.raft.message import Append, InstallSnapshot
 from kvraft.core.raft.ready import Persist
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
-from kvraft.server.api.requestmetrics import GET, PUT, HttpMetrics
+from kvraft.server.api.request_metrics import GET, PUT, HttpMetrics
 from kvraft.server.delays import DelayCause
 from kvraft.server.frames import FRAME_NUMBERS
 from kvraft.server.metricfamilies import message_name

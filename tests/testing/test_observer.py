@@ -12,7 +12,7 @@ from jepsen_like.cluster.members import call, free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.core.replica.limits import KEPT_LOG_BYTES
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
 from kvraft.server.observer import source as source_module
 from kvraft.testing import limits
 from kvraft.testing.control import AsyncCluster, ControlError

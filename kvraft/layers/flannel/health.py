@@ -8,7 +8,7 @@ from typing import Final
 from aiohttp import web
 
 from kvraft.errors import CallerError
-from kvraft.lib.http.front import ApplicationFront
+from kvraft.lib.http.aiohttp_guard import ApplicationFront
 from kvraft.lib.http.guards import Guards, Refusals
 from kvraft.lib.program.logs import logger
 

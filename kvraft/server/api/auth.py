@@ -18,11 +18,11 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api.access import BUSY, AccessControl
 from kvraft.server.api.auth_store import Busy, Problem
 from kvraft.server.api.errors import failure_text
-from kvraft.server.api.exchange import Exchange
 from kvraft.server.api.limits import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
-from kvraft.server.api.response import JSON
-from kvraft.server.api.routes import Router, refuse_method
 from kvraft.server.api.service import Service
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import JSON
+from kvraft.server.http.router import Router, refuse_method
 
 PATH: Final = b"/v2/auth"
 NOT_CAPABLE: Final = "Not capable of accessing auth feature during rolling upgrades."

@@ -22,12 +22,12 @@ from kvraft.core.auth.model import USERS
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.machine import MachineNotSaved
 from kvraft.server.api.access import require_root
-from kvraft.server.api.exchange import Exchange
 from kvraft.server.api.limits import MAX_BACKUPS
 from kvraft.server.api.params import BadParameters, get_params
-from kvraft.server.api.response import message
-from kvraft.server.api.routes import Router
 from kvraft.server.api.service import Service
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import message
+from kvraft.server.http.router import Router
 
 if TYPE_CHECKING:
     from kvraft.server.api.service import Backup

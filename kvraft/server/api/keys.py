@@ -14,11 +14,11 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
-from kvraft.server.api.budget import LoopBudget
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import Params
 from kvraft.server.api.service import ClientJudge, Service
 from kvraft.server.api.startup import StartupQueue
+from kvraft.server.http.scheduling import LoopBudget
 
 if TYPE_CHECKING:
     from kvraft.core.store.view import View

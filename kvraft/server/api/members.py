@@ -22,11 +22,11 @@ from kvraft.core.replica.outcomes import (
 )
 from kvraft.server.api.access import require_root
 from kvraft.server.api.errors import failure_text
-from kvraft.server.api.exchange import Exchange
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
-from kvraft.server.api.response import JSON, PLAIN_ERROR, go_json, message
-from kvraft.server.api.routes import METHOD_NOT_ALLOWED, Router, plain_text
 from kvraft.server.api.service import Service
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import JSON, PLAIN_ERROR, go_json, message
+from kvraft.server.http.router import METHOD_NOT_ALLOWED, Router, plain_text
 
 PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")

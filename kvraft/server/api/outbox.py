@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from kvraft.server.api.limits import MAX_OUTBOX
 
 if TYPE_CHECKING:
-    from kvraft.server.api.exchange import Exchange
+    from kvraft.server.http.exchange import Exchange
 
 
 class Outbox:

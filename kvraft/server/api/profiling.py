@@ -22,9 +22,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.lib.go.quoting import without_credentials
-from kvraft.server.api.exchange import Exchange
 from kvraft.server.api.limits import PROFILE_SLICE_OBJECTS, PROFILED_OBJECTS, PROFILED_TASKS
-from kvraft.server.api.routes import Router, plain_text
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.router import Router, plain_text
 
 PREFIX: Final = b"/debug/pprof"
 _METHODS: Final = ()

@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from kvraft.core.store.event import Event
     from kvraft.core.store.request import Request
     from kvraft.core.store.store import Store
-    from kvraft.server.api.exchange import Exchange
     from kvraft.server.api.params import Params
-    from kvraft.server.api.requestmetrics import HttpMetrics
+    from kvraft.server.api.request_metrics import HttpMetrics
+    from kvraft.server.http.exchange import Exchange
 
 
 WriteDone = Callable[["Event | StoreError | Unavailable"], None]

@@ -21,8 +21,8 @@ from ipaddress import IPv6Address
 from typing import Any, Final, NamedTuple
 
 from kvraft.lib.go.urls import MAX_PORT, Address, address
-from kvraft.server.api.listener import bind_error
 from kvraft.server.bootstrap import limits
+from kvraft.server.http.listener import bind_error
 
 Sockets = tuple[socket.socket, ...]
 Bound = Mapping[str, Sequence[socket.socket]]

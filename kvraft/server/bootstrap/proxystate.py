@@ -15,7 +15,7 @@ from typing import Final
 from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, PosixFiles, disk_error, write_file
 from kvraft.lib.go.urls import UrlError, parse_urls
-from kvraft.server.api.response import go_json
+from kvraft.server.http.response import go_json
 
 DIRECTORY: Final = "proxy"
 _NAME: Final = "cluster"

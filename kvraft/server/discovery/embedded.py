@@ -17,7 +17,6 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.path import clean
 from kvraft.lib.clock import http_date
-from kvraft.server.api.budget import LoopBudget
 from kvraft.server.api.errors import (
     INVALID_FORM,
     RAFT_INTERNAL,
@@ -32,6 +31,7 @@ from kvraft.server.api.params import BadParameters, parse_params
 from kvraft.server.api.service import Service
 from kvraft.server.api.startup import StartupQueue
 from kvraft.server.discovery.backend import Answer, Question
+from kvraft.server.http.scheduling import LoopBudget
 
 if TYPE_CHECKING:
     from kvraft.core.store.view import View

@@ -10,15 +10,15 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from kvraft.lib.go.quoting import one_line
-from kvraft.lib.http.front import Connection, Front
+from kvraft.lib.http.aiohttp_guard import Connection, Front
 from kvraft.lib.http.guards import Guards, Refusals
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.program import logs
-from kvraft.server.api.target import mend_start
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.addresses import Group
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.service import SENT_BYTES, DiscoveryService
+from kvraft.server.http.target import mend_start
 
 REFUSALS: Final = Refusals(
     host=b"The host name %b is not one of this service's; "

@@ -13,7 +13,7 @@ from urllib.parse import quote as escape
 from urllib.parse import unquote_to_bytes
 
 from kvraft.lib.go.quoting import quote
-from kvraft.server.api.target import clean_path
+from kvraft.server.http.target import clean_path
 
 REGISTRY: Final = "/_etcd/registry"
 """Below this key all tokens are kept; their directories are named as they are."""

@@ -25,8 +25,6 @@ from prometheus_client.registry import Collector
 
 from kvraft.lib.program import logs
 from kvraft.server.api.errors import NOT_A_FILE, error_body
-from kvraft.server.api.response import CONTINUE
-from kvraft.server.api.target import redirect_page
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.backend import Answer, Backend, BackendDown, Question, end_to_end
 from kvraft.server.discovery.rate import RateLimit
@@ -40,6 +38,8 @@ from kvraft.server.discovery.routes import (
     read_size,
     route,
 )
+from kvraft.server.http.response import CONTINUE
+from kvraft.server.http.target import redirect_page
 
 DOCUMENTATION_URL: Final = "https://etcd.io/docs/v2.3/clustering/"
 ROBOTS: Final = "User-agent: *\nDisallow: /"

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 from kvraft.core.raft.message import from_wire
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import logs
-from kvraft.server.api.listener import listen
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, bootstrap
+from kvraft.server.http.listener import listen
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.observer.peers import ObserverPeers
 from kvraft.server.observer.replica import ObservedState
@@ -33,7 +33,7 @@ from kvraft.server.transport.listener import PeerConnection, peer_protocol_facto
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
-    from kvraft.server.api.port import Port
+    from kvraft.server.api.client_port import Port
     from kvraft.server.proxy.checks import Checks
     from kvraft.server.proxy.forwarder import ProxyParts
 

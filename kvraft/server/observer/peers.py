@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvraft.core.replica import membership
 from kvraft.lib.program import logs
-from kvraft.server.api.response import go_json
+from kvraft.server.http.response import go_json
 from kvraft.server.observer.connection import admit
 from kvraft.server.observer.feeds import Feeds
 from kvraft.server.transport.listener import Document

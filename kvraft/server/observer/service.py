@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import ChangeDone, Judge, MemberChange, MemberInfo
     from kvraft.core.store.request import Request
     from kvraft.core.store.store import Store
-    from kvraft.server.api.requestmetrics import HttpMetrics
+    from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.api.service import BarrierDone, WriteDone
     from kvraft.server.observer.replica import ObservedState
     from kvraft.server.observer.source import SourceFollower

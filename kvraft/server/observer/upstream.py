@@ -18,7 +18,7 @@ from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
 
 if TYPE_CHECKING:
-    from kvraft.server.api.exchange import Exchange
+    from kvraft.server.http.exchange import Exchange
     from kvraft.server.observer.replica import ObservedState
     from kvraft.server.observer.source import SourceFollower
     from kvraft.server.proxy.forwarder import ProxyParts

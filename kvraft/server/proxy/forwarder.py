@@ -19,7 +19,7 @@ from kvraft.lib.http.connection import Broken, Connection, Silent, Unreachable
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header
 from kvraft.lib.program import logs
-from kvraft.server.api.exchange import Exchange
+from kvraft.server.http.exchange import Exchange
 from kvraft.server.proxy.checks import Checks
 from kvraft.server.proxy.director import Director
 from kvraft.server.proxy.headers import for_member, without

@@ -31,13 +31,13 @@ from kvraft.lib.net.tls import TlsError
 from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
 from kvraft.lib.program.refusal import refused
-from kvraft.server.api.listener import Listener, listen
-from kvraft.server.api.port import Port
+from kvraft.server.api.client_port import Port
 from kvraft.server.bootstrap import addresses, datadirkind, proxystate
 from kvraft.server.bootstrap.addresses import Bound, Group
 from kvraft.server.bootstrap.certificates import Certificates, lent_certificate, proxy_peer_port
 from kvraft.server.bootstrap.firstmembers import first_peer_urls
 from kvraft.server.bootstrap.peerdocument import read_members
+from kvraft.server.http.listener import Listener, listen
 from kvraft.server.proxy.checks import Checks
 from kvraft.server.proxy.director import Director, own_addresses
 from kvraft.server.proxy.forwarder import ProxyParts

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.lib.program import logs
-from kvraft.server.api.exchange import Exchange
-from kvraft.server.api.response import go_json
-from kvraft.server.api.routes import Router, plain_text
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import go_json
+from kvraft.server.http.router import Router, plain_text
 from kvraft.server.proxy.forwarder import Forwarding, ProxyParts
 from kvraft.server.proxy.headers import has_passed
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS

@@ -17,11 +17,11 @@ from kvraft.core.store.names import Wanted
 from kvraft.core.store.path import clean
 from kvraft.lib.http.guards import PAGE
 from kvraft.server.api.access import NeededPermission
+from kvraft.server.api.client_port import ClientPort
 from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
-from kvraft.server.api.exchange import Exchange
-from kvraft.server.api.port import ClientPort
-from kvraft.server.api.response import JSON, PLAIN_ERROR
-from kvraft.server.api.routes import HTML, NOT_FOUND
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import JSON, PLAIN_ERROR
+from kvraft.server.http.router import HTML, NOT_FOUND
 from kvraft.server.webui.limits import MAX_FIELDS, MAX_NAMES, MAX_TEXT_BYTES
 from kvraft.server.webui.modes import OFF, READ
 

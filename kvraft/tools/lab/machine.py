@@ -22,7 +22,7 @@ import time
 from typing import Final
 
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
-from kvraft.lib.http.usergate import ONLY_USER
+from kvraft.lib.http.user_gate import ONLY_USER
 from kvraft.tools.lab import containers, disk, programs, systemctl
 from kvraft.tools.lab.limits import BOOT_S, LOG_LINES, POLL_S, SETTLE_S
 from kvraft.tools.lab.plan import CLIENT_PORT, Host

@@ -17,7 +17,7 @@ from typing import Any, Final, NoReturn
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
-from kvraft.lib.http import usergate
+from kvraft.lib.http import user_gate as usergate
 from kvraft.lib.program.optionaldeps import need
 from kvraft.tools.lab import control, isolation, plan, programs
 from kvraft.tools.lab.settings import parse

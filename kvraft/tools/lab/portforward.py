@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import httptools
 
-from kvraft.lib.http.usergate import UserGate
+from kvraft.lib.http.user_gate import UserGate
 from kvraft.tools.lab.limits import PIPE_BYTES
 
 _REFUSAL: Final = (

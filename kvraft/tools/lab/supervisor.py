@@ -27,7 +27,7 @@ from kvraft.layers.fleet.process.processes import descendants
 from kvraft.lib.http.answer import Broken, Unreachable
 from kvraft.lib.http.blocking import get
 from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
-from kvraft.lib.http.usergate import ONLY_USER, UserGate
+from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
 from kvraft.tools.lab.limits import BOOT_S, POLL_S

@@ -16,7 +16,7 @@ from kvraft.core.replica.outcomes import (
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from kvraft.server.api.requestmetrics import HttpMetrics
+from kvraft.server.api.request_metrics import HttpMetrics
 from kvraft.server.api.service import BarrierDone, WriteDone
 
 MEMBER = MemberInfo(0x7924593A81A969FD, "default", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))

@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
-from kvraft.server.api.listener import Listener, listen
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
+from kvraft.server.http.listener import Listener, listen
 from tests.server.api.fakes import FakeService
 from tests.support.sockets import sockets_at
 

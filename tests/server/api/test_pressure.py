@@ -92,7 +92,7 @@ def test_newcomers_take_the_places_of_the_silent(wire):
 
 
 def test_far_beyond_the_cap_there_is_not_even_an_answer(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.connection.MAX_REFUSED_CONNECTIONS", 2)
+    monkeypatch.setattr("kvraft.server.http.connection.MAX_REFUSED_CONNECTIONS", 2)
     wire.port.max_connections = 1
     clients = [wire.client() for _ in range(4)]
     assert answer(clients[0].ask(get(KEY))).status == 404
@@ -102,7 +102,7 @@ def test_far_beyond_the_cap_there_is_not_even_an_answer(wire, monkeypatch):
 
 
 def test_heads_count_like_bodies(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
+    monkeypatch.setattr("kvraft.server.http.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
     first, second = wire.client(), wire.client()
     for client in (first, second):
         client.send(b"GET / HTTP/1.1\r\nX: " + b"x" * 60_000)
@@ -113,7 +113,7 @@ def test_heads_count_like_bodies(wire, monkeypatch):
 
 
 def test_waiting_requests_are_bounded_in_bytes(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.connection.MAX_PIPELINED_BYTES", 50_000)
+    monkeypatch.setattr("kvraft.server.http.connection.MAX_PIPELINED_BYTES", 50_000)
     wire.service.held = []
     client = wire.client()
     body = b"value=" + b"v" * 20_000
@@ -144,7 +144,7 @@ def test_waiting_requests_of_a_gone_client_are_dropped(wire):
 
 
 def test_unsent_answers_are_bounded(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.connection.MAX_UNSENT_BYTES", 100_000)
+    monkeypatch.setattr("kvraft.server.http.connection.MAX_UNSENT_BYTES", 100_000)
     clients = [wire.client() for _ in range(3)]
     for client in clients[:2]:
         client.transport.unsent = 40_000

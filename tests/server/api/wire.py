@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, cast
 
 from kvraft.lib.http.guards import Guards
-from kvraft.server.api.connection import HttpConnection
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
+from kvraft.server.http.connection import HttpConnection
 from tests.server.api.fakes import FakeService
 
 HOST = b"Host: localhost\r\n"

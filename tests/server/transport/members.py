@@ -7,8 +7,8 @@ import contextlib
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
-from kvraft.server.api.listener import Listener, listen
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.http.listener import Listener, listen
 from kvraft.server.transport.codec import FrameEncoder, head_of
 from kvraft.server.transport.handshake import STREAM_PATH, Hello, request_head
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory

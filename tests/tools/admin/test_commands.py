@@ -26,7 +26,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.errors import Corrupt
 from kvraft.lib.program.refusal import StartRefused
 from kvraft.server import backup
-from kvraft.server.api.port import ClientPort
+from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initialstate import open_member
 from kvraft.server.bootstrap.replay import census_of

@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from kvraft.lib.http.usergate import UserGate, open_netlink
+from kvraft.lib.http.user_gate import UserGate, open_netlink
 from kvraft.tools.lab.portforward import Outside, forward
 
 INSIDE = b'{"clientURLs":["http://172.17.8.101:2379"]}'

@@ -14,7 +14,7 @@ from aiohttp import web
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.api.limits import MAX_CONNECTIONS, SHUTDOWN_S
 from kvraft.lib.go import urls
-from kvraft.lib.http.front import ApplicationFront
+from kvraft.lib.http.aiohttp_guard import ApplicationFront
 from kvraft.lib.http.guards import Guards, Refusals
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.program.logs import logger

@@ -5,9 +5,9 @@ import logging
 import pytest
 
 from kvraft.core.store.limits import GET_INLINE_NODES
-from kvraft.server.api import connection, exchange, longanswers
+from kvraft.server.api import streams as longanswers
 from kvraft.server.api.limits import SHOWN_TEXT_BYTES, SLOW_LINES_PER_SECOND
-from kvraft.server.api.requestmetrics import (
+from kvraft.server.api.request_metrics import (
     BOUNDS_S,
     DELETE,
     GET,
@@ -18,6 +18,7 @@ from kvraft.server.api.requestmetrics import (
     QGET,
     WATCH,
 )
+from kvraft.server.http import connection, exchange
 from tests.server.api.wire import get, put, request
 
 BASE = b"/v2/keys"

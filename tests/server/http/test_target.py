@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.server.api.target import (
+from kvraft.server.http.target import (
     clean_path,
     decode_path,
     location,

@@ -105,7 +105,7 @@ def test_the_sweep_takes_turns(wire, monkeypatch):
 
 def test_the_date_is_refreshed(wire, monkeypatch):
     wire.port.start()
-    monkeypatch.setattr("kvraft.server.api.port.http_date", lambda: "later")
+    monkeypatch.setattr("kvraft.server.api.client_port.http_date", lambda: "later")
     client = wire.client()
     assert answer(client.ask(get(b"/version"))).headers[b"Date"] != b"later"
     wire.loop.advance(1.1)

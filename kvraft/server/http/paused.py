@@ -14,7 +14,7 @@ import asyncio
 from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
-    from kvraft.server.api.connection import HttpConnection
+    from kvraft.server.http.connection import HttpConnection
 
 
 class HeldConnection(asyncio.Protocol):

@@ -10,7 +10,7 @@ import ssl
 import pytest
 
 from kvraft.server.api import limits
-from kvraft.server.api.listener import TlsListener, close_between_calls, listen
+from kvraft.server.http.listener import TlsListener, close_between_calls, listen
 from kvraft.server.transport.tls import Tls
 from tests.server.transport.authority import Authority
 from tests.support.loops import each_loop, until

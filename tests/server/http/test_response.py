@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.server.api.response import go_json, message
+from kvraft.server.http.response import go_json, message
 
 
 @pytest.mark.parametrize(

@@ -383,7 +383,7 @@ def test_bodies_without_a_meaning_are_ignored(client):
 
 
 def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
+    monkeypatch.setattr("kvraft.server.http.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
     head = request(b"PUT", KEY, None, FORM_TYPE[:-2], b"Content-Length: 90000")
     first, second = wire.client(), wire.client()
     first.send(head + b"v" * 60_000)

@@ -25,7 +25,7 @@ from aiohttp import hdrs, web
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.limits import IDLE_TIMEOUT_S
 from kvraft.lib.http.slots import ConnectionSlots, connection_cap, usual_backlog
-from kvraft.lib.http.usergate import gated
+from kvraft.lib.http.user_gate import gated
 
 # aiohttp logs a stack trace for each malformed request of a stranger.
 _QUIET: Final = logging.Logger("quiet", logging.CRITICAL)

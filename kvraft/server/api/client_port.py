@@ -31,11 +31,8 @@ from kvraft.lib.http.slots import ConnectionSlots, connection_cap
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.auth import add_auth_routes
 from kvraft.server.api.backup import add_backup_route
-from kvraft.server.api.budget import LoopBudget
-from kvraft.server.api.connection import HttpConnection
-from kvraft.server.api.exchange import Exchange
 from kvraft.server.api.keys import Keys
-from kvraft.server.api.keysroute import METHODS, PREFIX, KeysRoute
+from kvraft.server.api.keys_route import METHODS, PREFIX, KeysRoute
 from kvraft.server.api.limits import (
     LAST_REQUEST_S,
     MAX_BUFFERED_BODY_BYTES,
@@ -46,14 +43,17 @@ from kvraft.server.api.limits import (
 )
 from kvraft.server.api.members import add_member_routes
 from kvraft.server.api.outbox import Outbox
-from kvraft.server.api.requestmetrics import HttpMetrics
-from kvraft.server.api.response import JSON, METRICS, status_line
-from kvraft.server.api.routes import Router
+from kvraft.server.api.request_metrics import HttpMetrics
 from kvraft.server.api.service import Service, Upstream
 from kvraft.server.api.slow import SlowRequests
-from kvraft.server.api.standstill import HeldConnection
 from kvraft.server.api.startup import StartupQueue
-from kvraft.server.api.statusroutes import add_status_routes
+from kvraft.server.api.status_routes import add_status_routes
+from kvraft.server.http.connection import HttpConnection
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.paused import HeldConnection
+from kvraft.server.http.response import JSON, METRICS, status_line
+from kvraft.server.http.router import Router
+from kvraft.server.http.scheduling import LoopBudget
 
 log = logging.getLogger("kvraft.etcdhttp")
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvraft.server.api.exchange import Exchange
-from kvraft.server.api.response import PLAIN_ERROR, TEXT
-from kvraft.server.api.target import clean_path, location, redirect_page
+from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import PLAIN_ERROR, TEXT
+from kvraft.server.http.target import clean_path, location, redirect_page
 
 NOT_FOUND: Final = b"404 page not found\n"
 TOO_LONG: Final = b"The path has empty or relative parts, and is too long to be sent back\n"

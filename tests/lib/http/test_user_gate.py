@@ -8,8 +8,8 @@ from contextlib import contextmanager
 import pytest
 import uvloop
 
-from kvraft.lib.http import usergate
-from kvraft.lib.http.usergate import UserGate, behind, open_netlink
+from kvraft.lib.http import user_gate as usergate
+from kvraft.lib.http.user_gate import UserGate, behind, open_netlink
 
 OWNER = os.getuid() or 65534  # root would always be let in
 OTHER = OWNER - 1

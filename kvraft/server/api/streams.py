@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.names import Names
     from kvraft.core.store.view import View
     from kvraft.core.store.watch import Watcher
-    from kvraft.server.api.exchange import Exchange
     from kvraft.server.api.service import Service
+    from kvraft.server.http.exchange import Exchange
 
 
 class WatchResponse:

@@ -8,7 +8,7 @@ import pytest_asyncio
 from aiohttp import web
 
 from kvraft.lib.http import limits
-from kvraft.lib.http.front import ApplicationFront
+from kvraft.lib.http.aiohttp_guard import ApplicationFront
 from kvraft.lib.http.guards import Guards, Refusals
 from tests.support.loops import PATIENCE_S, until
 

@@ -6,11 +6,11 @@ import json
 from typing import Final
 
 from kvraft.lib.versions import SERVER_VERSION
-from kvraft.server.api.exchange import HEALTH, Exchange
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
-from kvraft.server.api.response import JSON, PLAIN_ERROR, go_json
-from kvraft.server.api.routes import Router, plain_text
 from kvraft.server.api.service import Service
+from kvraft.server.http.exchange import HEALTH, Exchange
+from kvraft.server.http.response import JSON, PLAIN_ERROR, go_json
+from kvraft.server.http.router import Router, plain_text
 
 _GET: Final = (b"GET",)
 _JSON_UTF8: Final = b"Content-Type: application/json; charset=utf-8\r\n"

@@ -25,18 +25,18 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
 from kvraft.server.api.limits import SMALL_ANSWER_BYTES
-from kvraft.server.api.longanswers import Listing, WatchResponse
-from kvraft.server.api.requestmetrics import BOUNDS_S, COUNTED, GET, HEAD, OTHER, QUICK_S, WATCH
-from kvraft.server.api.response import JSON, LAST_CHUNK, message, status_line
+from kvraft.server.api.request_metrics import BOUNDS_S, COUNTED, GET, HEAD, OTHER, QUICK_S, WATCH
 from kvraft.server.api.service import Service
+from kvraft.server.api.streams import Listing, WatchResponse
+from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 
 if TYPE_CHECKING:
     from kvraft.core.store.names import Names
     from kvraft.core.store.request import Request
     from kvraft.core.store.view import View
     from kvraft.core.store.watch import Watcher
+    from kvraft.server.api.client_port import ClientPort, Port
     from kvraft.server.api.params import Params
-    from kvraft.server.api.port import ClientPort, Port
 
 
 HEALTH: Final = b"/health"  # beside the keys, the only read that asks other members

@@ -25,9 +25,8 @@ from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH
 from kvraft.core.store.path import looks_clean
 from kvraft.lib.http.guards import CHANGING, READS_ONLY
 from kvraft.server.api.access import NeededPermission
-from kvraft.server.api.exchange import Exchange, Stage
 from kvraft.server.api.keys import put_request
-from kvraft.server.api.keysroute import kind_of_get
+from kvraft.server.api.keys_route import kind_of_get
 from kvraft.server.api.limits import (
     INPUT_SLICE_BYTES,
     LINGER_TIMEOUT_S,
@@ -48,8 +47,9 @@ from kvraft.server.api.limits import (
 from kvraft.server.api.mediatype import FORM
 from kvraft.server.api.params import BadParameters, is_plain, known_get_params, parse_params
 from kvraft.server.api.percent import PERCENT
-from kvraft.server.api.requestmetrics import GET, OTHER, PUT
-from kvraft.server.api.response import (
+from kvraft.server.api.request_metrics import GET, OTHER, PUT
+from kvraft.server.http.exchange import Exchange, Stage
+from kvraft.server.http.response import (
     BAD_REQUEST,
     CONTINUE,
     HEAD_TOO_LARGE,
@@ -60,14 +60,14 @@ from kvraft.server.api.response import (
     PLAIN_ERROR,
     TRANSFER_ENCODING,
 )
-from kvraft.server.api.target import decode_path, mend_request_line, mend_start, origin_form
+from kvraft.server.http.target import decode_path, mend_request_line, mend_start, origin_form
 
 if TYPE_CHECKING:
     from kvraft.core.store.request import Request
     from kvraft.server.api.access import AccessControl
     from kvraft.server.api.auth_store import AuthStore
+    from kvraft.server.api.client_port import ClientPort, Port
     from kvraft.server.api.keys import Keys
-    from kvraft.server.api.port import ClientPort, Port
 
 log = logging.getLogger("kvraft.etcdhttp")
 
