@@ -41,11 +41,11 @@ COMPILED: Final = f"""
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
     kvraft/server/transport/listener kvraft/server/transport/peer kvraft/server/api/access
     kvraft/server/http/scheduling kvraft/server/http/connection kvraft/server/http/exchange
-    kvraft/server/api/excerpt kvraft/server/api/keys kvraft/server/api/keys_route
-    kvraft/server/api/limits kvraft/server/api/mediatype kvraft/server/api/outbox
-    kvraft/server/api/params kvraft/server/http/paused kvraft/server/api/percent
+    kvraft/server/api/request_metrics kvraft/server/api/keys kvraft/server/api/keys_route
+    kvraft/server/api/limits kvraft/server/api/params kvraft/server/http/scheduling
+    kvraft/server/api/params kvraft/server/http/paused kvraft/server/http/target
     kvraft/server/api/client_port kvraft/server/http/response kvraft/server/http/router
-    kvraft/server/api/service kvraft/server/api/slow kvraft/server/http/target
+    kvraft/server/api/service kvraft/server/api/request_metrics kvraft/server/http/target
     kvraft/server/api/streams
 """.split()
 # Programs derive exceptions of their own from these classes, which no compiled class allows.

@@ -28,12 +28,12 @@ from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.auth_store import AuthStore
 from kvraft.server.api.errors import TOO_MANY_LOGINS, UNAUTHORIZED, ErrorCode
-from kvraft.server.api.excerpt import excerpt
+from kvraft.server.api.keys import StartupQueue
 from kvraft.server.api.limits import GUEST_LOG_INTERVAL_S
 from kvraft.server.api.params import Params
 from kvraft.server.api.password import Passwords
+from kvraft.server.api.request_metrics import excerpt
 from kvraft.server.api.service import Service
-from kvraft.server.api.startup import StartupQueue
 from kvraft.server.http.exchange import Exchange
 
 INSUFFICIENT: Final = "Insufficient credentials"

@@ -31,7 +31,7 @@ from kvraft.lib.http.slots import ConnectionSlots, connection_cap
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.auth import add_auth_routes
 from kvraft.server.api.backup import add_backup_route
-from kvraft.server.api.keys import Keys
+from kvraft.server.api.keys import Keys, StartupQueue
 from kvraft.server.api.keys_route import METHODS, PREFIX, KeysRoute
 from kvraft.server.api.limits import (
     LAST_REQUEST_S,
@@ -42,18 +42,15 @@ from kvraft.server.api.limits import (
     USUAL_HEAD_BYTES,
 )
 from kvraft.server.api.members import add_member_routes
-from kvraft.server.api.outbox import Outbox
-from kvraft.server.api.request_metrics import HttpMetrics
+from kvraft.server.api.request_metrics import HttpMetrics, SlowRequests
 from kvraft.server.api.service import Service, Upstream
-from kvraft.server.api.slow import SlowRequests
-from kvraft.server.api.startup import StartupQueue
 from kvraft.server.api.status_routes import add_status_routes
 from kvraft.server.http.connection import HttpConnection
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.paused import HeldConnection
 from kvraft.server.http.response import JSON, METRICS, status_line
 from kvraft.server.http.router import Router
-from kvraft.server.http.scheduling import LoopBudget
+from kvraft.server.http.scheduling import LoopBudget, Outbox
 
 log = logging.getLogger("kvraft.etcdhttp")
 

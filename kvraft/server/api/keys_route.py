@@ -15,8 +15,14 @@ from kvraft.server.api.access import AccessControl
 from kvraft.server.api.errors import INVALID_FORM
 from kvraft.server.api.keys import Keys, delete_request, post_request, put_request
 from kvraft.server.api.limits import LISTING_COST_BYTES, PARSE_SLICE_BYTES
-from kvraft.server.api.mediatype import read_content_type
-from kvraft.server.api.params import BadParameters, Params, get_params, parse_params, read_params
+from kvraft.server.api.params import (
+    BadParameters,
+    Params,
+    get_params,
+    parse_params,
+    read_content_type,
+    read_params,
+)
 from kvraft.server.api.request_metrics import GET, KINDS, QGET, WATCH
 from kvraft.server.http.exchange import Exchange
 

@@ -9,9 +9,24 @@ Must not know: how metrics are shown, what a request is.
 
 from __future__ import annotations
 
-from typing import Final
+import logging
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.histogram import Histogram, doubling
+from kvraft.server.api.limits import SHOWN_TEXT_BYTES, SLOW_LINES_PER_SECOND
+
+if TYPE_CHECKING:
+    from kvraft.server.api.service import Service
+
+
+def excerpt(text: bytes | str) -> str:
+    """The beginning of a path or a name, with `...` where it goes on."""
+    if isinstance(text, str):
+        text = text.encode("utf-8", "surrogateescape")
+    if len(text) > SHOWN_TEXT_BYTES:
+        text = text[:SHOWN_TEXT_BYTES] + b"..."
+    return text.decode("utf-8", "backslashreplace")
+
 
 # The kinds of request.
 GET: Final = 0
@@ -51,3 +66,51 @@ class HttpMetrics:
     def fail(self, kind: int, status: int) -> None:
         """Count a request on keys that was answered with an error."""
         self.failed[kind, status] = self.failed.get((kind, status), 0) + 1
+
+
+log = logging.getLogger("kvraft.etcdhttp")
+
+_CLIENT_SHARE: Final = 0.5  # of the time; then it was the client
+
+
+class SlowRequests:
+    """Logs the requests of one port that were too slow."""
+
+    __slots__ = ("_second", "_service", "_suppressed", "_written", "limit_s")
+
+    def __init__(self, service: Service) -> None:
+        self.limit_s = float("inf")  # until the operator sets a limit
+        self._service = service
+        self._second = 0
+        self._written = 0
+        self._suppressed = 0
+
+    def note(
+        self, method: str, path: bytes, began_s: float, took_s: float, client_s: float, local: bool
+    ) -> None:
+        """Log a request that took longer than the limit; times are those of `time.monotonic`.
+
+        `client_s` is how long its client did not take what was sent; `local` tells that it
+        needed nothing but this member.
+        """
+        second = int(began_s + took_s)
+        if second != self._second:
+            self._second = second
+            self._written = 0
+        if self._written >= SLOW_LINES_PER_SECOND:
+            self._suppressed += 1
+            return
+        self._written += 1
+        if client_s >= _CLIENT_SHARE * took_s:
+            reason = f"the client did not read for {client_s:.3f}s"
+        else:
+            reason = self._service.diagnostics.explain_delay(began_s, began_s + took_s, local)
+        more, self._suppressed = self._suppressed, 0
+        log.warning(
+            "slow request: %s %s took %.3fs: %s%s",
+            method,
+            excerpt(path),
+            took_s,
+            reason,
+            f" (and {more} more slow requests before)" if more else "",
+        )

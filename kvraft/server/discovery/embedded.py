@@ -24,12 +24,10 @@ from kvraft.server.api.errors import (
     ErrorCode,
     error_body,
 )
-from kvraft.server.api.keys import Keys
+from kvraft.server.api.keys import Keys, StartupQueue
 from kvraft.server.api.limits import VIEW_SLICE_NODES
-from kvraft.server.api.mediatype import read_content_type
-from kvraft.server.api.params import BadParameters, parse_params
+from kvraft.server.api.params import BadParameters, parse_params, read_content_type
 from kvraft.server.api.service import Service
-from kvraft.server.api.startup import StartupQueue
 from kvraft.server.discovery.backend import Answer, Question
 from kvraft.server.http.scheduling import LoopBudget
 

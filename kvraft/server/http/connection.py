@@ -44,9 +44,7 @@ from kvraft.server.api.limits import (
     REQUEST_OVERHEAD_BYTES,
     SMALL_INPUT_BYTES,
 )
-from kvraft.server.api.mediatype import FORM
-from kvraft.server.api.params import BadParameters, is_plain, known_get_params, parse_params
-from kvraft.server.api.percent import PERCENT
+from kvraft.server.api.params import FORM, BadParameters, is_plain, known_get_params, parse_params
 from kvraft.server.api.request_metrics import GET, OTHER, PUT
 from kvraft.server.http.exchange import Exchange, Stage
 from kvraft.server.http.response import (
@@ -60,7 +58,13 @@ from kvraft.server.http.response import (
     PLAIN_ERROR,
     TRANSFER_ENCODING,
 )
-from kvraft.server.http.target import decode_path, mend_request_line, mend_start, origin_form
+from kvraft.server.http.target import (
+    PERCENT,
+    decode_path,
+    mend_request_line,
+    mend_start,
+    origin_form,
+)
 
 if TYPE_CHECKING:
     from kvraft.core.store.request import Request

@@ -8,12 +8,29 @@ Knows nothing of routes or of connections. (etcd-2.3.8.md, section 1, steps 1 an
 from __future__ import annotations
 
 import re
+from binascii import a2b_qp
 from collections.abc import Callable
 from typing import Final
 
 from kvraft.core.store.path import clean, looks_clean
 from kvraft.server.api.limits import MAX_PATH_SEGMENTS, MAX_REDIRECT_BYTES
-from kvraft.server.api.percent import PERCENT, decode, is_well_escaped
+
+PERCENT: Final = ord("%")  # to look for: with bytes as long as one, Python raises an error inside
+_HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
+# Turns each hexadecimal digit into an `h`.
+_SHAPE: Final = bytes.maketrans(_HEX_DIGITS + b"h", b"h" * len(_HEX_DIGITS) + b".")
+
+
+def is_well_escaped(text: bytes) -> bool:
+    """Whether two hexadecimal digits follow each percent sign."""
+    shape = text.translate(_SHAPE)
+    return shape.count(b"%hh") == shape.count(b"%")
+
+
+def decode(text: bytes) -> bytes:
+    """Decode well-formed escapes; everything else stays as it is."""
+    return a2b_qp(text.replace(b"=", b"=3D").replace(b"%", b"="))
+
 
 PARSER_METHODS: Final = frozenset(
     (b"GET", b"HEAD", b"PUT", b"POST", b"DELETE", b"OPTIONS", b"PATCH")

@@ -22,8 +22,12 @@ from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import JSON, PLAIN_ERROR
 from kvraft.server.http.router import HTML, NOT_FOUND
-from kvraft.server.webui.limits import MAX_FIELDS, MAX_NAMES, MAX_TEXT_BYTES
 from kvraft.server.webui.modes import OFF, READ
+
+MAX_NAMES: Final = 200_000  # of one directory: 10 MB, which a browser sorts in half a second
+MAX_FIELDS: Final = 10  # of a query: there are five
+MAX_TEXT_BYTES: Final = 4096  # searched for: it takes 3 ms to prepare the search
+
 
 NAMES: Final = PAGE + b"names/"
 LOGIN: Final = PAGE + b"login"

@@ -174,7 +174,7 @@ def test_nothing_is_served_before_the_member_has_caught_up(wire, client):
 
 
 def test_waiting_for_the_start_is_bounded(wire, client, monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.startup.MAX_WAITING_FOR_START", 1)
+    monkeypatch.setattr("kvraft.server.api.keys.MAX_WAITING_FOR_START", 1)
     wire.service.ready = False
     client.send(get(KEY))
     assert answer(wire.client().ask(get(KEY))).status == 500

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.server.api.mediatype import read_content_type
+from kvraft.server.api.params import read_content_type
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.server.api.percent import decode, is_well_escaped
+from kvraft.server.http.target import decode, is_well_escaped
 
 
 @given(st.binary())

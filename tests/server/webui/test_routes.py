@@ -7,8 +7,7 @@ import json
 import pytest
 
 from kvraft.lib.http.guards import Guards
-from kvraft.server.webui.limits import MAX_FIELDS, MAX_TEXT_BYTES
-from kvraft.server.webui.routes import _files, add_page
+from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _files, add_page
 from tests.server.api.protected import basic, protect, put_user
 from tests.server.api.wire import Answer, Wire, answer, get, put, request
 
