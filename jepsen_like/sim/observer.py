@@ -257,8 +257,8 @@ class ComparedState(ObservedState):
 
     def __init__(self, observer: Observer) -> None:
         shape = observer.cluster.shape
-        config = shape.replica_settings(observer.name)
-        super().__init__(config, observer.number, observer.rng, observer.clock)
+        settings = shape.replica_settings(observer.name)
+        super().__init__(settings, observer.number, observer.rng, observer.clock)
         self._comparing = StateComparison(
             observer.number, observer.cluster.known, observer.cluster.agreed
         )

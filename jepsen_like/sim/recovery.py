@@ -71,13 +71,13 @@ def recover(member: Member) -> None:
     member.cluster_id = recovered.identity.cluster_id
     member.recovered_commit = recovered.hard_state.commit
     pre_vote, check_quorum = shape.settings_of(member.ordinal)
-    config = RaftSettings(
+    raft = RaftSettings(
         member.number, shape.election_ticks, pre_vote=pre_vote, check_quorum=check_quorum,
         max_append_bytes=shape.max_append_bytes, max_inflight_appends=shape.max_inflight_appends,
     )  # fmt: skip
     member.tally = Tally()
     member.replica = build_replica(
-        shape.replica_settings(member.name), config, member.rng, member.clock, member.life,
+        shape.replica_settings(member.name), raft, member.rng, member.clock, member.life,
         recovered, store, member.tally,
     )  # fmt: skip
     member.replica.checks = member.comparing
