@@ -22,7 +22,9 @@ from collections.abc import Sequence
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
-from benchmarks.beside import (
+from benchmarks.load import KEYS, load_keys, run_wrk
+from benchmarks.report import aligned, in_words
+from benchmarks.runner import (
     MISSING,
     add_server_options,
     in_turn,
@@ -31,8 +33,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.load import KEYS, load_keys, run_wrk
-from benchmarks.report import aligned, in_words
 from jepsen_like.cluster.members import Member
 
 CONNECTIONS: Final = 8  # etcd takes some 50 ms for a password, and all have to be served in a run

@@ -18,7 +18,10 @@ from typing import Final, NamedTuple
 
 import uvloop
 
-from benchmarks.beside import (
+from benchmarks.connections import Crowd, Writer, get, watch
+from benchmarks.load import KEYS, load_keys
+from benchmarks.report import aligned, in_words
+from benchmarks.runner import (
     FLAGS_MANY_KEYS,
     MISSING,
     SETTLE_S,
@@ -30,9 +33,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.crowd import Crowd, Writer, get, watch
-from benchmarks.load import KEYS, load_keys
-from benchmarks.report import aligned, in_words
 from benchmarks.watchers import KEY, changes_per_s
 from jepsen_like.cluster.members import Member, raise_file_limit
 

@@ -16,7 +16,9 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from benchmarks.beside import (
+from benchmarks.load import KEYS, Measured, load_keys, run_wrk
+from benchmarks.report import as_table, goals_in_words, missed_bars
+from benchmarks.runner import (
     MISSING,
     SETTLE_S,
     Servers,
@@ -28,8 +30,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.load import KEYS, Measured, load_keys, run_wrk
-from benchmarks.report import as_table, goals_in_words, missed_bars
 from jepsen_like.cluster.members import Cluster
 
 CONNECTIONS: Final = (1, 32, 256)

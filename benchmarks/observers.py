@@ -27,10 +27,10 @@ from typing import Final, NamedTuple
 
 import uvloop
 
-from benchmarks.beside import FLAGS_MANY_KEYS, progress
-from benchmarks.crowd import Crowd, Writer, watch
+from benchmarks.connections import Crowd, Writer, watch
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned
+from benchmarks.runner import FLAGS_MANY_KEYS, progress
 from jepsen_like.cluster.members import (
     KVRAFT,
     Cluster,

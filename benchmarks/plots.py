@@ -27,7 +27,10 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
-from benchmarks.beside import (
+from benchmarks.compare import Case, Sample, measure, medians
+from benchmarks.load import KEYS, load_keys
+from benchmarks.report import KIND_NAMES, in_words
+from benchmarks.runner import (
     FLAGS_MANY_KEYS,
     MISSING,
     SETTLE_S,
@@ -40,9 +43,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.compare import Case, Sample, measure, medians
-from benchmarks.load import KEYS, load_keys
-from benchmarks.report import KIND_NAMES, in_words
 
 FIGURES: Final = "figures.json"
 WIDTH_INCHES: Final = 7.6  # as wide as a page of the manual

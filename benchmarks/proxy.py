@@ -21,9 +21,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from benchmarks.beside import MISSING, SETTLE_S, Servers, in_turn, lacks_programs, middles, progress
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned
+from benchmarks.runner import MISSING, SETTLE_S, Servers, in_turn, lacks_programs, middles, progress
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, Proxy
 
 CONNECTIONS: Final = 32

@@ -22,7 +22,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from benchmarks.beside import (
+from benchmarks.load import KEYS, load_keys, run_wrk
+from benchmarks.report import aligned
+from benchmarks.runner import (
     MISSING,
     SETTLE_S,
     add_server_options,
@@ -31,8 +33,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.load import KEYS, load_keys, run_wrk
-from benchmarks.report import aligned
 from jepsen_like.cluster.members import LOCALHOST, Cluster, free_ports, release_ports, wait_until
 
 SIZE: Final = 3

@@ -19,7 +19,10 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
-from benchmarks.beside import (
+from benchmarks.first_write import POLL_S, first_write_s
+from benchmarks.load import key_path, load_keys
+from benchmarks.report import aligned, in_words
+from benchmarks.runner import (
     FLAGS_MANY_KEYS,
     MISSING,
     SETTLE_S,
@@ -31,9 +34,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.firstwrite import POLL_S, first_write_s
-from benchmarks.load import key_path, load_keys
-from benchmarks.report import aligned, in_words
 from jepsen_like.cluster.members import Member, wait_until
 
 KEYS: Final = 1_000_000

@@ -24,7 +24,9 @@ from typing import Any, Final, NamedTuple
 
 import uvloop
 
-from benchmarks.beside import (
+from benchmarks.connections import Crowd, Writer, watch
+from benchmarks.report import aligned, in_words
+from benchmarks.runner import (
     MISSING,
     SETTLE_S,
     Servers,
@@ -34,8 +36,6 @@ from benchmarks.beside import (
     progress,
     servers_of,
 )
-from benchmarks.crowd import Crowd, Writer, watch
-from benchmarks.report import aligned, in_words
 from jepsen_like.cluster.members import Member, Proxy, raise_file_limit
 
 WATCHERS: Final = 10_000

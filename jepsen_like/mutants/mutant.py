@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from jepsen_like.sim.actor import Action
-from jepsen_like.sim.shape import Shape
+from jepsen_like.sim.config import Shape
+from jepsen_like.sim.nemesis import Action
 
 ROOT: Final = Path(__file__).parents[2]
 REGRESSIONS: Final = "tests/core/raft/test_regressions.py"

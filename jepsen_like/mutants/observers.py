@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
-from jepsen_like.sim.shape import OBSERVER_FAULTS
+from jepsen_like.sim.config import OBSERVER_FAULTS
 from kvraft.core.raft.message import Heartbeat
 from kvraft.core.store.request import Op, Request
 from kvraft.server.observer import feeds as feeding

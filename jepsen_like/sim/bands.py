@@ -15,7 +15,7 @@ from jepsen_like.sim.faults import ACTS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from jepsen_like.sim.actor import Action
+    from jepsen_like.sim.nemesis import Action
 
 HEAL: Final = "heal "
 LASTS_MS: Final = "ms"  # of what ends by itself: how long

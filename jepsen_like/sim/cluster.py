@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.agreed import AgreedLog, TagOf
-from jepsen_like.sim.authority import Authority
+from jepsen_like.sim.auth import Authority
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
 from jepsen_like.sim.observer import FIRST_NUMBER, Observer
-from jepsen_like.sim.statecomparison import ShownStates
+from jepsen_like.sim.state_comparison import ShownStates
 from jepsen_like.sim.world import World
 from kvraft.core.raft import invariants
 from kvraft.core.raft.core import Role
 from kvraft.core.replica.outcomes import MemberInfo
 
 if TYPE_CHECKING:
-    from jepsen_like.sim.clientwatches import WatchOwner
+    from jepsen_like.sim.client_watches import WatchOwner
+    from jepsen_like.sim.config import Shape
     from jepsen_like.sim.histories import LogHistory
-    from jepsen_like.sim.shape import Shape
 
 Source = Member | Observer
 """An observer may follow one, and a client may ask it."""

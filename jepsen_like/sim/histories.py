@@ -11,7 +11,7 @@ from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from jepsen_like.sim.statecomparison import StateComparison
+from jepsen_like.sim.state_comparison import StateComparison
 
 if TYPE_CHECKING:
     from jepsen_like.check.commands import Tally

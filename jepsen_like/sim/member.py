@@ -17,7 +17,7 @@ from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.sim import recovery
 from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.disk import Disk, DiskFiles, DiskQueue, PowerCut
-from jepsen_like.sim.statecomparison import StateComparison
+from jepsen_like.sim.state_comparison import StateComparison
 from jepsen_like.sim.steps import RoundsListener, Steps
 from jepsen_like.sim.transfer import Receiver, send_snapshot
 from kvraft.core.raft import invariants

@@ -24,9 +24,9 @@ from kvraft.core.replica.outcomes import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from jepsen_like.sim.actor import Actor
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
+    from jepsen_like.sim.nemesis import Actor
 
 MAX_MEMBERS = 7
 NOBODY = 0xDEAD

@@ -20,11 +20,11 @@ from jepsen_like.check.order import check_local_reads, check_order
 from jepsen_like.check.registers import check_registers
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
-from jepsen_like.sim.actor import Actor, Nemesis
 from jepsen_like.sim.cluster import Cluster
+from jepsen_like.sim.config import Shape, draw_shape
+from jepsen_like.sim.nemesis import Actor, Nemesis
 from jepsen_like.sim.operator import Operator
 from jepsen_like.sim.replacement import Replacements
-from jepsen_like.sim.shape import Shape, draw_shape
 from jepsen_like.sim.workload import ObserverClient, Workload
 from jepsen_like.sim.world import World
 from kvraft.core.raft.invariants import InvariantViolation
@@ -33,7 +33,7 @@ from kvraft.core.replica import limits
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from jepsen_like.sim.actor import Action
+    from jepsen_like.sim.nemesis import Action
 
 LIVENESS_TIMEOUTS = 20  # election timeouts until a healed majority must agree
 SWEEP_NS = limits.SYNC_INTERVAL_MS * MILLISECOND_NS  # keys are expired that often

@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
-from jepsen_like.sim.actor import Action
+from jepsen_like.sim.config import Shape
+from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import Shape
 
 FORMAT: Final = 1
 FIELDS: Final = {"format", "fails", "seed", "shape", "actions"}

@@ -28,11 +28,11 @@ from jepsen_like.options import (
     positive,
 )
 from jepsen_like.sim import scenario
-from jepsen_like.sim.actor import Action
 from jepsen_like.sim.bands import pairs
+from jepsen_like.sim.config import Shape
+from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run, prepared_run
 from jepsen_like.sim.scenario import DEFAULTS, Scenario
-from jepsen_like.sim.shape import Shape
 
 MAX_ROUNDS: Final = 5  # of actions, then shape; two or three are usual
 # These settings are not replaced by their defaults: they have steps of their own, or none.

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from jepsen_like.check.history import Operation
+    from jepsen_like.sim.config import Shape
     from jepsen_like.sim.run import Run, RunVerdict
-    from jepsen_like.sim.shape import Shape
     from jepsen_like.sim.trace import Event, Frame, State
 
 KINDS: Final = ("frame", "state", "member", "fault", "client", "note")

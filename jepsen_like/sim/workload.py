@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.check.history import History, Operation, Outcome
 from jepsen_like.check.replay import nodes_of
-from jepsen_like.sim.clientwatches import ClientWatches
+from jepsen_like.sim.client_watches import ClientWatches
 from jepsen_like.sim.requests import READ, REGISTERS, Seen, draw_request
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError

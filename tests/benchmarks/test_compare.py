@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.beside import in_turn
 from benchmarks.compare import Case, Sample, all_cases, main, medians
 from benchmarks.report import GOALS, aligned, as_table, goals_in_words, missed_bars
+from benchmarks.runner import in_turn
 
 
 def test_all_cases() -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.beside import MISSING
 from benchmarks.replicated import Case, main, table
+from benchmarks.runner import MISSING
 
 
 def test_the_table_has_medians_and_their_ratio() -> None:

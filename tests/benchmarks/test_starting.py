@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from benchmarks.firstwrite import first_write_s
+from benchmarks.first_write import first_write_s
 from benchmarks.starting import table
 from jepsen_like.cluster.members import KVRAFT, Cluster
 

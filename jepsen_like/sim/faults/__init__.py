@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from jepsen_like.sim.faults import clocks, disks, logs, network, observers, processes
 
 if TYPE_CHECKING:
-    from jepsen_like.sim.faults.dice import Dice
+    from jepsen_like.sim.faults.chooser import Dice
 
 DRAWS: dict[str, Callable[[Dice], None]] = {
     **processes.DRAWS,

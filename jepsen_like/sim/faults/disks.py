@@ -13,7 +13,7 @@ from jepsen_like.base import MILLISECOND_NS
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.dice import Dice
+    from jepsen_like.sim.faults.chooser import Dice
     from jepsen_like.sim.member import Member
 
 # --- carrying out --------------------------------------------------------------------------

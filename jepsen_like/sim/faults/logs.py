@@ -11,7 +11,7 @@ from kvraft.server.transport.handshake import Hello, refusal_of
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.dice import Dice
+    from jepsen_like.sim.faults.chooser import Dice
     from jepsen_like.sim.member import Member
 
 # --- carrying out --------------------------------------------------------------------------

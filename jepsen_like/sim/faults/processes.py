@@ -10,7 +10,7 @@ from jepsen_like.sim.disk import MODES
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.dice import Dice
+    from jepsen_like.sim.faults.chooser import Dice
 
 # --- carrying out --------------------------------------------------------------------------
 

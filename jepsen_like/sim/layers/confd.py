@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.layerrun import LayerRun
+from jepsen_like.sim.layers.run import LayerRun
 from kvraft.client.errors import ReadFailed
 from kvraft.layers.confd.backends.listing import Change, Closed, Listing, NextChange, Read
 from kvraft.layers.confd.commands import CommandError, Commands

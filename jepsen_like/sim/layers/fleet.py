@@ -15,9 +15,9 @@ from functools import partial
 from typing import Any, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.hosts import Host, unit
-from jepsen_like.sim.layers.layerrun import LayerRun, wait_until_right
-from jepsen_like.sim.layers.orders import DONE, OperatorOrders
+from jepsen_like.sim.layers.fakes import Host, unit
+from jepsen_like.sim.layers.run import LayerRun, wait_until_right
+from jepsen_like.sim.layers.unit_commands import DONE, OperatorOrders
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
 from kvraft.layers.fleet.constraints import DRAIN, Board, objections

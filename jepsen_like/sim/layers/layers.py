@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers import confd, flannel, fleet, locks
-from jepsen_like.sim.layers.layerrun import BEGIN_S, LayerRun
+from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing.virtual import now, run
 
 Execute = Callable[[LayerRun], Coroutine[Any, Any, list[str]]]

@@ -11,8 +11,8 @@ import asyncio
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.hosts import Link
-from jepsen_like.sim.layers.layerrun import LayerRun, wait_until_right
+from jepsen_like.sim.layers.fakes import Link
+from jepsen_like.sim.layers.run import LayerRun, wait_until_right
 from kvraft.client.claim import Claim
 from kvraft.client.election import Election
 from kvraft.client.errors import LockLost

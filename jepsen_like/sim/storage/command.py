@@ -12,7 +12,8 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from jepsen_like.options import explain, natural
-from jepsen_like.sim.storage import cuts, damage
+from jepsen_like.sim.storage import corruption as damage
+from jepsen_like.sim.storage import cuts
 from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict
 
 ALL_BITS: Final = 8

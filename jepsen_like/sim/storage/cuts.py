@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from jepsen_like.sim.disk import Disk, DiskFiles, PowerCut
+from jepsen_like.sim.storage.crash_states import RecordingDisk
 from jepsen_like.sim.storage.history import (
     DATA,
     FOUNDED,
@@ -29,7 +30,6 @@ from jepsen_like.sim.storage.history import (
     reopen,
 )
 from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict, difference, exists, judge
-from jepsen_like.sim.storage.remains import RecordingDisk
 from kvraft.errors import Corrupt, StorageError
 
 SEGMENT_BYTES: Final = 420

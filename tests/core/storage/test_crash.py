@@ -14,6 +14,7 @@ from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
 from jepsen_like.sim.disk import Disk, DiskFiles, PowerCut
+from jepsen_like.sim.storage.crash_states import RecordingDisk
 from jepsen_like.sim.storage.cuts import ended_at_each_call, run_until_call
 from jepsen_like.sim.storage.history import (
     DATA,
@@ -30,7 +31,6 @@ from jepsen_like.sim.storage.history import (
     create,
     reopen,
 )
-from jepsen_like.sim.storage.remains import RecordingDisk
 from kvraft.core.storage import Recovered, Storage
 from kvraft.errors import StorageError
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.disk import Disk, DiskFiles, PowerCut
+from jepsen_like.sim.storage.crash_states import RecordingDisk
 from jepsen_like.sim.storage.history import (
     DATA,
     IDENTITY,
@@ -28,7 +29,6 @@ from jepsen_like.sim.storage.history import (
     run,
     write_snapshot,
 )
-from jepsen_like.sim.storage.remains import RecordingDisk
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadirstatus
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError

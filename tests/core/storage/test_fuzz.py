@@ -8,7 +8,8 @@ from collections.abc import Iterable
 import pytest
 
 from jepsen_like.sim.disk import DiskFiles
-from jepsen_like.sim.storage import command, cuts, damage
+from jepsen_like.sim.storage import command, cuts
+from jepsen_like.sim.storage import corruption as damage
 from jepsen_like.sim.storage.history import LIVES
 from jepsen_like.sim.storage.judge import StartOutcome
 from kvraft.core.storage import record

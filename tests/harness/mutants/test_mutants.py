@@ -10,8 +10,8 @@ from jepsen_like.__main__ import main
 from jepsen_like.mutants import command, trial
 from jepsen_like.mutants.mutant import Mutant, OneTest, Simulated, planted
 from jepsen_like.mutants.registry import MUTANTS, by_name
+from jepsen_like.sim.config import Shape
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import Shape
 from kvraft.core.replica.replica import Replica
 
 USUAL = (

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from jepsen_like.base import SECOND_NS
+from jepsen_like.sim.config import Shape
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import Shape
 
 QUIET = Shape(members=3, drift=False, safety_ms=4000, think_ms=60, clients=3, tick_ms=50)
 

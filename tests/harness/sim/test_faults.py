@@ -7,11 +7,11 @@ from inspect import signature
 import pytest
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
-from jepsen_like.sim.actor import Action
+from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, Shape
 from jepsen_like.sim.faults import ACTS, DRAWS
 from jepsen_like.sim.member import Member
+from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import FAULTS, OBSERVER_FAULTS, Shape
 from kvraft.core.raft.core import Role
 from tests.harness.sim.started import QUIET, end, followers, go_on, started
 

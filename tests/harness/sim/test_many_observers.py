@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS
+from jepsen_like.sim.config import OBSERVER_FAULTS, Shape
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import OBSERVER_FAULTS, Shape
 
 SHAPE = Shape(
     observers=200, feeds_of_member=1, feeds_of_observer=14, digest_every=256, think_ms=2000,

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import pytest
 
+from jepsen_like.sim.config import Shape
 from jepsen_like.sim.run import run_seed
-from jepsen_like.sim.shape import Shape
 
 
 class Found(NamedTuple):

@@ -13,10 +13,10 @@ from jepsen_like.__main__ import main
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.agreed import AgreedLog
 from jepsen_like.mutants import situations
-from jepsen_like.sim.actor import Action
-from jepsen_like.sim.authority import RECORDS
+from jepsen_like.sim.auth import RECORDS
+from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, Shape, draw_shape
+from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import SETTLE_NS, Run, run_seed
-from jepsen_like.sim.shape import FAULTS, OBSERVER_FAULTS, Shape, draw_shape
 from jepsen_like.sim.world import World
 from kvraft.core.replica.changes import LeaderChanges
 from kvraft.core.replica.reads import Barrier

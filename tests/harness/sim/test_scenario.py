@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.sim.actor import Action
+from jepsen_like.sim.config import Shape
+from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.scenario import Malformed, Scenario, dump, load, parse, save
-from jepsen_like.sim.shape import Shape
 
 GOOD: dict[str, Any] = {"format": 1, "seed": 3, "shape": {"members": 5, "drift": False}}
 

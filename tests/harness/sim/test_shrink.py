@@ -13,10 +13,10 @@ from jepsen_like.__main__ import main
 from jepsen_like.mutants.mutant import Simulated
 from jepsen_like.mutants.mutant import planted as mutated
 from jepsen_like.mutants.registry import by_name
+from jepsen_like.sim.config import Shape
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.scenario import Scenario, dump, load, parse
-from jepsen_like.sim.shape import Shape
 from jepsen_like.sim.shrink import Bounds, NoFailure, Progress, kind_of, of_seed, shrink
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.store.store import Store

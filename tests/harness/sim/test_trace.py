@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS
+from jepsen_like.sim.config import Shape
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import Shape
 from jepsen_like.sim.trace import DOWN, Recorder
 
 SHAPE = Shape(

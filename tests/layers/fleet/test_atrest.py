@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from jepsen_like.sim.layers.hosts import Host, unit
+from jepsen_like.sim.layers.fakes import Host, unit
 from kvraft.layers.fleet import engine
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.records import Keys

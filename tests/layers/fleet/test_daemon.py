@@ -9,7 +9,7 @@ import logging
 import pytest
 import pytest_asyncio
 
-from jepsen_like.sim.layers.hosts import RUNNING, Host, unit, until
+from jepsen_like.sim.layers.fakes import RUNNING, Host, unit, until
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.limits import HEARTBEAT_TTLS, LEAVE_S
 from kvraft.layers.fleet.model import Wanted

@@ -6,7 +6,7 @@ import math
 import pytest
 import pytest_asyncio
 
-from jepsen_like.sim.layers.hosts import Link
+from jepsen_like.sim.layers.fakes import Link
 from kvraft.client.errors import Unauthorized
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.engine import Engine

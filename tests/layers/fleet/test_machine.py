@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from jepsen_like.sim.layers.hosts import until
+from jepsen_like.sim.layers.fakes import until
 from kvraft.layers.fleet import machine
 from kvraft.layers.fleet.limits import ADDRESS_INTERVAL_S
 from kvraft.layers.fleet.machine import NoMachineId, Registration, default_device, local_id

@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from jepsen_like.sim.layers.hosts import FakeBackend, Link, unit, until
+from jepsen_like.sim.layers.fakes import FakeBackend, Link, unit, until
 from kvraft.layers.fleet import main, records
 from kvraft.layers.fleet.backend import NoBackend
 from kvraft.layers.fleet.main import Parts

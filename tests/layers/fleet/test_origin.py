@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import pytest_asyncio
 
-from jepsen_like.sim.layers.hosts import Host, unit, until
+from jepsen_like.sim.layers.fakes import Host, unit, until
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Fleet, Wanted

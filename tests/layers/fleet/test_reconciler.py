@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from jepsen_like.sim.layers.hosts import DEAD, FAILED, RUNNING, unit
+from jepsen_like.sim.layers.fakes import DEAD, FAILED, RUNNING, unit
 from kvraft.layers.fleet.backend import RunState
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.reconciler import Action, started_earlier, steps

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jepsen_like.sim.layers.hosts import DEAD, FakeBackend
+from jepsen_like.sim.layers.fakes import DEAD, FakeBackend
 from kvraft.embedded.node import Node
 from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.backend import BAD

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from jepsen_like.sim.layers.flannel import COMPLETE_S, CONFIG, PREFIX, SHORT_S, FlannelTrial, Host
-from jepsen_like.sim.layers.layerrun import LayerRun
+from jepsen_like.sim.layers.run import LayerRun
 from kvraft.layers.flannel import limits
 from kvraft.testing.fakekeys import Fault
 

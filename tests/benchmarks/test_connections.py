@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from benchmarks.crowd import Crowd, Writer, watch
+from benchmarks.connections import Crowd, Writer, watch
 
 HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 EVENT = b'{"action":"set"}\n'

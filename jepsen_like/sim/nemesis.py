@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim import faults
 from jepsen_like.sim.faults import DRAWS
-from jepsen_like.sim.faults.dice import Dice
+from jepsen_like.sim.faults.chooser import Dice
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster

@@ -13,8 +13,8 @@ import pytest
 from jepsen_like.__main__ import main
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers import layers
-from jepsen_like.sim.layers.layerrun import LayerRun
 from jepsen_like.sim.layers.layers import LAYERS, layer_of_seed, run_layer
+from jepsen_like.sim.layers.run import LayerRun
 
 SHOWN = (
     "from jepsen_like.sim.layers.layers import run_layer;"

@@ -10,9 +10,9 @@ from jepsen_like.base import MILLISECOND_NS
 if TYPE_CHECKING:
     import random
 
-    from jepsen_like.sim.actor import Actor
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
+    from jepsen_like.sim.nemesis import Actor
 
 DOWN_MS = (1, 20, 100, 500, 2000)  # how long a supervisor takes
 CHANCES = 1 << 32

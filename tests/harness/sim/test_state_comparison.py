@@ -8,9 +8,9 @@ from jepsen_like.base import Violation
 from jepsen_like.check.agreed import AgreedLog, TagOf
 from jepsen_like.check.commands import Tally, check_commands
 from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.sim.config import Shape
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.shape import Shape
-from jepsen_like.sim.statecomparison import ShownStates, StateComparison
+from jepsen_like.sim.state_comparison import ShownStates, StateComparison
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
