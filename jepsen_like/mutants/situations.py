@@ -11,10 +11,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
-from jepsen_like.sim.clock import EPOCH_NS
 from jepsen_like.sim.config import Shape
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.operator import NAMES
+from jepsen_like.sim.world import EPOCH_NS
 from kvraft.core import ids
 from kvraft.core.replica.outcomes import ChangeKind
 

@@ -31,7 +31,7 @@ from jepsen_like.mutants.mutant import (
     Staged,
     planted,
 )
-from jepsen_like.sim.layers.layers import run_layer
+from jepsen_like.sim.layers.command import run_layer
 from jepsen_like.sim.run import Run
 from kvraft.core.raft import invariants
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.history import Delivered, Watch
-from jepsen_like.sim.requests import WATCHED
+from jepsen_like.sim.workload import WATCHED
 from kvraft.core.store import limits
 from kvraft.core.store.errors import ErrorKind, StoreError
 

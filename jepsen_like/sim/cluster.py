@@ -24,7 +24,7 @@ from kvraft.core.replica.outcomes import MemberInfo
 if TYPE_CHECKING:
     from jepsen_like.sim.client_watches import WatchOwner
     from jepsen_like.sim.config import Shape
-    from jepsen_like.sim.histories import LogHistory
+    from jepsen_like.sim.state_comparison import LogHistory
 
 Source = Member | Observer
 """An observer may follow one, and a client may ask it."""

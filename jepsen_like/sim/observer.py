@@ -11,10 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.feed_link import FeedLink
-from jepsen_like.sim.histories import check_claim
-from jepsen_like.sim.state_comparison import StateComparison
+from jepsen_like.sim.state_comparison import StateComparison, check_claim
+from jepsen_like.sim.world import Clock
 from kvraft.core.raft.message import MalformedMessage
 from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.observer.frames import SourceFrames

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.sim.disk import Disk, DiskFiles
-from jepsen_like.sim.histories import LogHistory, claimed_ns
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.recovery import CLUSTER_ID, DATA_DIR
+from jepsen_like.sim.state_comparison import LogHistory, claimed_ns
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership

@@ -28,9 +28,8 @@ from jepsen_like.options import (
     positive,
 )
 from jepsen_like.sim import scenario
-from jepsen_like.sim.bands import pairs
 from jepsen_like.sim.config import Shape
-from jepsen_like.sim.nemesis import Action
+from jepsen_like.sim.nemesis import Action, pairs
 from jepsen_like.sim.run import Run, prepared_run
 from jepsen_like.sim.scenario import DEFAULTS, Scenario
 

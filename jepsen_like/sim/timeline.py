@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim import describe
-from jepsen_like.sim.bands import Band, bands
+from jepsen_like.sim.nemesis import Band, bands
 from jepsen_like.sim.trace import DOWN, Recorder
 
 if TYPE_CHECKING:

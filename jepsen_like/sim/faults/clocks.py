@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.sim.clock import MAX_DRIFT_PPM
+from jepsen_like.sim.world import MAX_DRIFT_PPM
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster

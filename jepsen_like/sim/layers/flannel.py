@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.fakes import Link
-from jepsen_like.sim.layers.kernel import FakeKernel
+from jepsen_like.sim.layers.fakes import FakeKernel, Link
 from jepsen_like.sim.layers.run import LayerRun, wait_until_right
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import limits, settings, subnetfile

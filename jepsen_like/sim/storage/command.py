@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from jepsen_like.options import explain, natural
 from jepsen_like.sim.storage import corruption as damage
 from jepsen_like.sim.storage import cuts
-from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict
+from jepsen_like.sim.storage.history import StartOutcome, StartVerdict
 
 ALL_BITS: Final = 8
 MOST: Final = 256

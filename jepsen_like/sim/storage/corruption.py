@@ -12,8 +12,15 @@ import random
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from jepsen_like.sim.storage.history import FOUNDED, LIVES, Model, StepRunner
-from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict, judge
+from jepsen_like.sim.storage.history import (
+    FOUNDED,
+    LIVES,
+    Model,
+    StartOutcome,
+    StartVerdict,
+    StepRunner,
+    judge,
+)
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.errors import Corrupt
 from kvraft.lib.files import parent

@@ -25,11 +25,15 @@ from jepsen_like.sim.storage.history import (
     LIVES,
     TORN,
     Model,
+    StartOutcome,
+    StartVerdict,
     Step,
     StepRunner,
+    difference,
+    exists,
+    judge,
     reopen,
 )
-from jepsen_like.sim.storage.judge import StartOutcome, StartVerdict, difference, exists, judge
 from kvraft.errors import Corrupt, StorageError
 
 SEGMENT_BYTES: Final = 420

@@ -10,8 +10,7 @@ import pytest
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.storage import command, cuts
 from jepsen_like.sim.storage import corruption as damage
-from jepsen_like.sim.storage.history import LIVES
-from jepsen_like.sim.storage.judge import StartOutcome
+from jepsen_like.sim.storage.history import LIVES, StartOutcome
 from kvraft.core.storage import record
 from kvraft.core.storage.record import Tail
 

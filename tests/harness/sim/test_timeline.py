@@ -11,9 +11,8 @@ import pytest
 from jepsen_like.__main__ import main
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim import page
-from jepsen_like.sim.bands import bands, pairs
 from jepsen_like.sim.config import Shape
-from jepsen_like.sim.nemesis import Action
+from jepsen_like.sim.nemesis import Action, bands, pairs
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.timeline import Timeline, Wanted, lines, record, render
 from tests.support.pages import check_page

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from jepsen_like.cluster.members import ETCD, Cluster
-from jepsen_like.sim.layers.kernel import FakeKernel
+from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.client.client import Client
 from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
 from kvraft.client.refresher import boot_time

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 import pytest
 
-from jepsen_like.sim.layers.kernel import FakeKernel
+from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.errors import CallerError
 from kvraft.layers.flannel import diagnostics, networkconfig, networkstatus, subnetfile
 from kvraft.layers.flannel.interface import Interface

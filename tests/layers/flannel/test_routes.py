@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.sim.layers.kernel import FakeKernel, kernel_key
+from jepsen_like.sim.layers.fakes import FakeKernel, kernel_key
 from kvraft.layers.flannel.leases import Attributes, Lease
 from kvraft.layers.flannel.networkconfig import Backend
 from kvraft.layers.flannel.routes import (

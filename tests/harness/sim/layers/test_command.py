@@ -12,12 +12,12 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers import layers
-from jepsen_like.sim.layers.layers import LAYERS, layer_of_seed, run_layer
+from jepsen_like.sim.layers import command as layers
+from jepsen_like.sim.layers.command import LAYERS, layer_of_seed, run_layer
 from jepsen_like.sim.layers.run import LayerRun
 
 SHOWN = (
-    "from jepsen_like.sim.layers.layers import run_layer;"
+    "from jepsen_like.sim.layers.command import run_layer;"
     " print(run_layer({layer!r}, 1).fingerprint)"
 )
 
