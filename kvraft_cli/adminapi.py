@@ -18,7 +18,7 @@ from kvraft.lib.go.gojson import syntax_error
 from kvraft_cli.output import go_string
 
 if TYPE_CHECKING:
-    from kvraft.lib.cli.http import Reply
+    from kvraft.lib.cli.http import Response
     from kvraft_cli.session import Session
 
 MEMBERS: Final = "/v2/members"
@@ -57,7 +57,7 @@ def request(
     explained: Collection[int] = ANY_STATUS,
     headers: Sequence[tuple[str, str]] = (),
     limited: bool = True,
-) -> Reply:
+) -> Response:
     """The answer, if its status is a `good` one.
 
     Raises AdminError otherwise: with the server's message, if the status is one of `explained`.
@@ -103,7 +103,7 @@ def to_json(value: object) -> str:
     return go_string(str(value))
 
 
-def document_of(answer: Reply) -> dict[str, Any]:
+def document_of(answer: Response) -> dict[str, Any]:
     text = answer.body.decode("utf-8", "replace")
     reason = syntax_error(text)
     if reason is not None:

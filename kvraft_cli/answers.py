@@ -1,13 +1,13 @@
 """The JSON answers of /v2/keys as values, checked field by field.
 
-Pure. An answer of any other shape is a `BadAnswer`.
+Pure. An answer of any other shape is a `BadResponse`.
 """
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
 import json
 from typing import Any, NamedTuple
 
-from kvraft.lib.cli.errors import EMPTY_BODY, INVALID_JSON, BadAnswer, ServerRefused
+from kvraft.lib.cli.errors import EMPTY_BODY, INVALID_JSON, ApiError, BadResponse
 
 _REPLACEMENT = "\ufffd"
 
@@ -32,7 +32,7 @@ class Answer(NamedTuple):
     etcd_index: int
 
 
-class EmptyBody(BadAnswer):
+class EmptyBody(BadResponse):
     """A success without content; a watch asks again."""
 
 
@@ -52,7 +52,7 @@ def read_answer(status: int, etcd_index: str, body: bytes) -> Answer:
             int(etcd_index) if etcd_index else 0,
         )
     except (ValueError, RecursionError):
-        raise BadAnswer(INVALID_JSON) from None
+        raise BadResponse(INVALID_JSON) from None
 
 
 def health_reason(body: bytes) -> str:
@@ -63,19 +63,19 @@ def health_reason(body: bytes) -> str:
         return ""
 
 
-def _refusal(body: bytes) -> ServerRefused | BadAnswer:
+def _refusal(body: bytes) -> ApiError | BadResponse:
     try:
         found = _load(body)
         # Go ignores the case of these names
         fields = {} if found is None else {k.lower(): v for k, v in _object(found).items()}
-        return ServerRefused(
+        return ApiError(
             _number(fields.get("errorcode")),
             _text(fields.get("message")),
             _text(fields.get("cause")),
             _number(fields.get("index")),
         )
     except (ValueError, RecursionError):
-        return BadAnswer(INVALID_JSON)
+        return BadResponse(INVALID_JSON)
 
 
 def _load(body: bytes) -> object:

@@ -45,7 +45,7 @@ from kvraft_cli.table import PROGRAM, Command
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
-    from kvraft_cli.mirror.lanes import Lanes
+    from kvraft_cli.mirror.lanes import BulkWriter
 
 DIFFERENT: Final = 1
 INTERRUPTED: Final = 130
@@ -59,7 +59,7 @@ Result = TypeVar("Result")
 Arguments = ArgumentParser | _ArgumentGroup
 
 
-class Trouble(Exception):
+class CommandFailed(Exception):
     """The command ends here; the text is for the user."""
 
 
@@ -136,7 +136,7 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
             return code
     except BrokenPipeError:
         raise
-    except (Trouble, ClientError, OSError) as error:
+    except (CommandFailed, ClientError, OSError) as error:
         raise Failure(f"{parser.prog}: {explain(error)}\n", OWN_USAGE) from None
     except Failure as failure:  # from the global options
         raise Failure(f"{parser.prog}: {failure.text}", OWN_USAGE, failure.reason) from None
@@ -337,7 +337,9 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
     for url in map(str.strip, urls.split(",")):
         server, *key = re.split(r"/+v2/+keys(?:/|$)", url)
         if key:
-            raise Trouble(f"{argument}: {url} is the URL of a key; give the server alone: {server}")
+            raise CommandFailed(
+                f"{argument}: {url} is the URL of a key; give the server alone: {server}"
+            )
     user, files = login
     try:
         return Client(
@@ -350,17 +352,19 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
             sync_endpoints=sync,
         )
     except ValueError as error:
-        raise Trouble(f"{argument}: {error}; give URLs such as http://10.0.0.1:2379") from None
+        raise CommandFailed(
+            f"{argument}: {error}; give URLs such as http://10.0.0.1:2379"
+        ) from None
 
 
 @asynccontextmanager
 async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
     """Connections for many requests, or for one member each."""
     from kvraft.lib.http.pool import Pool
-    from kvraft.lib.net.tls import usual_context
+    from kvraft.lib.net.tls import default_context
 
     tls = make_context(files) if any(files) else None
-    pool = Pool(lambda: tls or usual_context(), dial_timeout_ms=round(CONNECT_S * 1000))
+    pool = Pool(lambda: tls or default_context(), dial_timeout_ms=round(CONNECT_S * 1000))
     try:
         yield pool
     finally:
@@ -368,14 +372,14 @@ async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
 
 
 @asynccontextmanager
-async def lanes_of(client: Client, login: Login) -> AsyncIterator[Lanes]:
+async def lanes_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
     """Quick ways for plain writes, to the endpoint that the client would ask next."""
     from kvraft_cli.loadgen import server_of
-    from kvraft_cli.mirror.lanes import Lanes
+    from kvraft_cli.mirror.lanes import BulkWriter
 
     async with pool_of(login.files) as pool:
         server = functools.cache(lambda url: server_of(url, login.user, pool))
-        yield Lanes(lambda: server(client.endpoints[0]))
+        yield BulkWriter(lambda: server(client.endpoints[0]))
 
 
 # --- output -----------------------------------------------------------------------------
@@ -412,4 +416,4 @@ async def naming(argument: str, call: Coroutine[Any, Any, Result]) -> Result:
     except (KeyNotFound, NotADirectory):
         raise
     except ClientError as error:
-        raise Trouble(f"{argument}: {explain(error, f'--{argument.lower()}-user')}") from None
+        raise CommandFailed(f"{argument}: {explain(error, f'--{argument.lower()}-user')}") from None

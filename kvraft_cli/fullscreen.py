@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from rich.console import Console
 from rich.live import Live
 
-from kvraft.lib.cli.sanitize import drawing_on
+from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft_cli.prompts import unseen
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def full_screen(
     Yields the function to call when that has changed. `q` cancels the current task, as Ctrl-C does.
     So does SIGTERM, since the terminal has to be given back.
     """
-    console = Console(file=drawing_on(context.stdout))
+    console = Console(file=raw_terminal(context.stdout))
     loop = asyncio.get_running_loop()
     task = asyncio.current_task()
     assert task is not None

@@ -16,10 +16,10 @@ from kvraft import __version__
 from kvraft.client.options import PRECEDENCE
 from kvraft.lib.cli.errors import (
     INVALID_JSON,
-    About,
+    ApiError,
     ClusterUnavailable,
     Failure,
-    ServerRefused,
+    Topic,
     Usage,
 )
 from kvraft.lib.cli.flags import BOOL, is_flag, parse
@@ -99,9 +99,9 @@ _NO_SCHEME: Final = (
 
 def for_usage(usage: Usage, words: Sequence[str]) -> str:
     """The hint after a help text or a usage error; `words` are the typed ones."""
-    if usage.about is About.VERSION:
+    if usage.about is Topic.VERSION:
         return f"{PROGRAM} version {__version__}\n"
-    if usage.about is About.COMMANDS:
+    if usage.about is Topic.COMMANDS:
         return _extra_commands()
     if not (usage.unknown or usage.problem):
         return ""
@@ -240,10 +240,10 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
     if INVALID_JSON in failure.text:
         return "hint: something else answers at this port; is the endpoint an https:// URL?\n"
     if failure.text == f"{_INSUFFICIENT}\n" or (
-        isinstance(reason, ServerRefused) and reason.code == _UNAUTHORIZED
+        isinstance(reason, ApiError) and reason.code == _UNAUTHORIZED
     ):
         return _log_in(parse(GLOBAL_FLAGS, words).flags.string("username").partition(":")[0])
-    if isinstance(reason, ServerRefused) and reason.code in _BY_CODE:
+    if isinstance(reason, ApiError) and reason.code in _BY_CODE:
         return f"hint: {_BY_CODE[reason.code]}\n"
     if isinstance(reason, ClusterUnavailable):
         if reason.nobody_there:

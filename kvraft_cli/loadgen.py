@@ -20,7 +20,7 @@ from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 
 if TYPE_CHECKING:
-    from kvraft.lib.http.connection import Broken, Connection, Unreachable
+    from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
     from kvraft.lib.http.pool import Pool
 
 KINDS: Final = ("put", "get", "quorum", "watch")
@@ -105,7 +105,7 @@ def put(server: Server, target: str, form: bytes) -> bytes:
 
 
 class RequestLoop:
-    """One closed loop, an `Asker`: `next_request` gives the next request, or None at the end."""
+    """One closed loop, an `ResponseHandler`: `next_request` gives the next request, or None at the end."""
 
     def __init__(
         self,
@@ -129,18 +129,18 @@ class RequestLoop:
         self._sent_s = time.perf_counter()
         self._server.pool.ask(self._server.url, self, request)
 
-    def begins(
+    def on_headers(
         self, status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
-        self.goes_on(body, complete)
+        self.on_body(body, complete)
 
-    def goes_on(self, _data: bytes, complete: bool) -> None:
+    def on_body(self, _data: bytes, complete: bool) -> None:
         if complete:
             self._answered(time.perf_counter() - self._sent_s, self._status)
             self.send()
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self.done.set_exception(error)
 
 
@@ -195,7 +195,7 @@ async def talk(
 
 
 class EventStream:
-    """One stream of events, an `Asker`; the value of each event tells when it was sent."""
+    """One stream of events, an `ResponseHandler`; the value of each event tells when it was sent."""
 
     def __init__(self, seen: Callable[[float], None]) -> None:
         self.connection: Connection | None = None
@@ -203,13 +203,13 @@ class EventStream:
         self._seen = seen
         self._rest = b""
 
-    def begins(
+    def on_headers(
         self, _status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
     ) -> None:
         self.ready.set_result(None)
-        self.goes_on(body, complete)
+        self.on_body(body, complete)
 
-    def goes_on(self, data: bytes, _complete: bool) -> None:
+    def on_body(self, data: bytes, _complete: bool) -> None:
         """Each event has a line feed at its end."""
         now_s = time.perf_counter()
         *lines, self._rest = (self._rest + data).split(b"\n")
@@ -219,7 +219,7 @@ class EventStream:
             if stamp.isdigit():
                 self._seen(now_s - int(stamp) / 1e9)
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         if not self.ready.done():
             self.ready.set_exception(error)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NoReturn, TextIO
 
 from kvraft.lib.cli.errors import Failure, Usage
 from kvraft.lib.cli.exitcodes import SUCCESS
-from kvraft.lib.cli.process import end_with
+from kvraft.lib.cli.process import run_and_exit
 from kvraft_cli import app
 from kvraft_cli.table import PROGRAM
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    end_with(PROGRAM, run, argv)
+    run_and_exit(PROGRAM, run, argv)
 
 
 def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> int:
     """Run one command; returns the exit code."""
 
     if stdout.isatty() or stderr.isatty():
-        from kvraft.lib.cli.sanitize import shown_safely
+        from kvraft.lib.cli.sanitize import sanitized
 
-        stdout, stderr = shown_safely(stdout), shown_safely(stderr)
+        stdout, stderr = sanitized(stdout), sanitized(stderr)
     made: list[Context] = []
 
     def make_context(flags: Flags) -> Context:

@@ -17,9 +17,9 @@ class Progress:
             from rich.console import Console
             from rich.progress import Progress as Bar
 
-            from kvraft.lib.cli.sanitize import drawing_on
+            from kvraft.lib.cli.sanitize import raw_terminal
 
-            console = Console(file=drawing_on(context.stderr))
+            console = Console(file=raw_terminal(context.stderr))
             self._bar = Bar(console=console, transient=True, refresh_per_second=per_second)
             self._task = self._bar.add_task("", total=None)
             self._bar.start()

@@ -11,22 +11,22 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvraft.client.cleartext import as_safe_as, exposes, has_password
+from kvraft.client.cleartext import has_password, is_downgrade, without_downgrades
 from kvraft.lib.cli.endpoints import PORTS, Url, UrlError, clean_path, encode_form, parse_url
 from kvraft.lib.cli.errors import (
-    Answered,
-    BadAnswer,
+    BadResponse,
     ClusterUnavailable,
     DeadlineExceeded,
     HeaderTimeout,
-    MemberRefused,
+    MemberUnavailable,
     NoEndpoints,
     RequestError,
+    ServerError,
     TransportError,
     command_failure,
 )
 from kvraft.lib.cli.exitcodes import BAD_CONNECTION
-from kvraft.lib.cli.http import Receive, Reply, Transport, basic
+from kvraft.lib.cli.http import Receive, Response, Transport, basic
 from kvraft_cli.limits import MAX_REDIRECTS
 
 MEMBERS: Final = "/v2/members"
@@ -95,7 +95,7 @@ class Session:
         limited: bool = True,
         waits: bool = False,
         receiver: Callable[[], Receive] | None = None,
-    ) -> Reply:
+    ) -> Response:
         """The first answer that is not 5xx.
 
         `path` is plain text: it is cleaned and escaped here. `limited=False` is not bound by
@@ -131,7 +131,7 @@ class Session:
                 attempts.append(_server_error(endpoint, reply))
                 continue
             if self._doubtful and reply.status == 404 and not reply.body.startswith(b"{"):
-                attempts.append(Answered(NOT_ETCD))
+                attempts.append(ServerError(NOT_ETCD))
                 continue
             self._in_use = self.endpoints.index(endpoint)
             return reply
@@ -150,7 +150,7 @@ class Session:
                     "GET", url, deadline=self._deadline, header_timeout_s=self._timeout_s
                 )
                 if reason := health_reason(reply.body):
-                    return MemberRefused(f"{text}: {reason}")
+                    return MemberUnavailable(f"{text}: {reason}")
         return TransportError(text, unsent=late.unsent)
 
     def _in_turn(self, attempts: Sequence[TransportError]) -> Iterator[Url]:
@@ -184,7 +184,7 @@ class Session:
         deadline: float | None,
         waits: bool,
         receiver: Callable[[], Receive] | None,
-    ) -> Reply:
+    ) -> Response:
         for _ in range(MAX_REDIRECTS + 1):
             if self._report:
                 self._report(_curl_line(method, url, body))
@@ -212,7 +212,7 @@ class Session:
             except UrlError:
                 text = f"Location header not valid URL: {location}"
                 raise TransportError(text) from None
-            if exposes(url, target):
+            if is_downgrade(url, target):
                 if has_password(url.path, body):
                     raise TransportError(f"a password would go in clear text to {location}")
                 headers = [header for header in headers if header[0] != "Authorization"]
@@ -237,11 +237,11 @@ class Session:
         except ClusterUnavailable as error:
             if error.nobody_there:
                 raise command_failure(error, BAD_CONNECTION) from None
-            answered = any(isinstance(attempt, Answered) for attempt in error.attempts)
+            answered = any(isinstance(attempt, ServerError) for attempt in error.attempts)
             urls = self._peers_urls(answered)
         except RequestError:
             urls = self._peers_urls(answered=True)
-        if urls := as_safe_as(self._given, urls):
+        if urls := without_downgrades(self._given, urls):
             self._spare = [url for url in self.endpoints if url not in urls]
             self.endpoints = shuffled(urls)
             self._in_use = 0
@@ -257,12 +257,12 @@ class Session:
 
         reply = self.request("GET", MEMBERS)
         if reply.status != 200:
-            raise BadAnswer(f"unexpected status code {reply.status}")
+            raise BadResponse(f"unexpected status code {reply.status}")
         try:
             members = json.loads(reply.body).get("members") or []
             return _servers(url for member in members for url in member.get("clientURLs") or [])
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
-            raise BadAnswer(str(error)) from None
+            raise BadResponse(str(error)) from None
 
     def _peers_urls(self, answered: bool) -> list[Url]:
         """The URLs that etcd 0.4 lists elsewhere; none if an endpoint has `answered`, but not with
@@ -298,20 +298,20 @@ def _servers(urls: Iterable[str]) -> list[Url]:
     return found
 
 
-def _server_error(endpoint: Url, reply: Reply) -> Answered:
+def _server_error(endpoint: Url, reply: Response) -> ServerError:
     """The error that etcdctl makes of the status, unless the member gives another reason."""
     from http import HTTPStatus
 
-    from kvraft.client.answers import refusal_of
+    from kvraft.client.answers import unavailable_reason
 
     status = reply.status
-    if refusal := refusal_of(status, reply.body):
-        return MemberRefused(f"client: etcd member {endpoint} refuses: {refusal}")
+    if refusal := unavailable_reason(status, reply.body):
+        return MemberUnavailable(f"client: etcd member {endpoint} refuses: {refusal}")
     if status in (500, 503):
-        return Answered(f"client: etcd member {endpoint} has no leader")
+        return ServerError(f"client: etcd member {endpoint} has no leader")
     known = status in HTTPStatus._value2member_map_
     phrase = HTTPStatus(status).phrase if known else ""
-    return Answered(f"client: etcd member {endpoint} returns server error [{phrase}]")
+    return ServerError(f"client: etcd member {endpoint} returns server error [{phrase}]")
 
 
 def _curl_line(method: str, url: Url, body: bytes | None) -> str:

@@ -3,7 +3,7 @@
 Pure: status, headers and body in, values out. Must not know endpoints, connections or retries.
 
 An answer may come from a member, or from something in between that knows nothing of etcd. So
-`judge` is careful with failures: a change counts as not done only if a member (or a proxy of this
+`classify` is careful with failures: a change counts as not done only if a member (or a proxy of this
 project) says so in words that it uses for nothing else.
 
     | Answer to a change | Means |
@@ -62,7 +62,7 @@ _NOT_DONE: Final = frozenset(
 )
 
 
-class Answer(NamedTuple):
+class ApiResponse(NamedTuple):
     """One complete answer. Names of headers are compared without regard to case."""
 
     status: int
@@ -75,27 +75,27 @@ class Answer(NamedTuple):
         return header_number(self.headers, INDEX)
 
 
-class AnswerVerdict(Enum):
+class Disposition(Enum):
     """The verdict on a request, by its answer."""
 
-    ANSWERED = "answered"
+    FINAL = "answered"
     """A success or a refusal: another endpoint would answer the same."""
-    NOT_DONE = "not done"
+    NOT_APPLIED = "not done"
     """This endpoint cannot serve it now, and has certainly done nothing."""
-    UNCLEAR = "unclear"
+    UNKNOWN = "unclear"
     """This endpoint failed; it may have passed the request on."""
 
 
-class Unreadable(ClientError):
+class InvalidResponse(ClientError):
     """An answer is not what the API promises."""
 
 
 @contextmanager
-def understood(answer: Answer, changes: bool = False) -> Iterator[None]:
-    """Turn `Unreadable` into the error that a caller gets for such an answer."""
+def parsing(answer: ApiResponse, changes: bool = False) -> Iterator[None]:
+    """Turn `InvalidResponse` into the error that a caller gets for such an answer."""
     try:
         yield
-    except Unreadable as error:
+    except InvalidResponse as error:
         kind = OutcomeUnknown if changes else ReadFailed
         raise kind(f"the answer of {answer.endpoint} makes no sense: {error}") from error
 
@@ -109,25 +109,25 @@ def header_number(headers: Mapping[str, str], name: str) -> int:
 # --- failures ---------------------------------------------------------------------------
 
 
-def judge(
+def classify(
     status: int, body: bytes, expected: frozenset[int] = frozenset()
-) -> tuple[AnswerVerdict, str]:
+) -> tuple[Disposition, str]:
     """The verdict on an answer, and the text of a failure; `expected`: see `Request`."""
     if 200 <= status < 300 or status in expected:
-        return AnswerVerdict.ANSWERED, ""
+        return Disposition.FINAL, ""
     code, text = _reason(status, body)
     if text in _NOT_DONE or status == _TOO_MANY:
-        return AnswerVerdict.NOT_DONE, text
+        return Disposition.NOT_APPLIED, text
     if code in _RAFT_CODES:
-        return AnswerVerdict.UNCLEAR, text
+        return Disposition.UNKNOWN, text
     if code and code < 500:
-        return AnswerVerdict.ANSWERED, text
+        return Disposition.FINAL, text
     if 400 <= status < 500 and status != _REQUEST_TIMEOUT:
-        return AnswerVerdict.ANSWERED, text
-    return AnswerVerdict.UNCLEAR, text
+        return Disposition.FINAL, text
+    return Disposition.UNKNOWN, text
 
 
-def refusal_of(status: int, body: bytes) -> str:
+def unavailable_reason(status: int, body: bytes) -> str:
     """Why a member takes no request at present, if it says so; else empty."""
     text = _reason(status, body)[1]
     return text if text in _NOT_DONE else ""
@@ -154,7 +154,7 @@ def _first_line(body: bytes) -> str:
     return lines[0] if lines else ""
 
 
-def refusal(answer: Answer, route: str = "") -> EtcdError:
+def error_of(answer: ApiResponse, route: str = "") -> EtcdError:
     """The error that an answer stands for; `route` is where it came from."""
     document = _object(answer.body)
     code = _int(document.get("errorCode"))
@@ -180,13 +180,13 @@ def refusal(answer: Answer, route: str = "") -> EtcdError:
 # --- keys -------------------------------------------------------------------------------
 
 
-def result_of(answer: Answer) -> Result:
+def result_of(answer: ApiResponse) -> Result:
     """The result of an operation on keys. Raises EtcdError if it was refused, or Unreadable."""
     if not 200 <= answer.status < 300:
-        raise refusal(answer)
+        raise error_of(answer)
     document = _decode(answer.body)
     if not isinstance(document, dict) or not isinstance(document.get("node"), KeyNode):
-        raise Unreadable(f"not an answer of the keys API: {_excerpt(answer.body)}")
+        raise InvalidResponse(f"not an answer of the keys API: {_excerpt(answer.body)}")
     headers = answer.headers
     return Result(
         _text(document.get("action")),
@@ -203,7 +203,7 @@ def event_of(line: bytes) -> WatchEvent:
     """One event of a watch. Raises Unreadable."""
     document = _decode(line)
     if not isinstance(document, dict) or not isinstance(document.get("node"), KeyNode):
-        raise Unreadable(f"not an event: {_excerpt(line)}")
+        raise InvalidResponse(f"not an event: {_excerpt(line)}")
     node: KeyNode = document["node"]
     action = _text(document.get("action"))
     return WatchEvent(action, node, _previous(document), node.modified_index)
@@ -223,7 +223,7 @@ def _decode(text: bytes) -> Any:
     try:
         return _DECODER.decode(text.decode("utf-8", "replace"))
     except (ValueError, TypeError, RecursionError) as error:
-        raise Unreadable(f"{type(error).__name__} in {_excerpt(text)}") from error
+        raise InvalidResponse(f"{type(error).__name__} in {_excerpt(text)}") from error
 
 
 def _node(fields: dict[str, Any]) -> object:
@@ -264,29 +264,29 @@ def _excerpt(text: bytes) -> str:
 # --- beside the keys --------------------------------------------------------------------
 
 
-def document_of(answer: Answer, route: str = "") -> dict[str, Any]:
+def document_of(answer: ApiResponse, route: str = "") -> dict[str, Any]:
     """The JSON object of an answer. Raises EtcdError if it was refused, or Unreadable."""
     if not 200 <= answer.status < 300:
-        raise refusal(answer, route)
+        raise error_of(answer, route)
     try:
         document = json.loads(answer.body)
     except (ValueError, RecursionError) as error:
-        raise Unreadable(f"no JSON: {_excerpt(answer.body)}") from error
+        raise InvalidResponse(f"no JSON: {_excerpt(answer.body)}") from error
     if not isinstance(document, dict):
-        raise Unreadable(f"not an object: {_excerpt(answer.body)}")
+        raise InvalidResponse(f"not an object: {_excerpt(answer.body)}")
     return document
 
 
-def check_accepted(answer: Answer, route: str) -> None:
+def check_accepted(answer: ApiResponse, route: str) -> None:
     """Check a change whose answer has no content. Raises EtcdError."""
     if not 200 <= answer.status < 300:
-        raise refusal(answer, route)
+        raise error_of(answer, route)
 
 
 def member_of(document: object) -> MemberRecord:
     """One member. Raises Unreadable."""
     if not isinstance(document, dict):
-        raise Unreadable(f"not a member: {document!r}")
+        raise InvalidResponse(f"not a member: {document!r}")
     return MemberRecord(
         _text(document.get("id")),
         _text(document.get("name")),
@@ -299,7 +299,7 @@ def members_of(document: Mapping[str, Any]) -> list[MemberRecord]:
     """The members of a list. Raises Unreadable."""
     members = document.get("members")
     if not isinstance(members, list):
-        raise Unreadable("no list of members")
+        raise InvalidResponse("no list of members")
     return [member_of(member) for member in members]
 
 
@@ -308,7 +308,7 @@ def texts(value: object) -> tuple[str, ...]:
     return tuple(item for item in value if isinstance(item, str)) if isinstance(value, list) else ()
 
 
-def is_healthy(answer: Answer) -> bool:
+def is_healthy(answer: ApiResponse) -> bool:
     """Whether `/health` says true: old servers write a boolean, later ones a string."""
     if answer.status != 200:
         return False

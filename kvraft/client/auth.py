@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from kvraft.client import answers, requests
-from kvraft.client.answers import Answer, understood
+from kvraft.client.answers import ApiResponse, parsing
 from kvraft.client.errors import AuthError
 from kvraft.client.requests import Request, name_target
 
@@ -38,7 +38,7 @@ class UserRecord(NamedTuple):
 class Auth:
     """The auth routes of a client's cluster. Refusals are AuthError, or Unauthorized."""
 
-    def __init__(self, call: Callable[[Request], Awaitable[Answer]]) -> None:
+    def __init__(self, call: Callable[[Request], Awaitable[ApiResponse]]) -> None:
         self._call = call
 
     async def is_enabled(self) -> bool:
@@ -105,7 +105,7 @@ class Auth:
         answer = await self._call(requests.read(name_target(_USERS, name), 404))
         if answer.status == 404:
             # The status is also 404 for a user that exists, if one of its roles was removed.
-            return answers.refusal(answer, _ROUTE).message.startswith("auth: Role ")
+            return answers.error_of(answer, _ROUTE).message.startswith("auth: Role ")
         answers.check_accepted(answer, _ROUTE)
         return True
 
@@ -148,7 +148,7 @@ class Auth:
 
     async def _read(self, target: str) -> dict[str, Any]:
         answer = await self._call(requests.read(target))
-        with understood(answer):
+        with parsing(answer):
             return answers.document_of(answer, _ROUTE)
 
     async def _change(self, method: str, target: str, document: object = None) -> None:
@@ -156,7 +156,7 @@ class Auth:
 
     async def _put(self, target: str, document: object) -> dict[str, Any]:
         answer = await self._call(requests.change("PUT", target, document))
-        with understood(answer, changes=True):
+        with parsing(answer, changes=True):
             return answers.document_of(answer, _ROUTE)
 
 

@@ -12,14 +12,14 @@ from typing import TypeVar
 Url = TypeVar("Url")
 
 
-def exposes(source: object, target: object) -> bool:
+def is_downgrade(source: object, target: object) -> bool:
     """Whether the URL `source` is encrypted and the URL `target` is not."""
     return str(source).startswith("https:") and not str(target).startswith("https:")
 
 
-def as_safe_as(given: Collection[object], advertised: Iterable[Url]) -> list[Url]:
+def without_downgrades(given: Collection[object], advertised: Iterable[Url]) -> list[Url]:
     """The advertised URLs that are encrypted if a given one is."""
-    return [url for url in advertised if not any(exposes(one, url) for one in given)]
+    return [url for url in advertised if not any(is_downgrade(one, url) for one in given)]
 
 
 def has_password(target: str, body: bytes | None) -> bool:

@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
 
 from kvraft.client import answers, requests
-from kvraft.client.answers import Answer, understood
+from kvraft.client.answers import ApiResponse, parsing
 from kvraft.client.auth import Auth
-from kvraft.client.cleartext import as_safe_as
+from kvraft.client.cleartext import without_downgrades
 from kvraft.client.dispatch import Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints, normal_url, origin_of
 from kvraft.client.errors import ClientError, ReadFailed, fork_problem, reject_fork
@@ -191,7 +191,7 @@ class Client(KeyMethods):
     async def members(self) -> list[MemberRecord]:
         """All members of the cluster, as one of them knows it."""
         answer = await self._call(requests.read("/v2/members"))
-        with understood(answer):
+        with parsing(answer):
             return answers.members_of(answers.document_of(answer, "members"))
 
     async def leader(self) -> MemberRecord | None:
@@ -199,14 +199,14 @@ class Client(KeyMethods):
         answer = await self._call(requests.read("/v2/members/leader", 503))
         if answer.status == 503:
             return None
-        with understood(answer):
+        with parsing(answer):
             return answers.member_of(answers.document_of(answer, "members"))
 
     async def add_member(self, peer_urls: str | Sequence[str]) -> MemberRecord:
         """Add a member that will be reached at these peer URLs. Raises MembershipError."""
         document = {"peerURLs": requests.url_list(peer_urls)}
         answer = await self._call(requests.change("POST", "/v2/members", document))
-        with understood(answer, changes=True):
+        with parsing(answer, changes=True):
             return answers.member_of(answers.document_of(answer, "members"))
 
     async def update_member(self, id: str, peer_urls: str | Sequence[str]) -> None:  # noqa: A002
@@ -257,20 +257,20 @@ class Client(KeyMethods):
         answer = await self._call(
             request, only=candidates, settled=lambda answer: answer.status == 200
         )
-        with understood(answer):
+        with parsing(answer):
             return answers.document_of(answer)
 
     # --- calls --------------------------------------------------------------------------
 
     async def _perform(self, request: Request) -> Result:
         answer = await self._call(request)
-        with understood(answer, request.changes):
+        with parsing(answer, request.changes):
             return await parse_result(answer)
 
     async def _document(self, target: str, endpoint: str | None = None) -> dict[str, Any]:
         only = None if endpoint is None else [normal_url(endpoint)]
         answer = await self._call(requests.read(target), only=only)
-        with understood(answer):
+        with parsing(answer):
             return answers.document_of(answer)
 
     async def _call(
@@ -278,9 +278,9 @@ class Client(KeyMethods):
         request: Request,
         *,
         only: Sequence[str] | None = None,
-        settled: Callable[[Answer], bool] | None = None,
+        settled: Callable[[ApiResponse], bool] | None = None,
         rounds: int = ROUNDS,
-    ) -> Answer:
+    ) -> ApiResponse:
         dispatcher = await self._get_dispatcher()
         return await dispatcher.call(request, only=only, settled=settled, rounds=rounds)
 
@@ -306,14 +306,14 @@ class Client(KeyMethods):
 
     async def _sync(self, rounds: int) -> list[str]:
         answer = await self._open().call(requests.read("/v2/members"), rounds=rounds)
-        with understood(answer):
+        with parsing(answer):
             members = answers.members_of(answers.document_of(answer, "members"))
         found = []
         for url in dict.fromkeys(url for member in members for url in member.client_urls):
             if url.startswith(("http://", "https://")):
                 with contextlib.suppress(ValueError):  # what is no URL of a server is passed over
                     found.append(normal_url(url))
-        found = as_safe_as(self._given, found)
+        found = without_downgrades(self._given, found)
         if found:
             self._endpoints.replace([*found, *self._given])
             self._origins = frozenset(map(origin_of, self._endpoints.urls))
@@ -345,9 +345,9 @@ class Client(KeyMethods):
         """Makes connections in another way than over TCP; None: over TCP."""
         if self._connector is None:
             return None
-        from kvraft.client.foreign import dial_by  # loads aiohttp, which takes 0.3 s
+        from kvraft.client.foreign import connector_dialer  # loads aiohttp, which takes 0.3 s
 
-        return dial_by(self._connector, self._tls, self._timeouts.connect_timeout_s)
+        return connector_dialer(self._connector, self._tls, self._timeouts.connect_timeout_s)
 
 
 def _authorization(username: str | None, password: str | None) -> str:

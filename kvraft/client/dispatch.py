@@ -12,10 +12,10 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from kvraft.client.answers import Answer, AnswerVerdict, judge
+from kvraft.client.answers import ApiResponse, Disposition, classify
 from kvraft.client.endpoints import Endpoints, share_s, summary
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
-from kvraft.client.http import Failed, Http
+from kvraft.client.http import AttemptFailed, Http
 from kvraft.client.limits import ROUND_PAUSE_S, ROUNDS
 from kvraft.client.requests import Request
 
@@ -79,9 +79,9 @@ class Dispatcher:
         request: Request,
         *,
         only: Sequence[str] | None = None,
-        settled: Callable[[Answer], bool] | None = None,
+        settled: Callable[[ApiResponse], bool] | None = None,
         rounds: int = ROUNDS,
-    ) -> Answer:
+    ) -> ApiResponse:
         """The answer to a request: a success, or a refusal that every endpoint would repeat.
 
         `only` are the endpoints to ask instead of all; an answer that is not `settled` sends a
@@ -109,22 +109,22 @@ class Dispatcher:
                 call.note(url, f"status {answer.status}")
         raise call.failure()
 
-    async def _attempt(self, url: str, call: _Call, limit_s: float) -> Answer | None:
+    async def _attempt(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
         """Ask one endpoint; None if another one may be asked. Raises OutcomeUnknown."""
         request = call.request
         try:
             answer = await self.http.ask(url, request, limit_s)
-        except Failed as failed:
+        except AttemptFailed as failed:
             self.endpoints.failed(url, self._now_s())
             if failed.sent and request.changes:
                 raise call.unknown(url, failed.text) from failed
             call.note(url, failed.text)
             return None
-        verdict, text = judge(answer.status, answer.body, request.expected)
-        if verdict is AnswerVerdict.ANSWERED:
+        verdict, text = classify(answer.status, answer.body, request.expected)
+        if verdict is Disposition.FINAL:
             return answer
         self.endpoints.failed(url, self._now_s())
-        if verdict is AnswerVerdict.UNCLEAR and request.changes:
+        if verdict is Disposition.UNKNOWN and request.changes:
             raise call.unknown(url, text)
         call.note(url, text)
         return None

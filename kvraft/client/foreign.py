@@ -11,10 +11,10 @@ from yarl import URL
 
 from kvraft.lib.http.connection import Connection
 from kvraft.lib.http.pool import Dial
-from kvraft.lib.net.tls import usual_context
+from kvraft.lib.net.tls import default_context
 
 
-def dial_by(
+def connector_dialer(
     connector: aiohttp.BaseConnector, tls: ssl.SSLContext | None, connect_timeout_s: float
 ) -> Dial:
     """Make connections with it; each returns to the connector when it ends."""
@@ -25,7 +25,7 @@ def dial_by(
             "GET",
             URL(endpoint, encoded=True),
             loop=asyncio.get_running_loop(),
-            ssl=(tls or usual_context()) if secure else True,
+            ssl=(tls or default_context()) if secure else True,
         )
         timeout = aiohttp.ClientTimeout(connect=connect_timeout_s)
         try:

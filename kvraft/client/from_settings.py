@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from ssl import SSLContext
 from urllib.parse import unquote
 
-from kvraft.client.cleartext import as_safe_as
+from kvraft.client.cleartext import without_downgrades
 from kvraft.client.client import Client
 from kvraft.errors import KvraftError
 
 
-class BadAccess(KvraftError):
+class InvalidStoreSettings(KvraftError):
     """The settings cannot lead to a store; the text names the one that is wrong."""
 
 
@@ -37,7 +37,7 @@ class StoreAccess:
     def client(self) -> Client:
         """A client that has connected to nothing yet. Raises BadAccess."""
         if bool(self.cert_file) != bool(self.key_file):
-            raise BadAccess(
+            raise InvalidStoreSettings(
                 "KeyFile and CertFile must both be present"
                 f"[key: {self.key_file}, cert: {self.cert_file}]"
             )
@@ -45,12 +45,14 @@ class StoreAccess:
         named = {user for _, user in parts if user[0]}
         if len(named) > 1 and not self.username:
             names = " and ".join(sorted(name for name, _ in named))
-            raise BadAccess(f"the store's URLs have several users: {names}; give one")
+            raise InvalidStoreSettings(f"the store's URLs have several users: {names}; give one")
         urls = [url for url, _ in parts]
-        safe = as_safe_as([url for url, user in parts if user[0]], urls)
+        safe = without_downgrades([url for url, user in parts if user[0]], urls)
         if safe != urls and not self.username:
             clear = next(url for url in urls if url not in safe)
-            raise BadAccess(f"the password in an https URL would go to {clear} in clear text")
+            raise InvalidStoreSettings(
+                f"the password in an https URL would go to {clear} in clear text"
+            )
         given = self.username, self.password
         username, password = given if self.username or not named else named.pop()
         try:
@@ -65,7 +67,7 @@ class StoreAccess:
                 attempt_timeout_s=self.attempt_timeout_s,
             )
         except (OSError, ValueError) as error:
-            raise BadAccess(str(error)) from error
+            raise InvalidStoreSettings(str(error)) from error
 
 
 def _split(endpoint: str) -> tuple[str, tuple[str, str]]:

@@ -15,18 +15,18 @@ from functools import lru_cache
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from kvraft.client.answers import Answer
-from kvraft.client.cleartext import exposes, has_password
-from kvraft.client.limits import LOOKUP_S, MAX_ANSWER_BYTES, MAX_ORIGINS, MAX_REDIRECTS
+from kvraft.client.answers import ApiResponse
+from kvraft.client.cleartext import has_password, is_downgrade
+from kvraft.client.limits import LOOKUP_S, MAX_ORIGINS, MAX_REDIRECTS, MAX_RESPONSE_BYTES
 from kvraft.client.requests import Request
-from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.pool import Dial, Pool
-from kvraft.lib.http.question import Reply
+from kvraft.lib.http.question import Response
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.http.stream import Stream
 from kvraft.lib.net.addresses import host_header, server_address
-from kvraft.lib.net.names import NAMES
-from kvraft.lib.net.tls import refusal, refuses_certificate, speaks_no_tls, usual_context
+from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.tls import default_context, is_certificate_rejected, is_not_tls, remote_alert
 
 _SEE_OTHER: Final = 303
 _REDIRECTS: Final = frozenset((301, 302, _SEE_OTHER, 307, 308))
@@ -34,10 +34,10 @@ _USUAL_HEADERS: Final = "User-Agent: kvraft\r\nAccept: */*\r\n"
 _PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # what stays as it is in the path of an endpoint
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
-_Head = TypeVar("_Head", Reply, Stream)
+_Head = TypeVar("_Head", Response, Stream)
 
 
-class Failed(Exception):
+class AttemptFailed(Exception):
     """An attempt without an answer. `sent`: the server may have seen the request."""
 
     def __init__(self, text: str, sent: bool) -> None:
@@ -66,7 +66,7 @@ class Http:
         self._resolved: set[str] = set()
         self._now_s = asyncio.get_running_loop().time
         self._pool = Pool(
-            lambda: tls or usual_context(),
+            lambda: tls or default_context(),
             dial_timeout_ms=max(1, round(connect_timeout_s * 1000)),
             dial=dial,
         )
@@ -86,27 +86,27 @@ class Http:
         hosts = {server_address(endpoint).host for endpoint in endpoints}
         try:
             async with asyncio.timeout(LOOKUP_S):
-                await asyncio.gather(*map(NAMES.prepare, hosts))
+                await asyncio.gather(*map(DNS_CACHE.prepare, hosts))
         except TimeoutError:
             return  # the hosts that were found can be asked
 
-    async def ask(self, endpoint: str, request: Request, timeout_s: float) -> Answer:
+    async def ask(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
         """Send a request, return its complete answer. Raises Failed."""
         deadline_s = self._now_s() + timeout_s
 
-        async def exchange(origin: str, message: bytes) -> Reply:
+        async def exchange(origin: str, message: bytes) -> Response:
             return await self._pool.exchange(
                 origin,
                 message,
                 limit_s=deadline_s - self._now_s(),
-                max_bytes=MAX_ANSWER_BYTES,
+                max_bytes=MAX_RESPONSE_BYTES,
                 safe=not request.changes,
                 head_only=request.method == "HEAD",
                 receive=None if request.receiver is None else request.receiver(),
             )
 
         status, headers, body = await self._follow(endpoint, request, exchange)
-        return Answer(status, headers, body, endpoint)
+        return ApiResponse(status, headers, body, endpoint)
 
     async def open(self, endpoint: str, request: Request, timeout_s: float) -> Stream:
         """Send a request, return its answer as soon as the head has come. Raises Failed.
@@ -132,7 +132,7 @@ class Http:
             origin, target = _parts(url)
             try:
                 head = await send(origin, self._message(origin, target, request, with_credentials))
-            except (Unreachable, Broken) as error:
+            except (ConnectError, ConnectionLost) as error:
                 raise _failed(error) from error
             if head.status not in _REDIRECTS or not (location := head.headers.get("Location")):
                 return head
@@ -140,17 +140,17 @@ class Http:
                 head.close()
             if head.status == _SEE_OTHER and request.changes:
                 # It means "done, look there", which no server of this API says.
-                raise Failed(f"a change was answered with 303 to {location}", sent=True)
+                raise AttemptFailed(f"a change was answered with 303 to {location}", sent=True)
             try:
                 before, url = url, redirect_url(url, location)
             except ValueError as error:
-                raise Failed(str(error), sent=False) from None
-            if exposes(before, url):
+                raise AttemptFailed(str(error), sent=False) from None
+            if is_downgrade(before, url):
                 with_credentials = False
                 if has_password(request.target, request.body):
                     text = f"{url}: a password would go there in clear text"
-                    raise Failed(text, sent=False)
-        raise Failed(f"more than {MAX_REDIRECTS} redirects", sent=False)
+                    raise AttemptFailed(text, sent=False)
+        raise AttemptFailed(f"more than {MAX_REDIRECTS} redirects", sent=False)
 
     def _message(self, origin: str, target: str, request: Request, with_credentials: bool) -> bytes:
         lines = [f"{request.method} {target} HTTP/1.1\r\nHost: {_host(origin)}\r\n{_USUAL_HEADERS}"]
@@ -182,22 +182,22 @@ def basic(username: str, password: str) -> str:
     return "Basic " + base64.b64encode(f"{username}:{password}".encode()).decode("ascii")
 
 
-def _failed(error: Unreachable | Broken) -> Failed:
-    kept = isinstance(error, Broken) and error.reused
-    sent = isinstance(error, Broken)
-    if sent and not kept and refuses_certificate(error.__cause__ or error):
+def _failed(error: ConnectError | ConnectionLost) -> AttemptFailed:
+    kept = isinstance(error, ConnectionLost) and error.reused
+    sent = isinstance(error, ConnectionLost)
+    if sent and not kept and is_certificate_rejected(error.__cause__ or error):
         sent = False
-    return Failed(reason(error), sent)
+    return AttemptFailed(reason(error), sent)
 
 
 def reason(error: BaseException) -> str:
     """The text of a failure; some exceptions have none of their own."""
     cause = error.__cause__ or error
-    if said := refusal(cause):
+    if said := remote_alert(cause):
         return said
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the server's certificate is not good: {cause.verify_message}"
-    if speaks_no_tls(cause):
+    if is_not_tls(cause):
         return "the server speaks no TLS; is it an http:// URL?"
     if isinstance(cause, ssl.SSLError):
         return f"TLS: {cause.reason or cause}"

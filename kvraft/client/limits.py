@@ -17,7 +17,7 @@ QUEUE_LEAVE_S: Final = 3.0  # for deleting the own key; then its TTL does it
 MAPPING_SEE_S: Final = 0.5  # for the watch to show a write; a healthy member takes milliseconds
 
 # --- client ------------------------------------------------------------------------------
-MAX_ANSWER_BYTES: Final = 1 << 30  # one document: a tree of some millions of keys
+MAX_RESPONSE_BYTES: Final = 1 << 30  # one document: a tree of some millions of keys
 MAX_REFUSAL_BYTES: Final = 64 << 10  # what is read of an answer that is no success
 PARSE_INLINE_BYTES: Final = 64 << 10  # longer documents are parsed in a thread: 1 ms
 SHOWN_BYTES: Final = 200  # of an unreadable answer, in the message of an error

@@ -5,7 +5,7 @@
     for event in portal.iterate(watch): ...
     portal.close()
 
-A class whose objects live in that thread gets a synchronous `Twin` from it:
+A class whose objects live in that thread gets a synchronous `SyncProxy` from it:
 
     class SyncAuth(Twin[Auth]):
         users = blocking(Auth.users)
@@ -183,7 +183,7 @@ class Iteration(Generic[T]):
             await close()
 
 
-class Twin(Generic[T]):
+class SyncProxy(Generic[T]):
     """Stands for an object in a portal's thread; `blocking` wraps the object's methods for it."""
 
     def __init__(self, portal: Portal, original: T) -> None:
@@ -205,14 +205,14 @@ def blocking(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[A
 
 
 def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
-    """A method of a `Twin` that has the original's method of this name called, and waits for it.
+    """A method of a `SyncProxy` that has the original's method of this name called, and waits for it.
 
     It has the signature and the description of `method`, which may be that of a base class.
     """
     name = method.__name__
 
     @wraps(method)
-    def wait(twin: Twin[Any], /, *args: Any, **kwargs: Any) -> Any:
+    def wait(twin: SyncProxy[Any], /, *args: Any, **kwargs: Any) -> Any:
         return twin._portal.call(getattr(twin._original, name), *args, **kwargs)
 
     return wait

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kvraft.client.cleartext import as_safe_as
+from kvraft.client.cleartext import without_downgrades
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 # Flag and variable of each name, the newest first: the first that is not empty counts.
@@ -31,7 +31,7 @@ def endpoints(flag: FlagValue, environ: Mapping[str, str]) -> tuple[str, list[st
     domain = flag("discovery-srv") or environ.get("ETCDCTL_DISCOVERY_SRV", "")
     if domain and (urls := look_up_service(domain)):
         # A domain that offers both schemes does not want passwords in clear text.
-        return "--discovery-srv", as_safe_as(urls, urls) if flag("username") else urls
+        return "--discovery-srv", without_downgrades(urls, urls) if flag("username") else urls
     for name, variable in PRECEDENCE:
         for origin, text in ((f"--{name}", flag(name)), (variable, environ.get(variable))):
             if text:

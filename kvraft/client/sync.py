@@ -24,7 +24,7 @@ from kvraft.client.client import DEFAULT_ENDPOINT, Client
 from kvraft.client.election import ELECTIONS
 from kvraft.client.keymethods import KeyMethods
 from kvraft.client.lock import LOCKS
-from kvraft.client.loopthread import Iteration, Portal, ThreadOwner, Twin, blocking
+from kvraft.client.loopthread import Iteration, Portal, SyncProxy, ThreadOwner, blocking
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.syncrecipes import SyncElection, SyncLease, SyncLock, SyncMapping
 
@@ -35,7 +35,7 @@ SyncWatch = Iteration[WatchEvent | Resync]
 """The events of a watch; `close()` may be called from another thread and ends the iteration."""
 
 
-class SyncKeyOperations(Twin[KeyMethods]):
+class SyncKeyOperations(SyncProxy[KeyMethods]):
     """The operations on keys, waiting for each: of a client, or of a member in this process."""
 
     get = blocking(KeyMethods.get)
@@ -99,7 +99,7 @@ class SyncKeyOperations(Twin[KeyMethods]):
         return SyncMapping(self._portal, self._original.mapping(directory, timeout_s=timeout_s))
 
 
-class SyncAuth(Twin[Auth]):
+class SyncAuth(SyncProxy[Auth]):
     """The auth routes of a client's cluster; see `kvraft.client.auth.Auth`."""
 
     is_enabled = blocking(Auth.is_enabled)

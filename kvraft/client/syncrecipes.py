@@ -17,14 +17,14 @@ from kvraft.client.election import Election, Leader, LeaderChanges
 from kvraft.client.errors import ClientError, reject_fork
 from kvraft.client.heldlock import CALLING_THREAD, Exclusive, Held
 from kvraft.client.lease import Lease
-from kvraft.client.loopthread import Iteration, Portal, Twin, blocking
+from kvraft.client.loopthread import Iteration, Portal, SyncProxy, blocking
 from kvraft.client.mapping import SharedMapping
 
 H = TypeVar("H", bound=Held)
 T = TypeVar("T")
 
 
-class SyncHeld(Twin[H]):
+class SyncHeld(SyncProxy[H]):
     """The common part of `SyncLock` and `SyncElection`; see `Held`.
 
     Leaving the `with` raises LockLost if it was lost inside.
@@ -134,7 +134,7 @@ class SyncElection(SyncHeld[Election]):
         return self.campaign()
 
 
-class SyncLease(Twin[Lease]):
+class SyncLease(SyncProxy[Lease]):
     """Keys that are refreshed together; made by `SyncClient.lease`; see `Lease`."""
 
     @property

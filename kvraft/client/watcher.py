@@ -34,7 +34,14 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Self
 
 from kvraft.client import answers, requests
-from kvraft.client.answers import Answer, AnswerVerdict, Unreadable, judge, refusal, understood
+from kvraft.client.answers import (
+    ApiResponse,
+    Disposition,
+    InvalidResponse,
+    classify,
+    error_of,
+    parsing,
+)
 from kvraft.client.dispatch import Dispatcher
 from kvraft.client.errors import (
     DidNotHappen,
@@ -45,10 +52,10 @@ from kvraft.client.errors import (
     WatcherCleared,
 )
 from kvraft.client.eventfilter import EventFilter
-from kvraft.client.http import Failed, reason
+from kvraft.client.http import AttemptFailed, reason
 from kvraft.client.limits import (
-    MAX_ANSWER_BYTES,
     MAX_REFUSAL_BYTES,
+    MAX_RESPONSE_BYTES,
     PARSE_INLINE_BYTES,
     STREAM_HEAD_S,
     WATCH_BEHIND,
@@ -62,10 +69,10 @@ from kvraft.client.limits import (
 )
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.outage import Outage
-from kvraft.lib.http.connection import Broken
+from kvraft.lib.http.connection import ConnectionLost
 from kvraft.lib.http.stream import Stream
 
-_BROKEN: Final = (Broken, OSError, TimeoutError, ValueError)
+_BROKEN: Final = (ConnectionLost, OSError, TimeoutError, ValueError)
 _NOT_THERE: Final = (KeyNotFound, NotADirectory)
 
 INITIAL: Final = "initial"
@@ -112,8 +119,8 @@ class _Feed:
         """Wait for further bytes; False at the end of the answer. May be cancelled."""
         data = await self._response.read()
         self._buffer += data
-        if len(self._buffer) > MAX_ANSWER_BYTES:
-            raise Unreadable(f"an event has more than {MAX_ANSWER_BYTES} bytes")
+        if len(self._buffer) > MAX_RESPONSE_BYTES:
+            raise InvalidResponse(f"an event has more than {MAX_RESPONSE_BYTES} bytes")
         return bool(data)
 
     def is_silent(self) -> bool:
@@ -192,7 +199,7 @@ class Watch:
             if self._task is None:
                 try:
                     self._next_item = self._event_at_hand()
-                except Unreadable as error:
+                except InvalidResponse as error:
                     self._drop_feed()  # so that it is asked for again
                     self._problem = str(error)
             if self._next_item is None:
@@ -255,7 +262,7 @@ class Watch:
                 self._resync = error.cause or error.message
             except _RETRIED as error:
                 await self._report_failure(error)
-            except (Unreadable, WatcherCleared) as error:
+            except (InvalidResponse, WatcherCleared) as error:
                 await self._pause_after(str(error))
             except _BROKEN as error:
                 await self._pause_after(reason(error))
@@ -281,7 +288,7 @@ class Watch:
                 await self._report_failure(error)
         index = answer.etcd_index()
         if not index:  # a refusal of the request, rather than of its key
-            raise refusal(answer)
+            raise error_of(answer)
         self._seen = self._resume = index
         self._begun = True
 
@@ -311,7 +318,7 @@ class Watch:
             answer = await dispatcher.call(request)
         self._cluster = answer.headers.get(answers.CLUSTER, "")
         try:
-            with understood(answer):
+            with parsing(answer):
                 result = await parse_result(answer)
         except _NOT_THERE as error:
             return None, error.index
@@ -332,10 +339,10 @@ class Watch:
             response = await dispatcher.http.open(url, request, limit_s)
             if response.status != 200:
                 await self._refused(url, response)
-        except (Failed, _Trouble) as error:
+        except (AttemptFailed, _Trouble) as error:
             dispatcher.endpoints.failed(url, loop.time())
             timed_out = loop.time() >= began_s + 0.9 * limit_s
-            if timed_out and isinstance(error, Failed) and error.sent:
+            if timed_out and isinstance(error, AttemptFailed) and error.sent:
                 # A proxy of etcd's holds back even the head until there is an event.
                 dispatcher.only_polls.add(url)
                 if self._problem or loop.time() >= self._served_s + WATCH_QUIET_MAX_S:
@@ -365,9 +372,9 @@ class Watch:
                 body = (await response.read())[:MAX_REFUSAL_BYTES]
         finally:
             response.close()
-        verdict, text = judge(response.status, body)
-        if verdict is AnswerVerdict.ANSWERED and response.status >= 300:
-            raise refusal(Answer(response.status, response.headers, body))
+        verdict, text = classify(response.status, body)
+        if verdict is Disposition.FINAL and response.status >= 300:
+            raise error_of(ApiResponse(response.status, response.headers, body))
         raise _Trouble(url, text or f"status {response.status}")
 
     async def _listen(self, feed: _Feed) -> None:
@@ -452,7 +459,7 @@ class Watch:
             await asyncio.sleep(pause_s * (0.5 + self._rng.random() / 2))
 
 
-async def parse_result(answer: Answer) -> Result:
+async def parse_result(answer: ApiResponse) -> Result:
     """`answers.result_of`; in a thread for a large body, so that the event loop keeps running."""
     # Python shuts its thread pools down once the main thread has ended. On 3.12 even the attempt
     # would make the caller's `asyncio.run` fail, because closing the pool needs a new thread.

@@ -13,7 +13,7 @@ import asyncio
 import os
 from typing import Any, Self
 
-from kvraft.client.loopthread import Portal, ThreadOwner, Twin, blocking
+from kvraft.client.loopthread import Portal, SyncProxy, ThreadOwner, blocking
 from kvraft.client.sync import SyncClient, SyncKeyOperations
 from kvraft.core.store.machine import Machine
 from kvraft.embedded.cluster import Cluster, Links
@@ -122,7 +122,7 @@ class SyncNode(SyncMember, _StartedByWith):
         self._own(portal)
 
 
-class SyncLinks(Twin[Links]):
+class SyncLinks(SyncProxy[Links]):
     """See `Links`; nodes or their names."""
 
     block = blocking(Links.block)
@@ -132,7 +132,7 @@ class SyncLinks(Twin[Links]):
     heal = blocking(Links.heal)
 
 
-class SyncCluster(Twin[Cluster], _StartedByWith):
+class SyncCluster(SyncProxy[Cluster], _StartedByWith):
     """Several members in one background thread; see `Cluster` for what each name means."""
 
     def __init__(

@@ -17,7 +17,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
-from kvraft.client.loopthread import Portal, ThreadOwner, Twin, blocking
+from kvraft.client.loopthread import Portal, SyncProxy, ThreadOwner, blocking
 from kvraft.testing.control import TICK_MS, AsyncCluster
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def _awaitable(
     return call
 
 
-class AwaitableCluster(Twin[AsyncCluster]):
+class AwaitableCluster(SyncProxy[AsyncCluster]):
     """The operations of a cluster in another thread, to be awaited in the caller's event loop."""
 
     wait_leader = _awaitable(AsyncCluster.wait_leader)
@@ -58,7 +58,7 @@ class AwaitableCluster(Twin[AsyncCluster]):
     advance = _awaitable(AsyncCluster.advance)
 
 
-class Cluster(Twin[AsyncCluster], ThreadOwner):
+class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
     """A cluster in a background thread, broken and mended by calls that wait for their effect.
 
         with Cluster(3) as cluster:

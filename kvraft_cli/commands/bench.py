@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
-from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft_cli import limits
 from kvraft_cli.extracommand import (
     DIFFERENT,
+    CommandFailed,
     Parser,
     Settings,
-    Trouble,
     add_seconds,
     add_switch,
     add_value,
@@ -153,7 +153,7 @@ async def _servers(context: Context, client: Client, pool: Pool) -> list[Server]
         server = server_of(url, user, pool)
         try:
             await version(server, 1)
-        except (Unreachable, Broken):
+        except (ConnectError, ConnectionLost):
             continue
         found.append(server)
     return found
@@ -164,7 +164,7 @@ async def _refuse_what_is_there(client: Client, prefix: str) -> None:
         await client.get(prefix, quorum=True)
     except KeyNotFound:
         return
-    raise Trouble(f"--prefix: {prefix} is there already, and would be removed; give another")
+    raise CommandFailed(f"--prefix: {prefix} is there already, and would be removed; give another")
 
 
 async def _fill(servers: Sequence[Server], workload: Workload) -> None:
@@ -185,7 +185,7 @@ async def _fill(servers: Sequence[Server], workload: Workload) -> None:
 
     await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILLERS)))
     if refused:
-        raise Trouble(
+        raise CommandFailed(
             f"the server refuses writes below {workload.prefix} (status {refused[0]}); give a user "
             "that may write there: --username NAME"
         )

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft_cli.extracommand import (
     DIFFERENT,
+    CommandFailed,
     Parser,
     Settings,
-    Trouble,
     add_hidden,
     add_prefix,
     add_seconds,
@@ -82,7 +82,7 @@ async def run(context: Context, settings: Settings) -> int:
             ours, theirs = await _read(source, target, root)
             if not (ours or theirs or root == "/"):
                 argument = "--prefix" if root == settings.prefix else "--hidden"
-                raise Trouble(f"{argument}: neither SOURCE nor TARGET has a key {root}")
+                raise CommandFailed(f"{argument}: neither SOURCE nor TARGET has a key {root}")
             read.append((ours, theirs))
         omitted = [] if settings.quiet else await left_behind(source, target, roots)
     tolerance_s = float("inf") if settings.ignore_ttl else settings.tolerance

@@ -16,9 +16,9 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.lib.outputfile import OutputError, OutputFile
 from kvraft_cli.extracommand import (
+    CommandFailed,
     Parser,
     Settings,
-    Trouble,
     add_hidden,
     add_switch,
     add_value,
@@ -64,7 +64,7 @@ async def run(context: Context, settings: Settings) -> int:
     with closing(Progress(context, settings.quiet)) as progress, _output_errors():
         output = OutputFile(settings.output, context.stdout)
         if output.is_stdout and not sys.stdout:  # the context has /dev/null in its place
-            raise Trouble("standard output is closed; redirect it, or give --output FILE")
+            raise CommandFailed("standard output is closed; redirect it, or give --output FILE")
         async with connect(context) as client:
             if not settings.no_auto_hidden:
                 settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
@@ -98,7 +98,7 @@ async def _read(
             found, found_index = await _list(client, key, progress)
         except KeyNotFound:
             argument = "KEY" if key == settings.key else "--hidden"
-            raise Trouble(
+            raise CommandFailed(
                 f"{argument}: there is no key {key}; `kvraftctl ls` shows what there is"
             ) from None
         if key == settings.key:
@@ -152,7 +152,7 @@ def _output_errors() -> Iterator[None]:
     except OutputError as error:
         if isinstance(error.__cause__, BrokenPipeError):
             raise error.__cause__ from None
-        raise Trouble(f"--output: {error}") from None
+        raise CommandFailed(f"--output: {error}") from None
 
 
 def _report(

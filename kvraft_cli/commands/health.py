@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.cli.http import Reply
+    from kvraft.lib.cli.http import Response
     from kvraft_cli.adminapi import Member
     from kvraft_cli.context import Context
 
@@ -99,7 +99,7 @@ def _urls(context: Context, member: Member, failures: Sequence[Exception]) -> It
                     yield url
 
 
-def _ask(context: Context, url: str) -> Reply:
+def _ask(context: Context, url: str) -> Response:
     """Ask once, without failover, credentials or --debug line."""
     transport = context.transport
     try:
@@ -108,7 +108,7 @@ def _ask(context: Context, url: str) -> Reply:
         raise TransportError(f"Get {url}: {error}", dialing=error.dialing) from error
 
 
-def is_healthy(answer: Reply) -> bool:
+def is_healthy(answer: Response) -> bool:
     """`health` is true as a word or as a boolean. Raises AdminError for an answer without JSON."""
     health = document_of(answer).get("health")
     return health is True or health == "true"

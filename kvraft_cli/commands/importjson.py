@@ -21,9 +21,9 @@ from kvraft.client.errors import ClientError
 from kvraft.client.tree import is_within
 from kvraft_cli.extracommand import (
     DIFFERENT,
+    CommandFailed,
     Parser,
     Settings,
-    Trouble,
     add_prefix,
     add_switch,
     add_value,
@@ -149,12 +149,12 @@ def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
             age_s = max(0.0, time.time() - head.time_s)
             found = dict(entries_of(records, now=now, age_s=age_s, ttl=settings.ttl))
         except (BadExport, UnicodeDecodeError) as error:
-            raise Trouble(f"{'stdin' if name == '-' else name}: {error}") from None
+            raise CommandFailed(f"{'stdin' if name == '-' else name}: {error}") from None
     inside = found
     if settings.prefix != "/":
         inside = {key: found[key] for key in found if is_within(key, settings.prefix)}
         if found and not inside:
-            raise Trouble(
+            raise CommandFailed(
                 f"--prefix: the file has nothing at or below {settings.prefix}; it is an export of "
                 f"{head.key}"
             )
@@ -222,14 +222,14 @@ def _refuse(settings: Settings, there: There, others: Sequence[str]) -> None:
     if not others or settings.if_absent:
         return
     if not settings.overwrite:
-        raise Trouble(
+        raise CommandFailed(
             f"the server holds something else in {amount(len(others), 'key')} of the file, "
             f"{others[0]} is the first; say --overwrite to replace, or --if-absent to keep "
             "what is there (nothing was written)"
         )
     full = next((key for key in others if there[key] is None), None)
     if full is not None:
-        raise Trouble(
+        raise CommandFailed(
             f"--overwrite: {full} is a directory at the server and a file in the export; "
             f"remove it first: kvraftctl rm --recursive {full}"
         )

@@ -169,13 +169,13 @@ def _display(context: Context, job: SnapshotImport) -> Iterator[Show]:
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
 
-    from kvraft.lib.cli.sanitize import drawing_on
+    from kvraft.lib.cli.sanitize import raw_terminal
 
     # the bar hides the cursor: an interrupt must not end the process before that is undone
     signal.signal(signal.SIGINT, signal.default_int_handler)
     total = job.count()
     columns = (BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=Console(file=drawing_on(context.stderr))) as progress:
+    with Progress(*columns, console=Console(file=raw_terminal(context.stderr))) as progress:
         task = progress.add_task("", total=total)
 
         def advance(item: Directory | Key) -> None:

@@ -26,7 +26,7 @@ from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.program import processtree
 from kvraft.lib.program.limits import DEADLINE_POLL_S, GRACE_S
 from kvraft.lib.program.supervisor import FATAL, FORWARDED, Supervisor, catch, exit_as
-from kvraft_cli.extracommand import Parser, Settings, Trouble, add_value, parse_key, say
+from kvraft_cli.extracommand import CommandFailed, Parser, Settings, add_value, parse_key, say
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ def _ttl(text: str) -> int:
 async def run(context: Context, settings: Settings) -> int:
     """Returns the exit code, unless a signal has ended the command or the wait for the lock."""
     if settings.name == "/":
-        raise Trouble("NAME is empty: give one such as `nightly`")
+        raise CommandFailed("NAME is empty: give one such as `nightly`")
     with contextlib.closing(Supervisor(_NAME, settings.command, settings.kill_after)) as supervisor:
         async with context.client() as client:
             status = await _Job(context, settings, client, supervisor).run()
@@ -134,7 +134,7 @@ class _Job:
             if not paths or self._settings.once_per:
                 paths.append(f"{LOCKS}/*")
             grants = (f"`kvraftctl role grant ROLE --path '{path}' --readwrite`" for path in paths)
-            raise Trouble(
+            raise CommandFailed(
                 f"cannot lock {self._lock.directory}: {error}; check --username and its password, "
                 f"or run {' and '.join(grants)}"
             ) from None

@@ -8,7 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvraft.lib.cli.errors import EMPTY_BODY, INVALID_JSON, BadAnswer, RequestError, command_failure
+from kvraft.lib.cli.errors import (
+    EMPTY_BODY,
+    INVALID_JSON,
+    BadResponse,
+    RequestError,
+    command_failure,
+)
 from kvraft.lib.cli.exitcodes import SUCCESS
 from kvraft.lib.cli.sanitize import on_one_line
 from kvraft_cli.answers import EmptyBody, read_answer, whole_text
@@ -19,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.cli.http import Receive, Reply
+    from kvraft.lib.cli.http import Receive, Response
     from kvraft_cli.context import Context
 
 
@@ -50,11 +56,11 @@ class _Listing:
     def begin(self) -> Receive:
         """Prepare for an answer. Raises RequestError if part of an earlier one has been printed."""
         if self._printed:
-            raise BadAnswer("client: the listing broke off, and is not complete")
+            raise BadResponse("client: the listing broke off, and is not complete")
         self._reader, self._at_top, self._received = Reader(), True, False
         return self._take
 
-    def end(self, reply: Reply) -> None:
+    def end(self, reply: Response) -> None:
         """Raises RequestError if the answer was no listing."""
         if reply.status not in (200, 201):
             read_answer(reply.status, "", reply.body)
@@ -63,14 +69,14 @@ class _Listing:
         try:
             self._reader.end()
         except Unusual:
-            raise BadAnswer(INVALID_JSON) from None
+            raise BadResponse(INVALID_JSON) from None
 
     def _take(self, data: bytes) -> None:
         self._received = True
         try:
             lines = list(self._lines(data))
         except Unusual:
-            raise BadAnswer(INVALID_JSON) from None
+            raise BadResponse(INVALID_JSON) from None
         if lines:
             self._printed = True
             self._context.stdout.write("".join(lines))

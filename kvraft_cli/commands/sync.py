@@ -22,9 +22,9 @@ from kvraft_cli.commands.diff import line_of
 from kvraft_cli.extracommand import (
     DIFFERENT,
     INTERRUPTED,
+    CommandFailed,
     Parser,
     Settings,
-    Trouble,
     add_hidden,
     add_prefix,
     add_seconds,
@@ -119,7 +119,7 @@ def add_arguments(parser: Parser) -> None:
 
 async def run(context: Context, settings: Settings) -> int:
     if settings.grace and settings.grace <= 2 * settings.ttl_poll:
-        raise Trouble(
+        raise CommandFailed(
             f"--grace: {settings.grace} s is too short for --ttl-poll {settings.ttl_poll:g}: a "
             "refresh might be seen too late; give more than twice as much, or 0 for no grace"
         )
@@ -151,7 +151,7 @@ async def run(context: Context, settings: Settings) -> int:
         if (settings.once or settings.dry_run) and not (
             settings.prefix == "/" or mirror.status.keys or mirror.status.target_keys
         ):
-            raise Trouble(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
+            raise CommandFailed(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
         _show_survey(context, mirror, found)
         if settings.dry_run:
             omitted = await left_behind(source, target, roots)
@@ -176,17 +176,17 @@ async def _refuse_a_loop(source: Client, target: Client, settings: Settings) -> 
         ours, theirs = await asyncio.gather(
             naming("SOURCE", source.members()), naming("TARGET", target.members())
         )
-    except Trouble as trouble:
+    except CommandFailed as trouble:
         for side, client in (("SOURCE", source), ("TARGET", target)):
             await naming(side, client.get("/"))
-        raise Trouble(
+        raise CommandFailed(
             f"{trouble}; so nobody can tell whether both are one cluster: say --same-ids if they "
             "are two"
         ) from None
     same = {member.id for member in ours} & {member.id for member in theirs}
     urls = {url for m in ours for url in m.client_urls} & {u for m in theirs for u in m.client_urls}
     if same:
-        raise Trouble(
+        raise CommandFailed(
             f"TARGET: it has the member {min(same)} in common with SOURCE"
             f"{f' ({min(urls)})' if urls else ''}, so both seem to be one cluster; give another "
             "one, or say --same-ids if they are two that were founded with the same names and URLs"
@@ -201,7 +201,7 @@ def _refuse_a_stranger(settings: Settings, found: Sequence[Difference]) -> None:
         each.key for each in found if each.kind not in (DifferenceKind.MISSING, DifferenceKind.TTL)
     ]
     if foreign:
-        raise Trouble(
+        raise CommandFailed(
             f"TARGET: it is not empty: {amount(len(foreign), 'key')} below {settings.prefix} "
             f"{'is' if len(foreign) == 1 else 'are'} not as at the source, {foreign[0]} is the "
             "first; look at them with --dry-run, then say --merge to overwrite what differs "
@@ -361,9 +361,9 @@ class _SyncRun:
         from rich.console import Console
         from rich.live import Live
 
-        from kvraft.lib.cli.sanitize import drawing_on
+        from kvraft.lib.cli.sanitize import raw_terminal
 
-        console = Console(file=drawing_on(self._context.stdout))
+        console = Console(file=raw_terminal(self._context.stdout))
         with Live(console=console, auto_refresh=False, transient=True) as live:
             while True:
                 with suppress(ValueError):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.errors import ClientError
 from kvraft.lib.go.quoting import visible
-from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft_cli.extracommand import Parser, Settings, add_seconds, add_switch, connect, pool_of
 from kvraft_cli.limits import MAX_ANSWER_BYTES
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from kvraft.client.model import MemberRecord
     from kvraft.lib.http.pool import Pool
-    from kvraft.lib.http.question import Reply
+    from kvraft.lib.http.question import Response
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
@@ -152,7 +152,7 @@ class _Panel:
             return None
         return found if isinstance(found, dict) else None
 
-    async def _get(self, url: str, path: str, method: str = "GET") -> Reply | None:
+    async def _get(self, url: str, path: str, method: str = "GET") -> Response | None:
         try:
             target = path_prefix(url) + path
             request = f"{method} {target} HTTP/1.1\r\nHost: {host_header(url)}\r\n\r\n"
@@ -163,7 +163,11 @@ class _Panel:
                 max_bytes=MAX_ANSWER_BYTES,
                 head_only=method == "HEAD",
             )
-        except (Unreachable, Broken, ValueError):  # the last for an URL that makes no sense
+        except (
+            ConnectError,
+            ConnectionLost,
+            ValueError,
+        ):  # the last for an URL that makes no sense
             return None
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:

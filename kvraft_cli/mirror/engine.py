@@ -33,7 +33,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft_cli.limits import MIRROR_CHECK_SHARE, MIRROR_INDIVIDUAL_TTLS, MIRROR_WORKERS
 from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.lanes import Lanes
+from kvraft_cli.mirror.lanes import BulkWriter
 from kvraft_cli.mirror.model import (
     Model,
     Remove,
@@ -97,7 +97,7 @@ class Mirror:
         target: KeyOperations,
         settings: MirrorSettings,
         clock: Callable[[], float],
-        lanes: Lanes | None = None,
+        lanes: BulkWriter | None = None,
     ) -> None:
         """`lanes` are quick ways to write at the target, if there are any."""
         self.status: Final = MirrorStatus()

@@ -33,7 +33,7 @@ from kvraft_cli.mirror.targetwriter import FIRST_BACKOFF_S
 from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 
 if TYPE_CHECKING:
-    from kvraft_cli.mirror.lanes import Lanes, Outcome
+    from kvraft_cli.mirror.lanes import BulkWriter, Outcome
 
 
 class Lack(NamedTuple):
@@ -134,7 +134,7 @@ class Importer:
     """Writes many keys at the same time; by lanes if there are any."""
 
     def __init__(
-        self, server: KeyOperations, lanes: Lanes | None, clock: Callable[[], float]
+        self, server: KeyOperations, lanes: BulkWriter | None, clock: Callable[[], float]
     ) -> None:
         self.written = 0
         self.there = 0  # another client had written the same meanwhile

@@ -13,11 +13,11 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote_plus
 
-from kvraft.client.answers import AnswerVerdict, judge
+from kvraft.client.answers import Disposition, classify
 from kvraft.client.errors import OutcomeUnknown
 from kvraft.client.requests import KEYS, key_target
-from kvraft.lib.http.connection import Broken, Connection, Unreachable
-from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
+from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 from kvraft_cli import loadgen
 from kvraft_cli.limits import LANE_END_S, LANE_WAIT_S
 from kvraft_cli.mirror.tree import Entry
@@ -66,7 +66,7 @@ def refresh(key: str, ttl_s: int) -> Put:
 
 
 class _Asked:
-    """A write that was sent: an `Asker` that counts down the rest of its batch."""
+    """A write that was sent: an `ResponseHandler` that counts down the rest of its batch."""
 
     __slots__ = ("_batch", "_body", "_key", "_status", "connection", "outcome")
 
@@ -78,14 +78,14 @@ class _Asked:
         self._status = 0
         self._body = b""
 
-    def begins(
+    def on_headers(
         self, status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
-        self.goes_on(body, complete)
+        self.on_body(body, complete)
 
-    def goes_on(self, data: bytes, complete: bool) -> None:
-        if len(self._body) < MAX_REFUSAL_BYTES:  # the beginning says enough
+    def on_body(self, data: bytes, complete: bool) -> None:
+        if len(self._body) < MAX_ERROR_BODY_BYTES:  # the beginning says enough
             self._body += data
         if complete:
             if self._status in (200, 201) and self._body.startswith(_DONE):
@@ -93,8 +93,8 @@ class _Asked:
             else:
                 self._ends(self._judged())
 
-    def fails(self, error: Unreachable | Broken) -> None:
-        self._ends(False if isinstance(error, Unreachable) else self._unknown(str(error)))
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
+        self._ends(False if isinstance(error, ConnectError) else self._unknown(str(error)))
 
     def gives_up(self) -> None:
         sent = self.connection is not None
@@ -105,8 +105,8 @@ class _Asked:
             return False
         if self._status < _REFUSALS:
             return self._unknown("the answer makes no sense")
-        verdict, text = judge(self._status, self._body)
-        return self._unknown(text) if verdict is AnswerVerdict.UNCLEAR else False
+        verdict, text = classify(self._status, self._body)
+        return self._unknown(text) if verdict is Disposition.UNKNOWN else False
 
     def _unknown(self, reason: str) -> OutcomeUnknown:
         return OutcomeUnknown(f"PUT {self._key} may have been executed: {reason}")
@@ -126,7 +126,7 @@ class _Batch:
         self.left = left
 
 
-class Lanes:
+class BulkWriter:
     """Quick ways to the server that `server` names at the time."""
 
     def __init__(self, server: Callable[[], loadgen.Server]) -> None:

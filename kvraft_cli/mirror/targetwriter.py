@@ -23,7 +23,7 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft_cli.limits import LANE_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.lanes import Lanes, Put, put, refresh
+from kvraft_cli.mirror.lanes import BulkWriter, Put, put, refresh
 from kvraft_cli.mirror.model import Remove, Retime, Step, Write
 from kvraft_cli.mirror.pending import Pending
 from kvraft_cli.mirror.status import MirrorStatus
@@ -38,7 +38,7 @@ class TargetWriter:
     def __init__(
         self,
         target: KeyOperations,
-        lanes: Lanes | None,
+        lanes: BulkWriter | None,
         wanted: Callable[[str], Entry | None],
         status: MirrorStatus,
         clock: Callable[[], float],

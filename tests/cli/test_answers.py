@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.cli.errors import BadAnswer, ServerRefused
+from kvraft.lib.cli.errors import ApiError, BadResponse
 from kvraft_cli.answers import Answer, EmptyBody, Node, read_answer
 from kvraft_cli.output import go_string, go_time, rendered, unsupported
 
@@ -73,10 +73,10 @@ def test_missing_fields_are_empty():
     ],
 )
 def test_invalid_answers(body):
-    with pytest.raises(BadAnswer) as caught:
+    with pytest.raises(BadResponse) as caught:
         read_answer(200, "1", body)
     assert caught.value.text == INVALID
-    with pytest.raises(BadAnswer):
+    with pytest.raises(BadResponse):
         read_answer(201, "many", b'{"node":{}}')
 
 
@@ -99,14 +99,14 @@ def test_an_empty_success():
 )
 def test_refusals(body, text):
     for status in (400, 404, 202, 418):
-        with pytest.raises(ServerRefused) as caught:
+        with pytest.raises(ApiError) as caught:
             read_answer(status, "1", body)
         assert caught.value.text == text
 
 
 @pytest.mark.parametrize("body", [b"", b"404 page not found\n", b"[]", b'{"errorCode":"5"}', b"{"])
 def test_invalid_refusals(body):
-    with pytest.raises(BadAnswer) as caught:
+    with pytest.raises(BadResponse) as caught:
         read_answer(404, "1", body)
     assert caught.value.text == INVALID
 

@@ -8,7 +8,7 @@ import termios
 import pytest
 
 from kvraft.lib.cli.flags import parse
-from kvraft.lib.cli.sanitize import shown_safely
+from kvraft.lib.cli.sanitize import sanitized
 from kvraft_cli.context import Context
 from kvraft_cli.fullscreen import full_screen
 from kvraft_cli.table import GLOBAL_FLAGS
@@ -28,7 +28,7 @@ def test_it_draws_for_each_size_and_ends_by_a_key(terminal):
     outside, stdin = terminal
     before = termios.tcgetattr(stdin)
     shown = Stream(terminal=True)
-    context = Context(parse(GLOBAL_FLAGS, []).flags, {}, stdin, shown_safely(shown), Stream())
+    context = Context(parse(GLOBAL_FLAGS, []).flags, {}, stdin, sanitized(shown), Stream())
     drawn = asyncio.Event()
 
     def draw(width, height):

@@ -10,10 +10,10 @@ import pytest
 
 from kvraft import __version__
 from kvraft.lib.cli.errors import (
+    ApiError,
     ClusterUnavailable,
     ConfigError,
     Failure,
-    ServerRefused,
     TransportError,
     command_failure,
     missing,
@@ -188,16 +188,16 @@ def test_nothing_to_say():
     assert for_failure(ConfigError("x"), [], {}) == ""
     assert for_failure(missing("key"), [], {}) == ""
     assert for_failure(Failure("x", 1), [], {}) == ""
-    assert for_failure(command_failure(ServerRefused(999, "", "", 0)), [], {}) == ""
+    assert for_failure(command_failure(ApiError(999, "", "", 0)), [], {}) == ""
     assert for_failure(command_failure(ClusterUnavailable([TransportError("EOF")])), [], {}) == ""
 
 
 @pytest.mark.parametrize(
     ("reason", "words"),
     [
-        (ServerRefused(100, "", "", 0), "ls"),
-        (ServerRefused(110, "", "", 0), "--username"),
-        (ServerRefused(401, "", "", 0), "history"),
+        (ApiError(100, "", "", 0), "ls"),
+        (ApiError(110, "", "", 0), "--username"),
+        (ApiError(401, "", "", 0), "history"),
         (ClusterUnavailable([TransportError("x", dialing=True)]), "kvraft dev"),
         (ClusterUnavailable([TransportError("x exceeded header timeout")]), "--timeout"),
         (ClusterUnavailable([TransportError("x has no leader")]), "cluster-health"),

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvraft.lib.cli.errors import BadAnswer, RequestError
+from kvraft.lib.cli.errors import BadResponse, RequestError
 from kvraft_cli.commands.importsnap import SnapshotImport
 from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
 from kvraft_cli.snapshot04 import Snapshot
@@ -94,7 +94,7 @@ def test_the_first_failure_stops_all_workers():
 
     def put(key):
         if key.path == "/k007":
-            raise BadAnswer("no")
+            raise BadResponse("no")
         written.append(key.path)
 
     with pytest.raises(RequestError, match="no"):

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvraft.client import answers, errors
-from kvraft.client.answers import Answer, AnswerVerdict, Unreadable, judge
+from kvraft.client.answers import ApiResponse, Disposition, InvalidResponse, classify
 from kvraft.client.model import KeyNode, WatchEvent
 
 JSON = st.recursive(
@@ -39,80 +39,80 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
 @pytest.mark.parametrize(
     ("status", "body", "verdict"),
     [
-        (200, b"{}", AnswerVerdict.ANSWERED),
-        (201, b"", AnswerVerdict.ANSWERED),
-        (404, error(100), AnswerVerdict.ANSWERED),
-        (412, error(101), AnswerVerdict.ANSWERED),
-        (400, error(401), AnswerVerdict.ANSWERED),
-        (401, error(110), AnswerVerdict.ANSWERED),
-        (409, b'{"message":"etcdserver: peerURL exists"}', AnswerVerdict.ANSWERED),
-        (403, b"The host name x is not one of this member's", AnswerVerdict.ANSWERED),
-        (404, b"404 page not found\n", AnswerVerdict.ANSWERED),
-        (413, b"<html>", AnswerVerdict.ANSWERED),
-        (500, error(300, "etcdserver: request timed out"), AnswerVerdict.UNCLEAR),
+        (200, b"{}", Disposition.FINAL),
+        (201, b"", Disposition.FINAL),
+        (404, error(100), Disposition.FINAL),
+        (412, error(101), Disposition.FINAL),
+        (400, error(401), Disposition.FINAL),
+        (401, error(110), Disposition.FINAL),
+        (409, b'{"message":"etcdserver: peerURL exists"}', Disposition.FINAL),
+        (403, b"The host name x is not one of this member's", Disposition.FINAL),
+        (404, b"404 page not found\n", Disposition.FINAL),
+        (413, b"<html>", Disposition.FINAL),
+        (500, error(300, "etcdserver: request timed out"), Disposition.UNKNOWN),
         (
             500,
             error(300, "etcdserver: request timed out, possibly due to connection lost"),
-            AnswerVerdict.UNCLEAR,
+            Disposition.UNKNOWN,
         ),
-        (500, error(300, "etcdserver: server stopped"), AnswerVerdict.UNCLEAR),
-        (500, error(300, "etcdserver: request cancelled"), AnswerVerdict.UNCLEAR),
-        (500, error(300, "etcdserver: no leader"), AnswerVerdict.UNCLEAR),
-        (500, error(301, "During Leader Election"), AnswerVerdict.UNCLEAR),
-        (500, error(300, "etcdserver: too many requests"), AnswerVerdict.NOT_DONE),
+        (500, error(300, "etcdserver: server stopped"), Disposition.UNKNOWN),
+        (500, error(300, "etcdserver: request cancelled"), Disposition.UNKNOWN),
+        (500, error(300, "etcdserver: no leader"), Disposition.UNKNOWN),
+        (500, error(301, "During Leader Election"), Disposition.UNKNOWN),
+        (500, error(300, "etcdserver: too many requests"), Disposition.NOT_APPLIED),
         (
             500,
             error(300, "etcdserver: no space left on the device of the data directory"),
-            AnswerVerdict.NOT_DONE,
+            Disposition.NOT_APPLIED,
         ),
         (
             503,
             error(300, "too many passwords are being checked or changed; try again"),
-            AnswerVerdict.NOT_DONE,
+            Disposition.NOT_APPLIED,
         ),
-        (503, b"too many connections or unfinished requests", AnswerVerdict.NOT_DONE),
+        (503, b"too many connections or unfinished requests", Disposition.NOT_APPLIED),
         (
             503,
             b'{"message":"proxy: zero endpoints currently available"}',
-            AnswerVerdict.NOT_DONE,
+            Disposition.NOT_APPLIED,
         ),
-        (429, b"", AnswerVerdict.NOT_DONE),
+        (429, b"", Disposition.NOT_APPLIED),
         (
             502,
             b'{"message":"proxy: unable to get response from 3 endpoint(s)"}',
-            AnswerVerdict.UNCLEAR,
+            Disposition.UNKNOWN,
         ),
-        (500, b'{"message":"Internal Server Error"}', AnswerVerdict.UNCLEAR),
-        (502, b"<html>bad gateway</html>", AnswerVerdict.UNCLEAR),
-        (503, b"", AnswerVerdict.UNCLEAR),
-        (504, b"", AnswerVerdict.UNCLEAR),
-        (408, b"", AnswerVerdict.UNCLEAR),
-        (304, b"", AnswerVerdict.UNCLEAR),
+        (500, b'{"message":"Internal Server Error"}', Disposition.UNKNOWN),
+        (502, b"<html>bad gateway</html>", Disposition.UNKNOWN),
+        (503, b"", Disposition.UNKNOWN),
+        (504, b"", Disposition.UNKNOWN),
+        (408, b"", Disposition.UNKNOWN),
+        (304, b"", Disposition.UNKNOWN),
         # A value that looks like such words proves nothing: only the cause of a raft error does.
-        (500, error(500, "etcdserver: too many requests"), AnswerVerdict.UNCLEAR),
+        (500, error(500, "etcdserver: too many requests"), Disposition.UNKNOWN),
     ],
 )
 def test_what_an_answer_says_about_its_request(
-    status: int, body: bytes, verdict: AnswerVerdict
+    status: int, body: bytes, verdict: Disposition
 ) -> None:
-    assert judge(status, body)[0] is verdict
+    assert classify(status, body)[0] is verdict
 
 
 def test_some_failures_are_answers_on_their_route() -> None:
     assert (
-        judge(503, b'{"message":"During election"}', frozenset((503,)))[0] is AnswerVerdict.ANSWERED
+        classify(503, b'{"message":"During election"}', frozenset((503,)))[0] is Disposition.FINAL
     )
 
 
 @given(st.integers(100, 599), BODIES)
 def test_judging_never_fails(status: int, body: bytes) -> None:
-    verdict, text = judge(status, body)
-    assert (verdict is AnswerVerdict.ANSWERED) or text
+    verdict, text = classify(status, body)
+    assert (verdict is Disposition.FINAL) or text
 
 
 @given(st.integers(300, 599), BODIES, st.sampled_from(["", "auth", "members"]))
 def test_a_refusal_is_always_an_error_with_a_text(status: int, body: bytes, route: str) -> None:
-    refused = answers.refusal(Answer(status, {}, body), route)
+    refused = answers.error_of(ApiResponse(status, {}, body), route)
     assert isinstance(refused, errors.EtcdError)
     assert str(refused)
 
@@ -120,12 +120,12 @@ def test_a_refusal_is_always_an_error_with_a_text(status: int, body: bytes, rout
 @settings(max_examples=60)
 @given(BODIES)
 def test_whatever_comes_is_read_or_called_unreadable(body: bytes) -> None:
-    answer = Answer(200, {"X-Etcd-Index": "x"}, body)
-    with suppress(Unreadable):
+    answer = ApiResponse(200, {"X-Etcd-Index": "x"}, body)
+    with suppress(InvalidResponse):
         answers.result_of(answer)
-    with suppress(Unreadable):
+    with suppress(InvalidResponse):
         answers.event_of(body)
-    with suppress(Unreadable):
+    with suppress(InvalidResponse):
         answers.members_of(answers.document_of(answer))
     answers.is_healthy(answer)
 
@@ -162,7 +162,7 @@ def test_trees_come_out_as_they_were(node: KeyNode, previous: KeyNode | None, ac
     if previous is not None:
         body["prevNode"] = document(previous)
     headers = {"X-Etcd-Index": "12", "X-Raft-Index": "34", "X-Raft-Term": "5"}
-    result = answers.result_of(Answer(201, headers, json.dumps(body).encode()))
+    result = answers.result_of(ApiResponse(201, headers, json.dumps(body).encode()))
     assert (result.action, result.node, result.prev_node) == (action, node, previous)
     assert (result.etcd_index, result.raft_index, result.raft_term) == (12, 34, 5)
     assert result.created
@@ -171,7 +171,7 @@ def test_trees_come_out_as_they_were(node: KeyNode, previous: KeyNode | None, ac
 
 
 def test_the_root_has_a_name() -> None:
-    empty = answers.result_of(Answer(200, {}, b'{"action":"get","node":{"dir":true}}\n'))
+    empty = answers.result_of(ApiResponse(200, {}, b'{"action":"get","node":{"dir":true}}\n'))
     assert empty.node == KeyNode("/", dir=True)
 
 
@@ -179,13 +179,13 @@ def test_a_tree_may_be_as_deep_as_keys_are() -> None:
     text = b'{"key":"/x","dir":true}'
     for _ in range(128):
         text = b'{"key":"/x","dir":true,"nodes":[%b]}' % text
-    result = answers.result_of(Answer(200, {}, b'{"action":"get","node":%b}' % text))
+    result = answers.result_of(ApiResponse(200, {}, b'{"action":"get","node":%b}' % text))
     assert len(list(result.node.walk())) == 129
 
 
 def test_deeper_nonsense_is_refused() -> None:
-    with pytest.raises(Unreadable):
-        answers.result_of(Answer(200, {}, b"[" * 100_000))
+    with pytest.raises(InvalidResponse):
+        answers.result_of(ApiResponse(200, {}, b"[" * 100_000))
 
 
 def test_errors_are_named_after_their_codes() -> None:
@@ -200,7 +200,7 @@ def test_errors_are_named_after_their_codes() -> None:
         999: errors.EtcdError,
     }
     for code, kind in names.items():
-        refused = answers.refusal(Answer(400, {}, error(code, "why", "what")))
+        refused = answers.error_of(ApiResponse(400, {}, error(code, "why", "what")))
         assert type(refused) is kind
         assert (refused.code, refused.message, refused.cause, refused.index) == (
             code,
@@ -213,27 +213,27 @@ def test_errors_are_named_after_their_codes() -> None:
 
 def test_routes_have_errors_of_their_own() -> None:
     body = b'{"message":"auth: User bob does not exist."}'
-    assert type(answers.refusal(Answer(404, {}, body), "auth")) is errors.AuthError
-    assert type(answers.refusal(Answer(409, {}, body), "members")) is errors.MembershipError
-    insufficient = answers.refusal(Answer(401, {}, b'{"message":"Insufficient credentials"}'))
+    assert type(answers.error_of(ApiResponse(404, {}, body), "auth")) is errors.AuthError
+    assert type(answers.error_of(ApiResponse(409, {}, body), "members")) is errors.MembershipError
+    insufficient = answers.error_of(ApiResponse(401, {}, b'{"message":"Insufficient credentials"}'))
     assert type(insufficient) is errors.Unauthorized
 
 
 def test_a_server_without_the_v2_api_is_told_as_such() -> None:
-    refused = answers.refusal(Answer(404, {}, b"404 page not found\n"))
+    refused = answers.error_of(ApiResponse(404, {}, b"404 page not found\n"))
     assert "--enable-v2" in str(refused)
 
 
 def test_pages_for_browsers_are_not_repeated() -> None:
-    assert judge(502, b"<html>long page</html>") == (AnswerVerdict.UNCLEAR, "status 502")
-    assert judge(502, b"bad luck\nmore") == (AnswerVerdict.UNCLEAR, "status 502: bad luck")
+    assert classify(502, b"<html>long page</html>") == (Disposition.UNKNOWN, "status 502")
+    assert classify(502, b"bad luck\nmore") == (Disposition.UNKNOWN, "status 502: bad luck")
 
 
 def test_health_in_both_spellings() -> None:
     for body in (b'{"health": "true"}', b'{"health": true}'):
-        assert answers.is_healthy(Answer(200, {}, body))
+        assert answers.is_healthy(ApiResponse(200, {}, body))
     for status, body in ((503, b'{"health": "true"}'), (200, b'{"health": "false"}'), (200, b"")):
-        assert not answers.is_healthy(Answer(status, {}, body))
+        assert not answers.is_healthy(ApiResponse(status, {}, body))
 
 
 def test_members() -> None:
@@ -241,5 +241,5 @@ def test_members() -> None:
         b'{"members":[{"id":"7924593a81a969fd","name":"n1","peerURLs":["http://127.0.0.1:1"],'
         b'"clientURLs":null}]}\n'
     )
-    (member,) = answers.members_of(answers.document_of(Answer(200, {}, text)))
+    (member,) = answers.members_of(answers.document_of(ApiResponse(200, {}, text)))
     assert member == ("7924593a81a969fd", "n1", ("http://127.0.0.1:1",), ())

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvraft import Client, Result
-from kvraft.client.answers import Answer
+from kvraft.client.answers import ApiResponse
 from kvraft.client.dispatch import Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints
 from kvraft.client.errors import (
@@ -23,7 +23,7 @@ from kvraft.client.errors import (
     Unauthorized,
 )
 from kvraft.client.requests import Request, read
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from tests.client.conftest import InOrder
 from tests.conftest import Run
 from tests.support.scripted import SUCCESS, Act, Scripted, Seen, breaks, head, resets, says, sends
@@ -141,7 +141,7 @@ def no_names(monkeypatch: pytest.MonkeyPatch) -> None:
     def ask(host: str) -> list[Any]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    monkeypatch.setattr(NAMES, "_ask", ask)
+    monkeypatch.setattr(DNS_CACHE, "_ask", ask)
 
 
 @pytest.mark.usefixtures("no_names")
@@ -323,9 +323,9 @@ def test_the_first_look_up_is_not_paid_by_the_call() -> None:
             assert urls == ["http://m0:1"]
             self.now_s += 5
 
-        async def ask(self, url: str, _: Request, limit_s: float) -> Answer:
+        async def ask(self, url: str, _: Request, limit_s: float) -> ApiResponse:
             granted.append(limit_s)
-            return Answer(200, {}, BODY, url)
+            return ApiResponse(200, {}, BODY, url)
 
     async def main() -> None:
         http: Any = Slow()

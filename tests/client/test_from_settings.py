@@ -4,14 +4,14 @@ import base64
 
 import pytest
 
-from kvraft.client.from_settings import BadAccess, StoreAccess
+from kvraft.client.from_settings import InvalidStoreSettings, StoreAccess
 from tests.support.scripted import Scripted, says
 
 pytestmark = pytest.mark.asyncio
 
 
 async def _refusal(access):
-    with pytest.raises(BadAccess) as caught:
+    with pytest.raises(InvalidStoreSettings) as caught:
         access.client()
     return str(caught.value)
 

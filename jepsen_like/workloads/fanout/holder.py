@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, cast
 
 from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import Deadline, end_tasks
-from kvraft.lib.http.blocking import notice_loss
+from kvraft.lib.http.blocking import enable_keepalive
 from kvraft.lib.program.process import runner
 
 OPENING: Final = 200  # connections opened at once: less than any backlog
@@ -101,7 +101,7 @@ class DirectoryWatcher(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Ask for all changes since the last one."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
-        notice_loss(transport.get_extra_info("socket"))
+        enable_keepalive(transport.get_extra_info("socket"))
         self._rest, self._answered = b"", False
         self.begun.clear()
         self.closed.clear()

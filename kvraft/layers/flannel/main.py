@@ -15,7 +15,7 @@ import sys
 from functools import partial
 
 from kvraft.client.client import Client
-from kvraft.client.from_settings import BadAccess
+from kvraft.client.from_settings import InvalidStoreSettings
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel import diagnostics, settings
 from kvraft.layers.flannel.daemon import Daemon
@@ -106,7 +106,7 @@ def client(given: FlannelSettings) -> Client:
     """A client of the store. Raises KvraftError for wrong endpoints and files."""
     try:
         return given.access.client()
-    except BadAccess as error:
+    except InvalidStoreSettings as error:
         raise KvraftError(f"Failed to create SubnetManager: {error}") from error
 
 

@@ -40,13 +40,13 @@ class RequestError(Exception):
         return self.text
 
 
-class ServerRefused(RequestError):
+class ApiError(RequestError):
     def __init__(self, code: int, message: str, cause: str, index: int) -> None:
         super().__init__(f"{code}: {message} ({cause}) [{index}]")
         self.code = code
 
 
-class BadAnswer(RequestError):
+class BadResponse(RequestError):
     """The answer cannot be understood."""
 
 
@@ -69,11 +69,11 @@ class TransportError(RequestError):
         self.unsent = dialing or unsent
 
 
-class Answered(TransportError):
+class ServerError(TransportError):
     """A server answered, but with a failure of its own, or is none of ours."""
 
 
-class MemberRefused(Answered):
+class MemberUnavailable(ServerError):
     """A member cannot do it, for a reason that etcd does not have."""
 
 
@@ -94,7 +94,7 @@ class ClusterUnavailable(RequestError):
 
     @property
     def refusals(self) -> list[str]:
-        return [error.text for error in self.attempts if isinstance(error, MemberRefused)]
+        return [error.text for error in self.attempts if isinstance(error, MemberUnavailable)]
 
     @property
     def nobody_there(self) -> bool:
@@ -148,7 +148,7 @@ def require_utf8(text: str, what: str) -> str:
     return text
 
 
-class About(Enum):
+class Topic(Enum):
     """The questions about the program as a whole."""
 
     COMMANDS = 1
@@ -163,7 +163,7 @@ class Usage(Exception):
     """
 
     def __init__(
-        self, text: str, *, unknown: str = "", problem: str = "", about: About | None = None
+        self, text: str, *, unknown: str = "", problem: str = "", about: Topic | None = None
     ) -> None:
         super().__init__(text)
         self.text = text

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.cli.endpoints import MAX_PORT, Url
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
-from kvraft.lib.http.answer import Broken, Silent, Unreachable
-from kvraft.lib.http.blocking import Connection, addresses_of, connect, encrypt, reason
+from kvraft.lib.http.answer import ConnectError, ConnectionLost, ReadTimeout
+from kvraft.lib.http.blocking import Connection, addresses_of, connect, reason, start_tls
 from kvraft.lib.http.fields import Headers, end_to_end
 from kvraft.lib.net.limits import NAME_FRESH_S
 from kvraft_cli.limits import MAX_ANSWER_BYTES
@@ -38,7 +38,7 @@ Receive = Callable[[bytes], object]
 _NOT_GOOD: Final = 300  # the first status that does not bring what was asked for
 
 
-class Reply:
+class Response:
     def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
         self.status = status
         self.headers = headers
@@ -89,7 +89,7 @@ class Transport:
         deadline: float | None = None,
         header_timeout_s: float | None = None,
         receive: Receive | None = None,
-    ) -> Reply:
+    ) -> Response:
         """Send one request and return its answer, with any status.
 
         With `receive`, that gets the body piece by piece: there may be no end to it.
@@ -113,8 +113,8 @@ class Transport:
             except BaseException:
                 connection.close()
                 raise
-        except (Unreachable, Broken) as error:
-            if isinstance(error, Broken) and error.reused and method == "GET":
+        except (ConnectError, ConnectionLost) as error:
+            if isinstance(error, ConnectionLost) and error.reused and method == "GET":
                 # The server closed the idle connection just then; a read is safe to repeat.
                 return self.exchange(
                     method,
@@ -124,8 +124,8 @@ class Transport:
                     header_timeout_s=header_timeout_s,
                     receive=receive,
                 )
-            unsent = isinstance(error, Unreachable)
-            if unsent or isinstance(error, Silent):
+            unsent = isinstance(error, ConnectError)
+            if unsent or isinstance(error, ReadTimeout):
                 if deadline is not None and self.now_s() >= deadline:
                     raise DeadlineExceeded from None
                 if begins is not None and self.now_s() >= begins:
@@ -157,10 +157,10 @@ class Transport:
             return
         try:
             found = addresses_of(*address)
-        except Unreachable as error:
-            from kvraft.lib.net.lookup import is_gone
+        except ConnectError as error:
+            from kvraft.lib.net.lookup import is_no_such_host
 
-            if not found or is_gone(error.__cause__):
+            if not found or is_no_such_host(error.__cause__):
                 self._found.pop(address, None)
                 raise
         finally:
@@ -175,23 +175,23 @@ class Transport:
         else:
             try:
                 sock = connect(self._found[url.address][0], limit_s)
-            except Unreachable:
+            except ConnectError:
                 del self._found[url.address]  # it may have moved
                 raise
         if url.scheme == "https":
-            sock = encrypt(sock, url.address[0], self._tls(), self._left_s(end))
+            sock = start_tls(sock, url.address[0], self._tls(), self._left_s(end))
         return Connection(sock)
 
     def _reply(
         self, connection: Connection, deadline: float | None, receive: Receive | None
-    ) -> Reply:
+    ) -> Response:
         answer, body = connection.answer, b""
         if receive is None or answer.status >= _NOT_GOOD:
             body = connection.read_all(self._left_s(deadline), MAX_ANSWER_BYTES)
         else:
             while piece := connection.read(self._left_s(deadline)):
                 receive(piece)
-        return Reply(answer.status, Headers(end_to_end(answer.fields)), body)
+        return Response(answer.status, Headers(end_to_end(answer.fields)), body)
 
 
 def _check(url: Url) -> None:
@@ -212,7 +212,7 @@ def unix_socket(path: str) -> Dial:
             connection.connect(path)
         except OSError as error:
             connection.close()
-            raise Unreachable(f"dial unix {path}: connect: {reason(error)}") from None
+            raise ConnectError(f"dial unix {path}: connect: {reason(error)}") from None
         return connection
 
     return dial

@@ -19,7 +19,7 @@ Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 """Takes the words behind the program's name and the three streams; returns the exit code."""
 
 
-def end_with(program: str, run: Run, argv: Sequence[str] | None = None) -> NoReturn:
+def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> NoReturn:
     """Run a program on this process's words and streams, and end the process."""
     gc.set_threshold(50_000)  # what a command loads stays: no looking through it for garbage
     words = [_as_utf8(word) for word in (sys.argv[1:] if argv is None else argv)]

@@ -20,7 +20,7 @@ def on_one_line(text: str) -> str:
     return visible(text.replace("\n", "\\n").replace("\t", "\\t"))
 
 
-class Screen:
+class SanitizedTerminal:
     """A standard stream that is a terminal, with the methods that commands use."""
 
     def __init__(self, terminal: TextIO) -> None:
@@ -48,12 +48,12 @@ class Screen:
         return self.terminal.fileno()
 
 
-def shown_safely(stream: TextIO) -> TextIO:
-    """The stream itself, or a `Screen` before it if it is a terminal."""
-    return cast("TextIO", Screen(stream)) if stream.isatty() else stream
+def sanitized(stream: TextIO) -> TextIO:
+    """The stream itself, or a `SanitizedTerminal` before it if it is a terminal."""
+    return cast("TextIO", SanitizedTerminal(stream)) if stream.isatty() else stream
 
 
-def drawing_on(stream: TextIO) -> TextIO:
+def raw_terminal(stream: TextIO) -> TextIO:
     """The terminal itself, for a bar and the like; texts on it have to be `visible`."""
     terminal: TextIO = getattr(stream, "terminal", stream)
     return terminal

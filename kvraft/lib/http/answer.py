@@ -12,7 +12,7 @@ from typing import Final
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from kvraft.lib.http.fields import Fields, value_of
-from kvraft.lib.http.limits import MAX_ANSWER_HEAD_BYTES
+from kvraft.lib.http.limits import MAX_RESPONSE_HEAD_BYTES
 
 _BODILESS: Final = frozenset((204, 304))
 _END_OF_HEADERS: Final = re.compile(rb"\n\r?\n").search
@@ -20,15 +20,15 @@ _FOLD: Final = re.compile(rb"\r?\n[ \t]+")
 _BARE_LF: Final = re.compile(rb"(?<!\r)\n")
 
 
-class Malformed(ValueError):
+class MalformedResponse(ValueError):
     """The data is no HTTP, or not the answer to one request."""
 
 
-class Unreachable(Exception):
+class ConnectError(Exception):
     """No connection to the server: nothing has been sent."""
 
 
-class Broken(Exception):
+class ConnectionLost(Exception):
     """The connection was lost, or the time was up, after the request had left.
 
     `reused`: the connection had served requests before, and nothing of an answer has come. The
@@ -40,11 +40,11 @@ class Broken(Exception):
         self.reused = reused
 
 
-class Silent(Broken):
+class ReadTimeout(ConnectionLost):
     """The server has not answered in the time that it may take."""
 
 
-class AnswerReader:
+class ResponseParser:
     """Reads one answer, and after `begin` the next one. `close` it at the end: the parser refers to
     its reader, and only the garbage collector could free the two."""
 
@@ -117,13 +117,13 @@ class AnswerReader:
         try:
             self._feed(data if self.has_head else self._feed_headers(data))
         except HttpParserError as error:
-            raise Malformed(f"malformed answer: {error}") from error
+            raise MalformedResponse(f"malformed answer: {error}") from error
         except HttpParserUpgrade as error:
-            raise Malformed("malformed answer: it goes on in another protocol") from error
+            raise MalformedResponse("malformed answer: it goes on in another protocol") from error
         if not self.has_head:
             self._head_bytes += len(data)
-            if self._head_bytes > MAX_ANSWER_HEAD_BYTES:
-                raise Malformed("the head of the answer is too long")
+            if self._head_bytes > MAX_RESPONSE_HEAD_BYTES:
+                raise MalformedResponse("the head of the answer is too long")
         elif self._head_only:
             self.complete = True
             self.keep_alive = self.keep_alive and not self.body

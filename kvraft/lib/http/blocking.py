@@ -16,7 +16,13 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kvraft.lib.http.answer import AnswerReader, Broken, Malformed, Silent, Unreachable
+from kvraft.lib.http.answer import (
+    ConnectError,
+    ConnectionLost,
+    MalformedResponse,
+    ReadTimeout,
+    ResponseParser,
+)
 from kvraft.lib.http.limits import RECEIVE_BYTES, TCP_PROBE_S, TCP_PROBES
 from kvraft.lib.net.blocking import NoConnection, connect_first
 from kvraft.lib.net.limits import LOOKUP_S
@@ -35,9 +41,9 @@ class Connection:
         self._send_error: OSError | None = None
         self._begun = False  # something of the answer has come
         self._reused = False  # it has served an earlier request
-        self.answer = AnswerReader()
+        self.answer = ResponseParser()
 
-    def ask(self, request: bytes, limit_s: float | None) -> AnswerReader:
+    def ask(self, request: bytes, limit_s: float | None) -> ResponseParser:
         """Send a request, and read its answer as far as the end of the head. Raises Broken."""
         deadline_s = _deadline(limit_s)
         self.answer.begin()
@@ -47,7 +53,7 @@ class Connection:
             self._socket.sendall(request)
         except OSError as error:
             if _is_our_timeout(error):
-                raise Silent("i/o timeout") from None
+                raise ReadTimeout("i/o timeout") from None
             self._send_error = error  # the server may have answered before it had read everything
         while not self.answer.has_head:
             self._receive(deadline_s)
@@ -68,7 +74,7 @@ class Connection:
             pieces.append(piece)
             max_bytes -= len(piece)
             if max_bytes < 0:
-                raise Broken("the answer is too large")
+                raise ConnectionLost("the answer is too large")
         return b"".join(pieces)
 
     def is_stale(self) -> bool:
@@ -95,18 +101,18 @@ class Connection:
         self._begun = True
         try:
             self.answer.feed(data)
-        except Malformed as error:
+        except MalformedResponse as error:
             self.answer.keep_alive = False
             if not self.answer.complete:  # data after a complete answer belongs to no request
-                raise Broken(_malformed(data)) from error
+                raise ConnectionLost(_malformed(data)) from error
 
-    def _ended_early(self, text: str = "") -> Broken:
+    def _ended_early(self, text: str = "") -> ConnectionLost:
         text = text or ("unexpected EOF" if self._begun else "EOF")
-        return Broken(text, reused=self._reused and not self._begun)
+        return ConnectionLost(text, reused=self._reused and not self._begun)
 
-    def _lost(self, error: OSError) -> Broken:
+    def _lost(self, error: OSError) -> ConnectionLost:
         if _is_our_timeout(error):
-            return Silent("i/o timeout")
+            return ReadTimeout("i/o timeout")
         if hasattr(error, "library"):  # an ssl.SSLError; that module is loaded for https only
             from ssl import SSLEOFError
 
@@ -114,7 +120,7 @@ class Connection:
 
             if isinstance(error, SSLEOFError):
                 return self._ended_early()
-            return Broken(describe(error, ""))
+            return ConnectionLost(describe(error, ""))
         verb, error = ("write", self._send_error) if self._send_error else ("read", error)
         return self._ended_early(f"{verb} {_addresses(self._socket)}: {verb}: {reason(error)}")
 
@@ -135,9 +141,9 @@ def get(
     address = server_address(server)
     sock = connect(addresses_of(address.host, address.port), limit_s)
     if server.startswith("https:"):
-        from kvraft.lib.net.tls import usual_context
+        from kvraft.lib.net.tls import default_context
 
-        sock = encrypt(sock, address.host, context or usual_context(), limit_s)
+        sock = start_tls(sock, address.host, context or default_context(), limit_s)
     connection = Connection(sock)
     lines = [
         f"GET {target} HTTP/1.1",
@@ -167,9 +173,9 @@ def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
         try:
             return look_up(host, port, LOOKUP_S)
         except TimeoutError:
-            raise Unreachable(f"dial tcp: lookup {host}: i/o timeout") from None
+            raise ConnectError(f"dial tcp: lookup {host}: i/o timeout") from None
         except LookupError as error:
-            raise Unreachable(f"dial tcp: {error.args[0]}") from error.__cause__
+            raise ConnectError(f"dial tcp: {error.args[0]}") from error.__cause__
 
 
 def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
@@ -181,13 +187,13 @@ def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.
 
         why = f"connect: {reason(error)}" if error.errno else "i/o timeout"
         where = join_host_port(*error.address[:2])
-        raise Unreachable(f"dial tcp {where}: {why}") from error
+        raise ConnectError(f"dial tcp {where}: {why}") from error
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    notice_loss(sock)
+    enable_keepalive(sock)
     return sock
 
 
-def notice_loss(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
+def enable_keepalive(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
     """Have the system notice that the server's machine is gone: a watch may wait for days.
 
     `unacknowledged_ms` bounds the wait for the acknowledgement of what was sent; 0: the system's.
@@ -203,7 +209,7 @@ def notice_loss(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def encrypt(
+def start_tls(
     sock: socket.socket, host: str, context: ssl.SSLContext, limit_s: float | None
 ) -> socket.socket:
     """Continue the connection over TLS, if the certificate names the host. Raises Unreachable."""
@@ -218,7 +224,7 @@ def encrypt(
     except OSError as error:
         late = _is_our_timeout(error)
         text = "net/http: TLS handshake timeout" if late else describe(error, host)
-        raise Unreachable(text) from error
+        raise ConnectError(text) from error
 
 
 def reason(error: OSError) -> str:

@@ -1,8 +1,8 @@
 """One connection of a `Pool` to a server, on an event loop: one request at a time.
 
 An answer costs no task and no future: the connection tells its asker how far it has come.
-What matters about a failure is whether the request may have been executed: `Unreachable` says that
-nothing has been sent, `Broken` that it may have been, `Silent` that the server may still be at it.
+What matters about a failure is whether the request may have been executed: `ConnectError` says that
+nothing has been sent, `ConnectionLost` that it may have been, `ReadTimeout` that the server may still be at it.
 
 Invariants: a connection rests in its pool or has an asker, who hears of the end of an answer or of
 a failure, once; a connection on which anything is doubtful is not used again.
@@ -17,13 +17,13 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from kvraft.lib.http.answer import AnswerReader, Malformed
-from kvraft.lib.http.answer import Broken as Broken
-from kvraft.lib.http.answer import Silent as Silent
-from kvraft.lib.http.answer import Unreachable as Unreachable
+from kvraft.lib.http.answer import ConnectError as ConnectError
+from kvraft.lib.http.answer import ConnectionLost as ConnectionLost
+from kvraft.lib.http.answer import MalformedResponse, ResponseParser
+from kvraft.lib.http.answer import ReadTimeout as ReadTimeout
 from kvraft.lib.http.fields import end_to_end, value_of
-from kvraft.lib.http.limits import IDLE_CONNECTION_S, SMALL_ANSWER_BYTES
-from kvraft.lib.net.tls import refusal
+from kvraft.lib.http.limits import IDLE_CONNECTION_S, SMALL_RESPONSE_BYTES
+from kvraft.lib.net.tls import remote_alert
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
@@ -38,13 +38,13 @@ _USUAL_ANSWER: Final = re.compile(
 ).match
 
 
-class Asker(Protocol):
+class ResponseHandler(Protocol):
     """Asks a server, and hears of the answer."""
 
     connection: Connection | None
     """Where the request is; set by the connection."""
 
-    def begins(
+    def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
         """The answer begins; a small one comes whole.
@@ -53,10 +53,10 @@ class Asker(Protocol):
         concerns this connection only. `sized`: they state the length of the body, or there is none.
         """
 
-    def goes_on(self, data: bytes, complete: bool) -> None:
+    def on_body(self, data: bytes, complete: bool) -> None:
         """More of its body, or its end."""
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         """There is no answer, or no more of it."""
 
 
@@ -90,7 +90,7 @@ class Connection(asyncio.Protocol):
         self.endpoint = endpoint
         self._pool = pool
         self._loop = loop
-        self._asker: Asker | None = None
+        self._asker: ResponseHandler | None = None
         self._limit_s: float | None = None
         self._since_s = loop.time()  # the last sign of the server, or the end of the last request
         self._head_only = False
@@ -100,7 +100,7 @@ class Connection(asyncio.Protocol):
         self._begun = False  # the asker has heard of the answer
         self._fresh = True  # the reader has seen nothing of the answer
         self._repeatable = b""  # a safe request on a reused connection, until the server responds
-        self._reader = AnswerReader()
+        self._reader = ResponseParser()
         self._input: select.poll | None = None
         self.loss_reason = ""  # why it is over, once it is
         self.on_end: Callable[[], None] | None = None  # for the caller that made it
@@ -109,7 +109,7 @@ class Connection(asyncio.Protocol):
 
     def ask(
         self,
-        asker: Asker,
+        asker: ResponseHandler,
         request: bytes,
         head_only: bool,
         limit_s: float | None,
@@ -165,7 +165,7 @@ class Connection(asyncio.Protocol):
             if silent_s > IDLE_CONNECTION_S:
                 self.abort()
         elif self._limit_s is not None and silent_s > self._limit_s and not self._paused:
-            self._fail(Silent("no answer in the time that a member may take"))
+            self._fail(ReadTimeout("no answer in the time that a member may take"))
 
     # --- the transport -----------------------------------------------------------------
 
@@ -198,9 +198,9 @@ class Connection(asyncio.Protocol):
                     self.endpoint, asker, self._repeatable, self._head_only, self._limit_s
                 )
             else:
-                error = Broken(self.loss_reason, reused=self._used and self._fresh)
+                error = ConnectionLost(self.loss_reason, reused=self._used and self._fresh)
                 error.__cause__ = exc
-                asker.fails(error)
+                asker.on_error(error)
         self._reader.close()
         if self.on_end is not None:
             self.on_end()
@@ -223,21 +223,21 @@ class Connection(asyncio.Protocol):
                     self._used = True
                     self._pool.keep_idle(self)
                     headers = b"".join((length, kind, date, indices))
-                    asker.begins(status, headers, True, data[end:], True)
+                    asker.on_headers(status, headers, True, data[end:], True)
                     return
         self._fresh = False
         reader = self._reader
         try:
             reader.feed(data)
-        except Malformed as error:
-            self._fail(Broken(str(error)))
+        except MalformedResponse as error:
+            self._fail(ConnectionLost(str(error)))
             return
         if reader.complete:
             self._tell(asker, True)
         elif reader.has_head and (self._begun or not self._is_small()):
             self._tell(asker, False)
 
-    def _tell(self, asker: Asker, complete: bool) -> None:
+    def _tell(self, asker: ResponseHandler, complete: bool) -> None:
         """Hand on what is here. The connection is free before the asker hears of the end."""
         reader, begun = self._reader, self._begun
         body = reader.take_body()
@@ -249,9 +249,9 @@ class Connection(asyncio.Protocol):
         else:
             self._begun = True
         if begun:
-            asker.goes_on(body, complete)
+            asker.on_body(body, complete)
         else:
-            asker.begins(status, end_to_end(fields), sized, body, complete)
+            asker.on_headers(status, end_to_end(fields), sized, body, complete)
 
     def _become_idle(self) -> None:
         """Wait for the next request, if this answer has ended as it should."""
@@ -267,16 +267,16 @@ class Connection(asyncio.Protocol):
             self._pool.forget(self)
             self.transport.close()
 
-    def _fail(self, error: Broken) -> None:
+    def _fail(self, error: ConnectionLost) -> None:
         asker = self._asker
         self.abort()
         if asker is not None:
-            asker.fails(error)
+            asker.on_error(error)
 
     def _is_small(self) -> bool:
         """Whether the rest of this answer is worth waiting for."""
         length = value_of(self._reader.fields, b"content-length")
-        return length is not None and int(length) <= SMALL_ANSWER_BYTES
+        return length is not None and int(length) <= SMALL_RESPONSE_BYTES
 
 
 def _closed_cleanly(tls: ssl.SSLObject | None) -> bool:
@@ -294,4 +294,4 @@ def _loss_reason(error: Exception | None) -> str:
     """Why a connection has ended."""
     if error is None:
         return "the member has closed the connection"
-    return refusal(error) or str(error) or type(error).__name__
+    return remote_alert(error) or str(error) or type(error).__name__

@@ -20,10 +20,10 @@ PRESSED_SHARE: Final = 0.8  # of connections or bytes in use; where etcd 2.3 war
 SWEEP_SLICE: Final = 2000  # connections looked at in one turn of the loop: about 0.5 ms
 
 # --- clients -----------------------------------------------------------------------------
-MAX_ANSWER_HEAD_BYTES: Final = 1 << 20  # as long as that of a request may be
-MAX_REFUSAL_BYTES: Final = 64 << 10  # of an answer that only explains a refusal
+MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20  # as long as that of a request may be
+MAX_ERROR_BODY_BYTES: Final = 64 << 10  # of an answer that only explains a refusal
 RECEIVE_BYTES: Final = 64 << 10  # taken from a socket at once: most answers fit
-SMALL_ANSWER_BYTES: Final = 64 << 10  # kept whole in memory
+SMALL_RESPONSE_BYTES: Final = 64 << 10  # kept whole in memory
 UNREAD_BYTES: Final = 256 << 10  # of a stream whose reader is slow; then the server waits
 IDLE_CONNECTION_S: Final = 30  # less than servers and most balancers allow
 POOL_SWEEP_S: Final = 0.5  # how often deadlines, which have seconds, are looked at

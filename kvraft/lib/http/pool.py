@@ -12,15 +12,15 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from kvraft.lib.http.blocking import notice_loss
-from kvraft.lib.http.connection import Asker, Connection, Silent, Unreachable
+from kvraft.lib.http.blocking import enable_keepalive
+from kvraft.lib.http.connection import ConnectError, Connection, ReadTimeout, ResponseHandler
 from kvraft.lib.http.limits import LONGEST_DIAL_S, POOL_SWEEP_S
-from kvraft.lib.http.question import Question, Receive, Reply
+from kvraft.lib.http.question import BufferingHandler, Receive, Response
 from kvraft.lib.http.stream import Stream
 from kvraft.lib.net.addresses import ServerAddress, server_address
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.net.sockets import connect
-from kvraft.lib.net.tls import refusal
+from kvraft.lib.net.tls import remote_alert
 
 ContextSource = Callable[[], ssl.SSLContext]
 
@@ -38,12 +38,12 @@ class Pool:
         dial_timeout_ms: int = 0,
         write_timeout_ms: int = 0,
         read_timeout_ms: int = 0,
-        answer_timeout_ms: int = 0,
+        response_timeout_ms: int = 0,
         dial: Dial | None = None,
     ) -> None:
         """Timeouts of 0 are none. `context` gives the TLS context for https, at each connection.
 
-        `answer_timeout_ms` is the longest that a server takes for what is no watch; it counts from
+        `response_timeout_ms` is the longest that a server takes for what is no watch; it counts from
         the end of the request, or from the last piece of the answer. `dial` makes connections in
         another way than over TCP.
         """
@@ -51,13 +51,13 @@ class Pool:
         self._context = context
         self._dial_s = dial_timeout_ms / 1000 or LONGEST_DIAL_S
         self._write_timeout_ms = write_timeout_ms
-        limits_ms = [limit_ms for limit_ms in (read_timeout_ms, answer_timeout_ms) if limit_ms]
+        limits_ms = [limit_ms for limit_ms in (read_timeout_ms, response_timeout_ms) if limit_ms]
         self._open_ended_s = read_timeout_ms / 1000 or None
         self._prompt_s = min(limits_ms) / 1000 if limits_ms else None
         self._connect = dial or self._connect_by_tcp
         self.connections: set[Connection] = set()
         self._idle: dict[str, dict[Connection, None]] = {}  # the last one is used first
-        self._dials: dict[Asker, asyncio.Task[Connection]] = {}
+        self._dials: dict[ResponseHandler, asyncio.Task[Connection]] = {}
         self._timer: asyncio.TimerHandle | None = None  # while there are connections
 
     async def exchange(
@@ -70,12 +70,12 @@ class Pool:
         safe: bool = True,
         head_only: bool = False,
         receive: Receive | None = None,
-    ) -> Reply:
+    ) -> Response:
         """Ask one server, and wait for the whole answer. Raises Unreachable or Broken.
 
-        See `ask` and `Question` for the arguments.
+        See `ask` and `BufferingHandler` for the arguments.
         """
-        question = Question(self._loop.create_future(), max_bytes, receive)
+        question = BufferingHandler(self._loop.create_future(), max_bytes, receive)
         self.ask(endpoint, question, request, safe=safe, head_only=head_only)
         try:
             async with asyncio.timeout(limit_s):
@@ -109,7 +109,7 @@ class Pool:
     def ask(
         self,
         endpoint: str,
-        asker: Asker,
+        asker: ResponseHandler,
         request: bytes,
         *,
         safe: bool = True,
@@ -131,14 +131,19 @@ class Pool:
         self.dial(endpoint, asker, request, head_only, limit_s)
 
     def dial(
-        self, endpoint: str, asker: Asker, request: bytes, head_only: bool, limit_s: float | None
+        self,
+        endpoint: str,
+        asker: ResponseHandler,
+        request: bytes,
+        head_only: bool,
+        limit_s: float | None,
     ) -> None:
         """Send a request on a new connection; see `Connection.ask`."""
         dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
         self._dials[asker] = task = self._loop.create_task(dial)
         task.add_done_callback(partial(self._dialled, endpoint, asker, request, head_only, limit_s))
 
-    def give_up(self, asker: Asker) -> None:
+    def give_up(self, asker: ResponseHandler) -> None:
         """Drop the request of an asker that waits no longer, and its connection."""
         if asker.connection is not None:
             asker.connection.abort()
@@ -186,15 +191,15 @@ class Pool:
             async with asyncio.timeout(self._dial_s):  # for all of it, the name included
                 transport, connection = await connect(address, factory, self._dial_s, context)
         except TimeoutError:
-            NAMES.doubt(address.host)
+            DNS_CACHE.doubt(address.host)
             raise
-        notice_loss(transport.get_extra_info("socket"), self._write_timeout_ms)
+        enable_keepalive(transport.get_extra_info("socket"), self._write_timeout_ms)
         return connection
 
     def _dialled(
         self,
         endpoint: str,
-        asker: Asker,
+        asker: ResponseHandler,
         request: bytes,
         head_only: bool,
         limit_s: float | None,
@@ -208,15 +213,15 @@ class Pool:
             if error is None:
                 task.result().abort()
         elif error is not None:
-            failure = Unreachable(_dial_reason(error, server_address(endpoint)))
+            failure = ConnectError(_dial_reason(error, server_address(endpoint)))
             failure.__cause__ = error
-            asker.fails(failure)
+            asker.on_error(failure)
         elif task.result() in self.connections:
             if self._timer is None:
                 self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
             task.result().ask(asker, request, head_only, limit_s)
         else:  # the server has ended it at once: it may not like our certificate
-            asker.fails(Unreachable(task.result().loss_reason))
+            asker.on_error(ConnectError(task.result().loss_reason))
 
     def _sweep(self) -> None:
         now_s = self._loop.time()
@@ -227,14 +232,14 @@ class Pool:
             self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
 
 
-def _late(asker: Asker) -> Unreachable | Silent:
+def _late(asker: ResponseHandler) -> ConnectError | ReadTimeout:
     """The error of an answer that did not come in time."""
-    return Unreachable("timeout") if asker.connection is None else Silent("timeout")
+    return ConnectError("timeout") if asker.connection is None else ReadTimeout("timeout")
 
 
 def _dial_reason(error: BaseException, address: ServerAddress) -> str:
     """Why there is no connection: some errors have no text of their own."""
-    if said := refusal(error):
+    if said := remote_alert(error):
         return said
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"tls: the certificate of {address.host} is not good: {error.verify_message}"

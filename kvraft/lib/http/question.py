@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvraft.lib.http.connection import Broken, Connection, Unreachable
+from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
 from kvraft.lib.http.fields import Headers
-from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 
 Receive = Callable[[bytes], object]
 
 _REFUSALS: Final = 300  # the first status that does not bring what was asked for
 
 
-class Reply(NamedTuple):
+class Response(NamedTuple):
     """A complete answer."""
 
     status: int
@@ -23,8 +23,8 @@ class Reply(NamedTuple):
     body: bytes
 
 
-class Question:
-    """An `Asker` that collects a whole answer for a future.
+class BufferingHandler:
+    """An `ResponseHandler` that collects a whole answer for a future.
 
     A success of more than `max_bytes` is refused; of a page that explains at length why there is
     none, the beginning is enough. With `receive`, that gets the body of a success in pieces.
@@ -43,7 +43,7 @@ class Question:
     )
 
     def __init__(
-        self, answer: asyncio.Future[Reply], max_bytes: int, receive: Receive | None = None
+        self, answer: asyncio.Future[Response], max_bytes: int, receive: Receive | None = None
     ) -> None:
         self.connection: Connection | None = None
         self.answer = answer
@@ -55,14 +55,14 @@ class Question:
         self._pieces: list[bytes] = []
         self._size = 0
 
-    def begins(
+    def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
         self._headers = headers
-        self.goes_on(body, complete)
+        self.on_body(body, complete)
 
-    def goes_on(self, data: bytes, complete: bool) -> None:
+    def on_body(self, data: bytes, complete: bool) -> None:
         self.over = complete
         if self.answer.done():
             return
@@ -78,13 +78,13 @@ class Question:
             self._size += len(data)
         if good and self._size > self._max_bytes:
             text = f"the answer has more than {self._max_bytes} bytes"
-            self.answer.set_exception(Broken(text))
-        elif complete or (not good and self._size > MAX_REFUSAL_BYTES):
+            self.answer.set_exception(ConnectionLost(text))
+        elif complete or (not good and self._size > MAX_ERROR_BODY_BYTES):
             self.answer.set_result(
-                Reply(self._status, Headers(self._headers), b"".join(self._pieces))
+                Response(self._status, Headers(self._headers), b"".join(self._pieces))
             )
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self.over = True
         if not self.answer.done():
             self.answer.set_exception(error)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from kvraft.lib.http.connection import Broken, Connection, Unreachable
+from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
 from kvraft.lib.http.fields import Headers
 from kvraft.lib.http.limits import UNREAD_BYTES
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Stream:
-    """An `Asker` for one reader, who gets pieces by `read`.
+    """An `ResponseHandler` for one reader, who gets pieces by `read`.
 
     A slow reader makes the server wait. `close` it in the end.
     """
@@ -27,7 +27,7 @@ class Stream:
         self._pool = pool
         self._unread = bytearray()
         self._ended = False
-        self._error: Unreachable | Broken | None = None
+        self._error: ConnectError | ConnectionLost | None = None
         self._news = asyncio.Event()
 
     @property
@@ -57,18 +57,18 @@ class Stream:
             self._pool.give_up(self)
         self._news.set()
 
-    # --- see `Asker` --------------------------------------------------------------------
+    # --- see `ResponseHandler` --------------------------------------------------------------------
 
-    def begins(
+    def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
         self.status = int(status[:3])
         self.headers = Headers(headers)
         if not self.begun.done():
             self.begun.set_result(None)
-        self.goes_on(body, complete)
+        self.on_body(body, complete)
 
-    def goes_on(self, data: bytes, complete: bool) -> None:
+    def on_body(self, data: bytes, complete: bool) -> None:
         self._unread += data
         self._ended = complete
         if data or complete:
@@ -76,7 +76,7 @@ class Stream:
         if not complete and len(self._unread) > UNREAD_BYTES and self.connection is not None:
             self.connection.pause()
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self._ended = True
         self._error = error
         self._news.set()

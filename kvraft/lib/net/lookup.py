@@ -11,7 +11,7 @@ RESOLVER_FILE = "/etc/resolv.conf"
 Addresses = list[tuple[Any, Any, int, str, Any]]
 
 
-def is_gone(error: BaseException | None) -> bool:
+def is_no_such_host(error: BaseException | None) -> bool:
     """Whether a lookup failed because the name has no address, not because the resolver failed."""
     codes = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
     return isinstance(error, socket.gaierror) and error.errno in codes

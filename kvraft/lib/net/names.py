@@ -6,7 +6,7 @@ per name at a time for all clients; and old addresses stay in use while the name
 not once the name is reported to be gone: its address may belong to another host (RFC 8767).
 A client that fails to connect casts `doubt` on a name: a host may have moved.
 
-`NAMES` serves all threads and event loops of the process.
+`DNS_CACHE` serves all threads and event loops of the process.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.lib.net import limits
-from kvraft.lib.net.lookup import is_gone
+from kvraft.lib.net.lookup import is_no_such_host
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
-Ask = Callable[[str], "list[AddrInfoType]"]
+Resolve = Callable[[str], "list[AddrInfoType]"]
 """What a host name leads to, with any port. Blocks; raises OSError."""
 
 
-def ask_system(host: str, port: int = 0) -> list[AddrInfoType]:
+def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
     """The system's answer, hosts file and search list included. Blocks; raises OSError."""
     try:
         return list(socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM))
@@ -45,10 +45,12 @@ class _Kept(NamedTuple):
     doubted: bool = False
 
 
-class HostNames:
+class DnsCache:
     """See the module's description."""
 
-    def __init__(self, ask: Ask = ask_system, now_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, ask: Resolve = resolve_with_system, now_s: Callable[[], float] = time.monotonic
+    ) -> None:
         self._ask = ask
         self._now_s = now_s
         self._kept: dict[str, _Kept] = {}
@@ -97,13 +99,15 @@ class HostNames:
             kept = None
         answer = asyncio.wrap_future(self._question(host))
         try:
-            await asyncio.wait([answer], timeout=None if kept is None else limits.NAME_PATIENCE_S)
+            await asyncio.wait(
+                [answer], timeout=None if kept is None else limits.NAME_REFRESH_WAIT_S
+            )
             found = answer.result() if answer.done() else None
         finally:
             answer.cancel()  # this loop may end before the thread does
         if isinstance(found, list):
             return found
-        if kept is not None and not is_gone(found):
+        if kept is not None and not is_no_such_host(found):
             return kept.addresses
         assert found is not None, "without an old answer the new one is waited for"
         raise found
@@ -145,7 +149,7 @@ class HostNames:
                 answer = self._asked.pop(host)
                 if isinstance(found, list):
                     self._keep(host, found)
-                elif is_gone(found):
+                elif is_no_such_host(found):
                     self._kept.pop(host, None)
             answer.set_result(found)
 
@@ -162,9 +166,9 @@ class HostNames:
             del self._kept[next(iter(self._kept))]  # the one that was looked up longest ago
 
 
-NAMES: Final = HostNames()
+DNS_CACHE: Final = DnsCache()
 """What this process knows."""
-os.register_at_fork(after_in_child=NAMES.forget_threads)
+os.register_at_fork(after_in_child=DNS_CACHE.forget_threads)
 
 
 def _with_zone(address: tuple[Any, ...]) -> str:

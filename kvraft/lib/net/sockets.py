@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from kvraft.lib.net import limits
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 
 if TYPE_CHECKING:
     import socket
@@ -36,7 +36,7 @@ async def connect(
     `limit_s` is for one address, and once more for the TLS handshake. Raises OSError, which
     TimeoutError is.
     """
-    addresses = await NAMES.addresses(address.host, address.port)
+    addresses = await DNS_CACHE.addresses(address.host, address.port)
     loop = asyncio.get_running_loop()
     name = None if context is None else address.certified
     try:
@@ -47,7 +47,7 @@ async def connect(
                 factory, sock=sock, ssl=context, server_hostname=name
             )
     except OSError:
-        NAMES.doubt(address.host)
+        DNS_CACHE.doubt(address.host)
         raise
 
 

@@ -62,7 +62,7 @@ def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLConte
 
 
 @cache
-def usual_context() -> ssl.SSLContext:
+def default_context() -> ssl.SSLContext:
     """The context of clients that were given no files; reading the system's takes 20 ms, once."""
     return client_context()
 
@@ -214,7 +214,7 @@ _EXPIRED: Final = (9, 10)
 _WRONG_NAME: Final = (62, 64)
 
 
-def refusal(error: BaseException) -> str:
+def remote_alert(error: BaseException) -> str:
     """Why the other side ended a connection, in Go's words; empty if it did not say so.
 
     With TLS 1.3 the client's handshake is over before the server has looked at its certificate: a
@@ -227,13 +227,13 @@ def refusal(error: BaseException) -> str:
     return f"remote error: tls: {_GO_WORDS.get(words, words)}"
 
 
-def refuses_certificate(error: BaseException) -> bool:
+def is_certificate_rejected(error: BaseException) -> bool:
     """Whether the other side refused our certificate: it has not looked at the request then."""
-    said = refusal(error)
+    said = remote_alert(error)
     return any(word in said for word in _OF_CERTIFICATES)
 
 
-def speaks_no_tls(error: BaseException) -> bool:
+def is_not_tls(error: BaseException) -> bool:
     """Whether a handshake failed because the other side answered in another protocol."""
     return getattr(error, "reason", None) in _NO_TLS
 
@@ -248,7 +248,7 @@ def reason(error: OSError) -> str:
 
 def describe(error: OSError, host: str) -> str:
     """Why a connection with TLS failed, in its handshake or after it, in Go's words."""
-    if said := refusal(error):
+    if said := remote_alert(error):
         return said
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _UNKNOWN_AUTHORITY:
@@ -262,7 +262,7 @@ def describe(error: OSError, host: str) -> str:
         text = (error.reason or str(error)).lower().replace("_", " ")
         if text == "unexpected eof while reading":
             return "EOF"
-        if speaks_no_tls(error):
+        if is_not_tls(error):
             return "tls: first record does not look like a TLS handshake"
         return f"tls: {text}"
     if isinstance(error, EOFError) or not error.errno:

@@ -28,7 +28,7 @@ from kvraft.server.bootstrap.discoveryclient import (
     Listing,
     Registration,
     RequestFailed,
-    RequestRefused,
+    RequestRejected,
     ServiceUnreachable,
 )
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
@@ -77,7 +77,7 @@ async def join_cluster(
         cluster = _cluster(found.members, found.size)
     except _Full:
         raise errors.ClusterFull(url) from None
-    except RequestRefused as refused:
+    except RequestRejected as refused:
         if refused.code == KEY_EXISTS:
             raise errors.DuplicateId(url, name, data_dir) from None
         raise errors.failed_to_join(url, refused.text) from None
@@ -230,7 +230,7 @@ class _Search:
             except ServiceUnreachable as trouble:
                 await self._back_off("waiting for other nodes", trouble)
                 return None
-            except RequestRefused as refused:
+            except RequestRejected as refused:
                 if refused.code == HISTORY_CLEARED:
                     return None
                 raise

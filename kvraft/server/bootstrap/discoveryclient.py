@@ -22,14 +22,14 @@ from typing import Any, Final, NamedTuple, Self
 from urllib.parse import quote as escape
 from urllib.parse import unquote, urlencode, urlsplit
 
-from kvraft.lib.http.connection import Broken, Connection, Silent, Unreachable
+from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
-from kvraft.lib.http.question import Reply
+from kvraft.lib.http.question import Response
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.net.sockets import connect
-from kvraft.lib.net.tls import usual_context
+from kvraft.lib.net.tls import default_context
 from kvraft.server.bootstrap import limits
 
 BAD_ENDPOINT: Final = "discovery: bad discovery endpoint"
@@ -57,7 +57,7 @@ class ServiceUnreachable(RequestFailed):
     """No answer, or one that says that the service is in trouble: it may be better later."""
 
 
-class RequestRefused(RequestFailed):
+class RequestRejected(RequestFailed):
     """The store behind the service answered with a numbered error."""
 
     def __init__(self, document: Mapping[str, Any]) -> None:
@@ -114,7 +114,7 @@ class DiscoveryClient:
 
     async def __aenter__(self) -> Self:
         self._pool = Pool(
-            usual_context,
+            default_context,
             dial_timeout_ms=limits.DISCOVERY_REQUEST_S * 1000,
             dial=self._dial_by_proxy if self._proxy else None,
         )
@@ -203,7 +203,7 @@ class DiscoveryClient:
     ) -> tuple[int, str, bytes]:
         """Status, index and body of an answer that is no server's error. Raises TimeoutError."""
         url = f"{self.base}{escape(self._prefix, safe='/%~:@!$&()*+,;=')}{path}?{query}"
-        await NAMES.prepare(server_address(self._proxy or self.base).host)
+        await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
         reply = await self._exchange(method, url, body, limit_s)
         for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
             # A redirected PUT has no body any more, so follow redirects of GET only.
@@ -220,7 +220,7 @@ class DiscoveryClient:
             raise ServiceUnreachable(self._trouble(reply.status))
         return reply.status, reply.headers.get("X-Etcd-Index", ""), _unpacked(reply)
 
-    async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Reply:
+    async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Response:
         """Never repeats a PUT: it would find its own key, and take it for another member's."""
         assert self._pool is not None, "used outside of its context"
         parts = urlsplit(url)
@@ -244,9 +244,9 @@ class DiscoveryClient:
             reply = await self._pool.exchange(
                 endpoint, request, limit_s=limit_s, max_bytes=0, safe=body is None, receive=receive
             )
-        except (Unreachable, Broken) as error:
+        except (ConnectError, ConnectionLost) as error:
             late = isinstance(error.__cause__, TimeoutError)
-            if late and (isinstance(error, Silent) or limit_s == self._limit_s):
+            if late and (isinstance(error, ReadTimeout) or limit_s == self._limit_s):
                 raise TimeoutError from None
             raise ServiceUnreachable(_reason(error, endpoint)) from None
         return reply._replace(body=bytes(pieces) or reply.body)
@@ -254,7 +254,7 @@ class DiscoveryClient:
     async def _dial_by_proxy(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
         """Connect with the proxy, or through it with a server that speaks TLS. Raises OSError."""
         proxy, address = server_address(self._proxy), server_address(endpoint)
-        context = usual_context() if self._proxy.startswith("https:") else None
+        context = default_context() if self._proxy.startswith("https:") else None
         if endpoint == self._proxy:
             return (await connect(proxy, factory, limits.DISCOVERY_REQUEST_S, context))[1]
         transport, reader = await connect(
@@ -269,7 +269,7 @@ class DiscoveryClient:
                 raise OSError(f"the proxy does not connect with {address.header}: {answer}")
             connection = factory()
             secured = await asyncio.get_running_loop().start_tls(
-                transport, connection, usual_context(), server_hostname=address.certified
+                transport, connection, default_context(), server_hostname=address.certified
             )
             assert secured is not None
             connection.connection_made(secured)
@@ -311,7 +311,7 @@ def _login(url: str, header: str = "Authorization") -> str:
     return f"{header}: Basic {base64.b64encode(unquote(user).encode()).decode()}\r\n" if at else ""
 
 
-def _unpacked(reply: Reply) -> bytes:
+def _unpacked(reply: Response) -> bytes:
     if reply.headers.get("Content-Encoding") != "gzip":
         return reply.body
     try:
@@ -321,7 +321,7 @@ def _unpacked(reply: Reply) -> bytes:
         raise RequestFailed(BAD_ENDPOINT) from None
 
 
-def _reason(error: Unreachable | Broken, endpoint: str) -> str:
+def _reason(error: ConnectError | ConnectionLost, endpoint: str) -> str:
     """A failed connection in the words of a Go program."""
     address, cause = server_address(endpoint), error.__cause__
     if isinstance(cause, socket.gaierror):
@@ -330,9 +330,9 @@ def _reason(error: Unreachable | Broken, endpoint: str) -> str:
         return f"dial tcp {address.header}: i/o timeout"
     if isinstance(cause, ssl.SSLError):
         return str(error)
-    if isinstance(error, Unreachable) and isinstance(cause, OSError) and cause.errno:
+    if isinstance(error, ConnectError) and isinstance(cause, OSError) and cause.errno:
         return f"dial tcp {address.header}: connect: {os.strerror(cause.errno).lower()}"
-    return "EOF" if isinstance(error, Broken) and cause is None else str(error)
+    return "EOF" if isinstance(error, ConnectionLost) and cause is None else str(error)
 
 
 # --- answers ---------------------------------------------------------------------------
@@ -347,7 +347,7 @@ def _document(status: int, raw: bytes) -> dict[str, Any]:
     if type(document) is not dict:
         raise RequestFailed(BAD_ENDPOINT)
     if type(document.get("errorCode")) is int:
-        raise RequestRefused(document)
+        raise RequestRejected(document)
     if status not in (HTTPStatus.OK, HTTPStatus.CREATED):
         raise RequestFailed(BAD_ENDPOINT)
     return document

@@ -29,7 +29,7 @@ from kvraft.core.replica import membership
 from kvraft.core.replica.membership import ChangeContext
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.lib.net.addresses import server_address
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap.limits import FORCE_PROBE_TIMEOUT_MS, PROBE_BODY_BYTES
 from kvraft.server.bootstrap.peerdocument import LEADER_PATH, fetch
@@ -147,7 +147,7 @@ async def ask_members(
 ) -> list[Leading]:
     """The probe for members on the network; `context` is for those at https URLs."""
     peers = [(info.id, url) for info in others for url in info.peer_urls]
-    await asyncio.gather(*(NAMES.prepare(server_address(url).host) for _, url in peers))
+    await asyncio.gather(*(DNS_CACHE.prepare(server_address(url).host) for _, url in peers))
     answers = await asyncio.gather(
         *(_ask(cluster_id, member, url, context) for member, url in peers)
     )

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.lib.go.urls import UrlError, parse_urls
-from kvraft.lib.http.answer import AnswerReader
+from kvraft.lib.http.answer import ResponseParser
 from kvraft.lib.http.fields import value_of
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
@@ -48,7 +48,7 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
     reader, writer = await connect_streams(
         address, limits.JOIN_TIMEOUT_S, context_for(url, context)
     )
-    answer = AnswerReader()
+    answer = ResponseParser()
     try:
         head = f"GET {path} HTTP/1.1\r\nHost: {address.header}\r\nConnection: close\r\n\r\n"
         writer.write(head.encode("ascii"))

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, Protocol
 from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.urls import address, join_host_port
 from kvraft.lib.net import services
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LogLine
 from kvraft.server.bootstrap import limits
@@ -61,7 +61,7 @@ class SystemResolver:
 
     async def address(self, host: str) -> str:
         try:
-            found = await NAMES.addresses(host, 0)
+            found = await DNS_CACHE.addresses(host, 0)
         except OSError:
             raise LookupFailed(f"lookup {host}: no such host") from None
         return str(min(found, key=lambda item: item[0] != socket.AF_INET)[4][0])

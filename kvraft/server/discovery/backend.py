@@ -12,12 +12,12 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import urlsplit, urlunsplit
 
-from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.http.stream import Stream
 from kvraft.lib.net.addresses import host_header
-from kvraft.lib.net.tls import usual_context
+from kvraft.lib.net.tls import default_context
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.routes import escape_path, form_value
@@ -87,7 +87,7 @@ class HttpBackend:
         self._pool: Pool | None = None
 
     async def start(self) -> None:
-        self._pool = Pool(usual_context, dial_timeout_ms=limits.BACKEND_CONNECT_S * 1000)
+        self._pool = Pool(default_context, dial_timeout_ms=limits.BACKEND_CONNECT_S * 1000)
 
     async def stop(self) -> None:
         if self._pool is not None:
@@ -125,7 +125,7 @@ class HttpBackend:
                         return stream
                     stream.close()
                     url = redirect_url(url, stream.headers.get("Location", ""))
-        except (Unreachable, Broken, TimeoutError, ValueError) as error:
+        except (ConnectError, ConnectionLost, TimeoutError, ValueError) as error:
             raise BackendDown(str(error) or "timeout") from error
         raise BackendDown(f"{self._url} redirects again and again")
 
@@ -159,5 +159,5 @@ async def _chunks(stream: Stream) -> AsyncIterator[bytes]:
     try:
         while data := await stream.read():
             yield data
-    except Broken as error:
+    except ConnectionLost as error:
         raise BackendDown(str(error)) from error

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.server.observer.limits import BEHIND_SHOWN_S, OWN_WRITE_CUT_OFF_S, OWN_WRITE_S
 from kvraft.server.proxy.forwarder import SAFE, Forwarding
 from kvraft.server.proxy.main import get
@@ -105,10 +105,10 @@ class _AwaitedForwarding(Forwarding):
         self._answer: Callable[[], None] | None = None  # waits until this shows what it tells
         self._asking: asyncio.Task[None] | None = None
 
-    def begins(
+    def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
-        answer = partial(super().begins, status, headers, sized, body, complete)
+        answer = partial(super().on_headers, status, headers, sized, body, complete)
         raft_index, key_index = _RAFT_INDEX(headers), _ETCD_INDEX(headers)
         told = raft_index is not None or key_index is not None
         # A change of users or members is answered without an index.
@@ -147,7 +147,7 @@ class _AwaitedForwarding(Forwarding):
 
         The route needs no credentials, since the change may have invalidated those of the client.
         """
-        with suppress(Unreachable, Broken):
+        with suppress(ConnectError, ConnectionLost):
             reply = await get(self._parts.upstream, endpoint, "/debug/vars", OWN_WRITE_S)
             if (commit := _COMMIT_INDEX(reply.body)) and self._answer is not None:
                 self._state.once_applied(int(commit[1]), self._go_on_with_answer)
@@ -160,9 +160,9 @@ class _AwaitedForwarding(Forwarding):
             if not self._exchange.paused and self.connection is not None:
                 self.connection.resume()
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self._drop_answer()
-        super().fails(error)
+        super().on_error(error)
 
     def abandon(self) -> None:
         self._drop_answer()

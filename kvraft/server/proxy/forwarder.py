@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from kvraft.lib.go.urls import join_host_port
-from kvraft.lib.http.connection import Broken, Connection, Silent, Unreachable
+from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header
 from kvraft.lib.program import logs
@@ -43,7 +43,7 @@ class ProxyParts(NamedTuple):
 
 
 class Forwarding:
-    """One request. Hears of its client (`api.exchange.Stream`) and of its answer (`Asker`)."""
+    """One request. Hears of its client (`api.exchange.Stream`) and of its answer (`ResponseHandler`)."""
 
     __slots__ = (
         "_begun",
@@ -115,7 +115,7 @@ class Forwarding:
 
     # --- the answer --------------------------------------------------------------------
 
-    def begins(
+    def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
         exchange, parts = self._exchange, self._parts
@@ -140,7 +140,7 @@ class Forwarding:
         exchange.body = b""  # a watch may last for days
         self._await_more()
 
-    def goes_on(self, data: bytes, complete: bool) -> None:
+    def on_body(self, data: bytes, complete: bool) -> None:
         self._end_wait()
         exchange = self._exchange
         if data and self._sized:
@@ -163,7 +163,7 @@ class Forwarding:
                 connection.endpoint, self._give_up, movable=False, begun=True
             )
 
-    def fails(self, error: Unreachable | Broken) -> None:
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self._end_wait()
         self.connection = None
         exchange = self._exchange
@@ -174,7 +174,7 @@ class Forwarding:
             return
         endpoint = self._endpoints[self._tried - 1]
         self._note_failure(endpoint, error)
-        executed = isinstance(error, Broken) and exchange.method not in SAFE
+        executed = isinstance(error, ConnectionLost) and exchange.method not in SAFE
         if not executed and self._tried < len(self._endpoints):
             self._ask_next()
             return
@@ -184,11 +184,11 @@ class Forwarding:
         _log.info("%s", text)
         exchange.respond_message(502, f"proxy: {text}")
 
-    def _note_failure(self, endpoint: str, error: Unreachable | Broken) -> None:
+    def _note_failure(self, endpoint: str, error: ConnectError | ConnectionLost) -> None:
         parts = self._parts
         parts.metrics.dropped(self._exchange.method, FAILED_SENDING)
         _log.info("failed to direct request to %s: %s", endpoint, error)
-        if isinstance(error, Silent):
+        if isinstance(error, ReadTimeout):
             parts.checks.mark_silent(endpoint)
         elif parts.director.mark_failed(endpoint):
             _log.info("marked endpoint %s unavailable", endpoint)
@@ -198,7 +198,7 @@ class Forwarding:
         asked = self.connection is not None
         self._parts.upstream.give_up(self)
         reason = "the member does not answer"
-        self.fails(Silent(reason) if asked else Unreachable(reason))
+        self.on_error(ReadTimeout(reason) if asked else ConnectError(reason))
 
     def _end_wait(self) -> None:
         if self._wait is not None:

@@ -20,13 +20,13 @@ from kvraft.lib.clock import Clock, SystemClock
 from kvraft.lib.files import PosixFiles
 from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.urls import address
-from kvraft.lib.http.connection import Broken, Unreachable
+from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.pool import Pool
-from kvraft.lib.http.question import Reply
+from kvraft.lib.http.question import Response
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
@@ -132,7 +132,7 @@ class ProxyServer(Server):
             dial_timeout_ms=settings.proxy_dial_timeout_ms,
             write_timeout_ms=settings.proxy_write_timeout_ms,
             read_timeout_ms=settings.proxy_read_timeout_ms,
-            answer_timeout_ms=settings.request_timeout_ms + ANSWER_SLACK_MS,
+            response_timeout_ms=settings.request_timeout_ms + ANSWER_SLACK_MS,
         )
         is_alive = partial(_is_alive, self._upstream)
         self._checks = Checks(self._director, is_alive, self._clock, self._on_fatal)
@@ -304,7 +304,7 @@ async def _is_alive(upstream: Pool, endpoint: str) -> bool:
     """Whether a member answers at all, to a request that costs it nothing."""
     try:
         await get(upstream, endpoint, "/version", CHECK_S)
-    except (Unreachable, Broken):
+    except (ConnectError, ConnectionLost):
         return False
     return True
 
@@ -314,17 +314,17 @@ async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
     try:
         reply = await get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
         if reply.status != 200:
-            raise Broken(f"status {reply.status}")
+            raise ConnectionLost(f"status {reply.status}")
         return read_urls(reply.body)
-    except (Unreachable, Broken, ValueError) as error:
+    except (ConnectError, ConnectionLost, ValueError) as error:
         _log.debug("no member list from %s: %s", peer_url, error)
         return None
 
 
-async def get(upstream: Pool, url: str, path: str, limit_s: float) -> Reply:
+async def get(upstream: Pool, url: str, path: str, limit_s: float) -> Response:
     """Ask a member on behalf of this proxy itself. Raises Unreachable or Broken."""
     peer = server_address(url)
-    await NAMES.prepare(peer.host)
+    await DNS_CACHE.prepare(peer.host)
     request = f"GET {path} HTTP/1.1\r\nHost: {peer.header}\r\n\r\n".encode()
     return await upstream.exchange(url, request, limit_s=limit_s, max_bytes=MAX_MEMBERS_BYTES)
 

@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvraft.lib.net.addresses import server_address
-from kvraft.lib.net.names import NAMES
+from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.net.sockets import connect
-from kvraft.lib.net.tls import refusal
+from kvraft.lib.net.tls import remote_alert
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
     REMOVED,
@@ -142,7 +142,7 @@ class Peer:
             except (OSError, TimeoutError, HandshakeError) as error:
                 self._complain(f"{url}: {failure(error)}")
                 if isinstance(error, HandshakeError):
-                    NAMES.doubt(server_address(url).host)  # it may be another machine's by now
+                    DNS_CACHE.doubt(server_address(url).host)  # it may be another machine's by now
                     if error.status == REMOVED:
                         self._on_removed(self.member_id)
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)
@@ -188,7 +188,7 @@ def failure(error: BaseException) -> str:
     """Why a connection failed, in words that stay the same from one attempt to the next."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the member's certificate does not verify: {error.verify_message}"
-    if said := refusal(error):
+    if said := remote_alert(error):
         return said
     if isinstance(error, ssl.SSLError) and error.reason:
         return f"TLS: {error.reason.replace('_', ' ').lower()}"

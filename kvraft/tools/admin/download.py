@@ -17,10 +17,10 @@ from urllib.parse import unquote, urlsplit
 
 from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.errors import KvraftError
-from kvraft.lib.http.answer import Broken, Unreachable
+from kvraft.lib.http.answer import ConnectError, ConnectionLost
 from kvraft.lib.http.blocking import Connection, get
 from kvraft.lib.http.fields import value_of
-from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 from kvraft.lib.net.addresses import path_prefix
 from kvraft.tools.admin.limits import BACKUP_READ_TIMEOUT_S
 
@@ -70,7 +70,7 @@ def download(
                 state = open_state(_Copier(source, connection, write, progress), endpoint)
                 for _ in state.chunks():
                     pass
-        except (Unreachable, Broken, DownloadFailed) as error:
+        except (ConnectError, ConnectionLost, DownloadFailed) as error:
             reasons.append(f"{endpoint}: {error}")
             if written:  # a second backup would be appended to the beginning of the first
                 break
@@ -89,7 +89,7 @@ def _open(endpoint: str, source: BackupSource) -> Connection:
     connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
     if (status := connection.answer.status) != 200:
         with closing(connection):
-            said = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_REFUSAL_BYTES)
+            said = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
         raise DownloadFailed(_explain(status, said, user))
     return connection
 

@@ -24,9 +24,9 @@ from typing import Any, Final
 
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process.processes import descendants
-from kvraft.lib.http.answer import Broken, Unreachable
+from kvraft.lib.http.answer import ConnectError, ConnectionLost
 from kvraft.lib.http.blocking import get
-from kvraft.lib.http.limits import MAX_REFUSAL_BYTES
+from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
@@ -270,9 +270,9 @@ def _get(url: str) -> str:
         try:
             with closing(get(url, url[url.index("/", len("http://")) :], BOOT_S)) as connection:
                 if connection.answer.status >= 300:
-                    raise Broken(f"{url} answers with status {connection.answer.status}")
-                return connection.read_all(BOOT_S, MAX_REFUSAL_BYTES).decode()
-        except (Unreachable, Broken):
+                    raise ConnectionLost(f"{url} answers with status {connection.answer.status}")
+                return connection.read_all(BOOT_S, MAX_ERROR_BODY_BYTES).decode()
+        except (ConnectError, ConnectionLost):
             if time.monotonic() > deadline_s:
                 raise
             time.sleep(POLL_S)

@@ -8,7 +8,7 @@ import pytest
 from kvraft.client.errors import OutcomeUnknown
 from kvraft_cli.extracommand import pool_of
 from kvraft_cli.loadgen import server_of
-from kvraft_cli.mirror.lanes import Lanes, put, refresh
+from kvraft_cli.mirror.lanes import BulkWriter, put, refresh
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.conftest import closed_url
 from tests.support.scripted import Scripted, breaks, says
@@ -22,7 +22,7 @@ PUT = put("/a", Entry("1"), None, new=True)
 @asynccontextmanager
 async def lanes_to(url):
     async with pool_of(("", "", "")) as pool:
-        yield Lanes(lambda: server_of(url, ("root", "secret"), pool))
+        yield BulkWriter(lambda: server_of(url, ("root", "secret"), pool))
 
 
 async def outcome(act):

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.client.answers import Answer, result_of
+from kvraft.client.answers import ApiResponse, result_of
 from kvraft.client.client import Client
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request
@@ -58,14 +58,14 @@ def test_pieces_say_the_same_as_the_whole(content, timed, size):
         except StoreError:
             pass  # a file in the way of a directory
     body = store.get_body(b"/", True, False, 0)
-    whole = flatten(result_of(Answer(200, {}, body)).node, 100.0)
+    whole = flatten(result_of(ApiResponse(200, {}, body)).node, 100.0)
     assert without_indices(in_pieces(body, size)) == without_indices(whole)
     listing = RecordListing()
     records = []
     for start in range(0, len(body), size):
         records += listing.records(body[start : start + size])
     listing.end()
-    assert in_order(records) == in_order(records_of(result_of(Answer(200, {}, body)).node))
+    assert in_order(records) == in_order(records_of(result_of(ApiResponse(200, {}, body)).node))
 
 
 async def read_tree(client, key):

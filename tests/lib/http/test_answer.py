@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from kvraft.lib.http.answer import AnswerReader
+from kvraft.lib.http.answer import ResponseParser
 
 BODY = b"a\r\n b\n\n"
 
@@ -15,7 +15,7 @@ def test_folded_headers_wherever_the_data_is_split(end):
     data = end.join([*lines, b"Content-Length:", b" %d" % len(BODY), b"", BODY])
     splits = [[data[:at], data[at:]] for at in range(len(data))]
     for pieces in [*splits, [bytes([byte]) for byte in data]]:
-        with closing(AnswerReader()) as reader:
+        with closing(ResponseParser()) as reader:
             for piece in pieces:
                 reader.feed(piece)
             assert reader.complete

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from kvraft.lib.http import blocking
-from kvraft.lib.http.answer import Broken, Silent, Unreachable
+from kvraft.lib.http.answer import ConnectError, ConnectionLost, ReadTimeout
 from kvraft.lib.http.blocking import Connection
 from tests.cli.conftest import closed_url
 from tests.server.transport.authority import Authority
@@ -76,7 +76,7 @@ def test_ways_to_end_an_answer(sent, body):
 )
 def test_broken_answers(sent, text):
     with Stub(lambda _: sent) as stub:
-        assert failing(lambda: get(stub.url), Broken) == text
+        assert failing(lambda: get(stub.url), ConnectionLost) == text
 
 
 def test_a_connection_takes_one_request_after_another():
@@ -114,10 +114,10 @@ def test_a_refusal_before_everything_is_sent_is_heard():
 
 def test_a_silent_server_is_left():
     with Stub(lambda _: b"") as stub:
-        assert failing(lambda: blocking.get(stub.url, "/", 0.05), Silent) == "i/o timeout"
+        assert failing(lambda: blocking.get(stub.url, "/", 0.05), ReadTimeout) == "i/o timeout"
         stub.act = sends(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")
         with closing(blocking.get(stub.url, "/", LIMIT_S)) as connection:
-            failing(lambda: connection.read(0.05), Silent)
+            failing(lambda: connection.read(0.05), ReadTimeout)
 
 
 def test_certificates_are_judged(tmp_path):
@@ -125,7 +125,7 @@ def test_certificates_are_judged(tmp_path):
     with Stub(lambda _: answer(200, "safe"), authority.server_context()) as stub:
         known = blocking.get(stub.url, "/", LIMIT_S, context=authority.context())
         assert body_of(known) == b"safe"
-        refused = failing(lambda: get(stub.url), Unreachable)
+        refused = failing(lambda: get(stub.url), ConnectError)
     assert refused == "x509: certificate signed by unknown authority"
 
 
@@ -139,7 +139,7 @@ def test_the_first_address_that_answers():
         (answers,) = blocking.addresses_of(*listening.getsockname())
         blocking.connect([refuses, answers], LIMIT_S).close()
     # the reason that is told is that of the first one
-    text = failing(lambda: blocking.connect([refuses, refuses], LIMIT_S), Unreachable)
+    text = failing(lambda: blocking.connect([refuses, refuses], LIMIT_S), ConnectError)
     assert text == f"dial tcp {host}:{dead}: connect: connection refused"
 
 
@@ -158,7 +158,7 @@ def test_a_name_that_leads_nowhere(error, text, monkeypatch):
         raise error
 
     monkeypatch.setattr("kvraft.lib.net.lookup.look_up", fail)
-    assert failing(lambda: get("http://h.invalid"), Unreachable) == text
+    assert failing(lambda: get("http://h.invalid"), ConnectError) == text
 
 
 class Failing(socket.socket):
@@ -190,7 +190,7 @@ def test_reasons_for_a_failed_connection(number, words, monkeypatch):
     error = OSError(number, "x") if number else TimeoutError("timed out")
     monkeypatch.setattr(Failing, "failure", error)
     monkeypatch.setattr(socket, "socket", Failing)
-    text = failing(lambda: get("http://127.0.0.1:9"), Unreachable)
+    text = failing(lambda: get("http://127.0.0.1:9"), ConnectError)
     assert text == f"dial tcp 127.0.0.1:9: {words}"
 
 
@@ -201,5 +201,5 @@ def test_reasons_for_a_failed_connection(number, words, monkeypatch):
 def test_a_connection_that_is_lost_while_waiting(number, words, monkeypatch):
     monkeypatch.setattr(Failing, "failure", OSError(number, "x"))
     with closing(Connection(Failing())) as connection:
-        text = failing(lambda: connection.ask(b"x", LIMIT_S), Broken)
+        text = failing(lambda: connection.ask(b"x", LIMIT_S), ConnectionLost)
     assert text == f"read tcp ?: read: {words}"

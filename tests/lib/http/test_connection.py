@@ -7,7 +7,7 @@ import pytest
 
 from kvraft import Client
 from kvraft.lib.http import blocking
-from kvraft.lib.http.answer import Broken
+from kvraft.lib.http.answer import ConnectionLost
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import client_context
 from tests.server.transport.authority import Authority
@@ -44,7 +44,7 @@ async def test_a_body_without_a_length_needs_close_notify(tmp_path, close_notify
     async with Scripted(act, tls=authority.server_context()) as server:
         for read in (by_pool, by_blocking):
             received = asyncio.Event()
-            with nullcontext() if close_notify else pytest.raises(Broken):
+            with nullcontext() if close_notify else pytest.raises(ConnectionLost):
                 assert await read() == b""
         await pool.close()
 

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kvraft.lib.http.connection import Broken, Silent
-from kvraft.lib.http.limits import SMALL_ANSWER_BYTES
+from kvraft.lib.http.connection import ConnectionLost, ReadTimeout
+from kvraft.lib.http.limits import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.pool import Pool
-from kvraft.lib.net.tls import usual_context
+from kvraft.lib.net.tls import default_context
 from tests.server.proxy.fakes import OK, TIMEOUT_S, say_nothing
 from tests.support.loops import until
 from tests.support.scripted import breaks, sends
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio
 REQUEST = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
-class Asker:
+class ResponseHandler:
     """Notes what it hears."""
 
     def __init__(self):
@@ -27,18 +27,18 @@ class Asker:
         self.error = None
         self.over = asyncio.Event()
 
-    def begins(self, status, headers, sized, body, complete):
+    def on_headers(self, status, headers, sized, body, complete):
         assert self.head is None
         self.head = status, headers, sized
-        self.goes_on(body, complete)
+        self.on_body(body, complete)
 
-    def goes_on(self, data, complete):
+    def on_body(self, data, complete):
         assert not self.over.is_set()
         self.pieces.append(data)
         if complete:
             self.over.set()
 
-    def fails(self, error):
+    def on_error(self, error):
         assert not self.over.is_set()
         self.error = error
         self.over.set()
@@ -52,8 +52,8 @@ class Asker:
 
 
 @asynccontextmanager
-async def pool(answer_timeout_ms=0):
-    opened = Pool(usual_context, answer_timeout_ms=answer_timeout_ms)
+async def pool(response_timeout_ms=0):
+    opened = Pool(default_context, response_timeout_ms=response_timeout_ms)
     yield opened
     await opened.close()
     assert not opened.connections
@@ -61,12 +61,12 @@ async def pool(answer_timeout_ms=0):
 
 async def test_only_a_watch_may_take_longer_than_members_do(member):
     member.act = say_nothing
-    async with pool(answer_timeout_ms=50) as opened:
-        watch, read = Asker(), Asker()
+    async with pool(response_timeout_ms=50) as opened:
+        watch, read = ResponseHandler(), ResponseHandler()
         opened.ask(member.url, watch, REQUEST, open_ended=True)
         await until(lambda: bool(member.seen))
         opened.ask(member.url, read, REQUEST, open_ended=False)
-        with pytest.raises(Silent, match="no answer in the time"):
+        with pytest.raises(ReadTimeout, match="no answer in the time"):
             await read.end()
         assert not watch.over.is_set(), "it began before the other request"
 
@@ -85,7 +85,7 @@ async def test_connections_are_used_again_after_a_whole_answer(member, raw, body
     member.act = sends(raw)
     async with pool() as opened:
         for _ in range(2):
-            asker = Asker()
+            asker = ResponseHandler()
             opened.ask(member.url, asker, REQUEST)
             assert await asker.end() == body
     assert member.connections == connections
@@ -109,7 +109,7 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
 
     member.act = script
     async with pool() as opened:
-        whole, halves = Asker(), Asker()
+        whole, halves = ResponseHandler(), ResponseHandler()
         opened.ask(member.url, whole, REQUEST.replace(b"/a", b"/whole"))
         assert await whole.end() == b"{}\n"
         opened.ask(member.url, halves, REQUEST)
@@ -117,7 +117,7 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
         more.set()
         assert await halves.end() == b"{}\n"
         assert whole.head == halves.head
-        opened.ask(member.url, again := Asker(), REQUEST.replace(b"/a", b"/whole"))
+        opened.ask(member.url, again := ResponseHandler(), REQUEST.replace(b"/a", b"/whole"))
         assert await again.end() == b"{}\n"
     assert member.connections == 1
 
@@ -125,7 +125,7 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
 async def test_an_answer_may_last_until_the_connection_ends(member):
     member.act = breaks(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request")
     async with pool() as opened:
-        asker = Asker()
+        asker = ResponseHandler()
         opened.ask(member.url, asker, REQUEST)
         assert await asker.end() == b"400 Bad Request"
         assert asker.head == (b"400 Bad Request", b"", False)
@@ -147,27 +147,27 @@ async def test_an_answer_may_last_until_the_connection_ends(member):
 async def test_incomplete_answers_are_broken(member, raw):
     member.act = breaks(raw)
     async with pool() as opened:
-        asker = Asker()
+        asker = ResponseHandler()
         opened.ask(member.url, asker, REQUEST)
-        with pytest.raises(Broken):
+        with pytest.raises(ConnectionLost):
             await asker.end()
 
 
-@pytest.mark.parametrize("size", [SMALL_ANSWER_BYTES, SMALL_ANSWER_BYTES + 1])
+@pytest.mark.parametrize("size", [SMALL_RESPONSE_BYTES, SMALL_RESPONSE_BYTES + 1])
 async def test_only_a_small_answer_is_awaited_whole(member, size):
     more = asyncio.Event()
 
     async def script(_, writer):
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nab" % size)
-        if size > SMALL_ANSWER_BYTES:
+        if size > SMALL_RESPONSE_BYTES:
             await more.wait()
         writer.write(b"x" * (size - 2))
 
     member.act = script
     async with pool() as opened:
-        asker = Asker()
+        asker = ResponseHandler()
         opened.ask(member.url, asker, REQUEST)
-        if size > SMALL_ANSWER_BYTES:
+        if size > SMALL_RESPONSE_BYTES:
             await until(lambda: asker.pieces == [b"ab"])
             more.set()
             assert len(await asker.end()) == size
@@ -178,12 +178,12 @@ async def test_only_a_small_answer_is_awaited_whole(member, size):
 
 async def test_a_write_does_not_take_a_connection_that_has_ended(member):
     async with pool() as opened:
-        asker = Asker()
+        asker = ResponseHandler()
         opened.ask(member.url, asker, REQUEST)
         await asker.end()
         for writer in member.serving.values():
             writer.transport.get_extra_info("socket").shutdown(2)
-        again = Asker()  # in the same turn of the loop, which so has not heard of it
+        again = ResponseHandler()  # in the same turn of the loop, which so has not heard of it
         opened.ask(member.url, again, REQUEST, safe=False)
         assert await again.end() == b"{}"
     assert member.connections == 2
@@ -191,7 +191,7 @@ async def test_a_write_does_not_take_a_connection_that_has_ended(member):
 
 async def test_a_request_given_up_while_connecting_is_not_sent(member):
     async with pool() as opened:
-        gone, asker = Asker(), Asker()
+        gone, asker = ResponseHandler(), ResponseHandler()
         opened.ask(member.url, gone, REQUEST)
         opened.give_up(gone)
         opened.ask(member.url, asker, REQUEST)

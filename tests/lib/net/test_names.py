@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from kvraft.lib.net import limits
-from kvraft.lib.net.names import HostNames
+from kvraft.lib.net.names import DnsCache
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
@@ -58,8 +58,8 @@ def time():
 
 @pytest.fixture
 def names(resolver, time, monkeypatch):
-    monkeypatch.setattr(limits, "NAME_PATIENCE_S", 0.01)
-    return HostNames(resolver.ask, lambda: time.now_s)
+    monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 0.01)
+    return DnsCache(resolver.ask, lambda: time.now_s)
 
 
 async def found(names, host):
@@ -119,7 +119,7 @@ async def test_a_doubted_name_is_asked_for_at_once(names, resolver, monkeypatch)
     resolver.at_once["m0"] = "10.0.0.2"
     assert await found(names, "m0") == "10.0.0.1"
     names.doubt("m0")
-    monkeypatch.setattr(limits, "NAME_PATIENCE_S", 30)
+    monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 30)
     assert await found(names, "m0") == "10.0.0.2"
 
 
@@ -146,7 +146,7 @@ async def test_failing_name_servers_do_no_harm_for_a_day(names, resolver, time):
 
 @pytest.mark.parametrize("code", [socket.EAI_NONAME, socket.EAI_NODATA])
 async def test_a_removed_name_loses_its_addresses(names, resolver, time, monkeypatch, code):
-    monkeypatch.setattr(limits, "NAME_PATIENCE_S", 30)
+    monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 30)
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
     time.now_s += limits.NAME_FRESH_S
@@ -158,7 +158,7 @@ async def test_a_removed_name_loses_its_addresses(names, resolver, time, monkeyp
 
 async def test_what_is_no_host_name_is_an_unknown_one():
     with pytest.raises(OSError, match="label"):
-        await found(HostNames(), "a..b")
+        await found(DnsCache(), "a..b")
 
 
 async def test_addresses_need_no_question(names, resolver):

@@ -17,9 +17,9 @@ from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.net.tls import (
     TlsError,
     client_context,
-    refusal,
-    refuses_certificate,
-    usual_context,
+    default_context,
+    is_certificate_rejected,
+    remote_alert,
 )
 from kvraft.server.transport.tls import Tls
 from kvraft.tools.admin.commands import backup
@@ -78,7 +78,7 @@ def accepts(client: ssl.SSLContext, server: Signed) -> bool:
 MAKERS: dict[str, Callable[[str], ssl.SSLContext]] = {
     "everybody": client_context,
     "kvraftctl": lambda path: make_context(TlsFiles(path, "", "")),
-    "library": lambda path: Client(ca_file=path)._tls or usual_context(),
+    "library": lambda path: Client(ca_file=path)._tls or default_context(),
 }
 
 
@@ -102,7 +102,7 @@ def test_who_is_trusted(tmp_path: Path, maker: str) -> None:
 def test_flags_do_not_depend_on_the_version_of_python(tmp_path: Path, maker: str) -> None:
     """From 3.13 on, contexts that Python makes for clients refuse what Go takes."""
     context = MAKERS[maker](str(Signed(tmp_path, "root", None, ca=True).file))
-    for made in (context, usual_context()):
+    for made in (context, default_context()):
         assert not made.verify_flags & ssl.VERIFY_X509_STRICT
         assert made.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
         assert made.minimum_version == ssl.TLSVersion.TLSv1_2
@@ -168,8 +168,8 @@ def test_refusals_in_the_words_of_go(code: str, text: str, of_certificates: bool
         ssl.SSLError(1, f"[SSL] {words} (_ssl.c:2570)"),
         OSError(f"Cannot write to closing transport: [SSL: {code}] {words} (_ssl.c:2570)"),
     ):
-        assert refusal(error) == f"remote error: tls: {text}"
-        assert refuses_certificate(error) == of_certificates
+        assert remote_alert(error) == f"remote error: tls: {text}"
+        assert is_certificate_rejected(error) == of_certificates
 
 
 def test_other_failures_are_no_refusals() -> None:
@@ -178,5 +178,5 @@ def test_other_failures_are_no_refusals() -> None:
         ssl.SSLError(1, "[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed (_ssl.c:1)"),
         ssl.SSLError(1, "[SSL: WRONG_VERSION_NUMBER] wrong version number (_ssl.c:1)"),
     ):
-        assert refusal(error) == ""
-        assert not refuses_certificate(error)
+        assert remote_alert(error) == ""
+        assert not is_certificate_rejected(error)

@@ -160,7 +160,7 @@ def test_versions_and_keeping_alive(wire):
 
 
 def test_no_request_shows_in_the_answer_to_the_next(wire):
-    wire.client().ask(put(b"/v2/keys/large", b"value=" + b"v" * 2 * limits.SMALL_ANSWER_BYTES))
+    wire.client().ask(put(b"/v2/keys/large", b"value=" + b"v" * 2 * limits.SMALL_RESPONSE_BYTES))
     wire.client().ask(put(KEY, b"value=1"))
     requests = [
         request(b"HEAD", KEY),
@@ -190,7 +190,7 @@ def test_no_request_shows_in_the_answer_to_the_next(wire):
 
 
 def test_large_answers_are_chunked_for_http_1_1(wire, client):
-    for size in (limits.SMALL_ANSWER_BYTES, 200_000):
+    for size in (limits.SMALL_RESPONSE_BYTES, 200_000):
         client.ask(put(KEY, b"value=" + b"v" * size))
         chunked = answer(client.ask(get(KEY)))
         assert chunked.headers[b"Transfer-Encoding"] == b"chunked"

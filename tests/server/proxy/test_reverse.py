@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
-from kvraft.lib.http.limits import SMALL_ANSWER_BYTES
+from kvraft.lib.http.limits import SMALL_RESPONSE_BYTES
 from kvraft.server.api.limits import MAX_HEAD_BYTES
 from kvraft.server.proxy.limits import SILENT_CHECKS
 from tests.server.proxy.fakes import OK, FakeMember, answer_ok, proxying, say_nothing
@@ -224,7 +224,7 @@ async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, li
 
 
 async def test_an_answer_of_known_length_that_breaks_off(member, client):
-    size = 2 * SMALL_ANSWER_BYTES
+    size = 2 * SMALL_RESPONSE_BYTES
     member.act = breaks(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nabc" % size)
     client.send("GET", "/v2/keys/a")
     assert ("Content-Length", str(size)) in (await client.head())[1]

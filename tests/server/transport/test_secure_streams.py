@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvraft.core.raft.message import Heartbeat
-from kvraft.lib.net.names import NAMES, ask_system
+from kvraft.lib.net.names import DNS_CACHE, resolve_with_system
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError
 from kvraft.server.transport.peer import _StreamProtocol, dial
@@ -77,7 +77,7 @@ async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
 async def test_a_dot_at_the_end_is_no_part_of_a_certified_name(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(NAMES, "_ask", lambda _: ask_system("127.0.0.1"))
+    monkeypatch.setattr(DNS_CACHE, "_ask", lambda _: resolve_with_system("127.0.0.1"))
 
     named = load(authority, "a", "m0.example.test")
     async with listening(FakeMember(), tls=named) as port:

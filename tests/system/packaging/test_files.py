@@ -19,7 +19,7 @@ import pytest
 import yaml
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
-from kvraft.lib.net.tls import usual_context
+from kvraft.lib.net.tls import default_context
 from kvraft.server.bootstrap import serverflags
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.discovery import settings as discovery_settings
@@ -260,7 +260,7 @@ def test_health_check_trusts_what_other_clients_trust(
     files = Authority(tmp_path).issue("client")
     names = {"CA": files.trusted_ca_file, "CERT": files.cert_file, "KEY": files.key_file}
     made = healthcheck.context_of({f"HEALTHCHECK_{name}": path for name, path in names.items()})
-    assert made.verify_flags == usual_context().verify_flags
+    assert made.verify_flags == default_context().verify_flags
 
 
 @pytest.mark.parametrize(

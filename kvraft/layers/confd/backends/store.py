@@ -16,9 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.client import answers, requests
-from kvraft.client.answers import Answer, AnswerVerdict
+from kvraft.client.answers import ApiResponse, Disposition
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
-from kvraft.client.limits import MAX_ANSWER_BYTES
+from kvraft.client.limits import MAX_RESPONSE_BYTES
 from kvraft.client.model import Result, Resync
 from kvraft.client.tree import is_within
 from kvraft.layers.confd.backends.listing import (
@@ -32,7 +32,7 @@ from kvraft.layers.confd.backends.listing import (
 )
 from kvraft.layers.confd.limits import QUICK_READ_S, SNAPSHOT_PASSES
 from kvraft.lib.http import blocking
-from kvraft.lib.http.answer import Broken, Unreachable
+from kvraft.lib.http.answer import ConnectError, ConnectionLost
 from kvraft.lib.http.fields import Headers, end_to_end
 
 if TYPE_CHECKING:
@@ -171,8 +171,8 @@ class Store:
         if self._connected is None and self._plain:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
             answer = ask_once(self._node, target)
-            if answer and answers.judge(answer.status, answer.body)[0] is AnswerVerdict.ANSWERED:
-                with answers.understood(answer):
+            if answer and answers.classify(answer.status, answer.body)[0] is Disposition.FINAL:
+                with answers.parsing(answer):
                     return answers.result_of(answer)
         return self._open().blocking.get(key, recursive=True, sorted=True, quorum=True)
 
@@ -191,16 +191,16 @@ def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
     return Listing(values, index)
 
 
-def ask_once(url: str, target: str) -> Answer | None:
+def ask_once(url: str, target: str) -> ApiResponse | None:
     """The answer of the member at `url`; None without one, and then the client finds out why."""
     if not url.startswith("http://") or "@" in url or "/" in url[7:].rstrip("/"):
         return None
     try:
         with closing(blocking.get(url, target, QUICK_READ_S)) as connection:
-            body = connection.read_all(QUICK_READ_S, MAX_ANSWER_BYTES)
+            body = connection.read_all(QUICK_READ_S, MAX_RESPONSE_BYTES)
             answer = connection.answer
-            return Answer(answer.status, Headers(end_to_end(answer.fields)), body, url)
-    except (Unreachable, Broken):
+            return ApiResponse(answer.status, Headers(end_to_end(answer.fields)), body, url)
+    except (ConnectError, ConnectionLost):
         return None
 
 

@@ -21,7 +21,7 @@ from kvraft.lib.cli.http import JSON
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.tunnel import Tunnel
-    from kvraft.lib.cli.http import Reply, Transport
+    from kvraft.lib.cli.http import Response, Transport
 
 ROOT: Final = "/fleet/v1"
 OUR_ROOT: Final = "/kvraft/v1"  # what the original does not have
@@ -163,7 +163,7 @@ class ApiDriver:
         query: str = "",
         body: object = None,
         write: Write | None = None,
-    ) -> Reply:
+    ) -> Response:
         url = self._server.with_path(self._server.path.rstrip("/") + path, query)
         data = None if body is None else json.dumps(body).encode()
         deadline = None if write else self._transport.now_s() + self._timeout_s
@@ -187,7 +187,7 @@ def _advice(error: TransportError) -> str:
     return "start one there with --api-listen, or say with --endpoint where one is"
 
 
-def _document(reply: Reply) -> dict[str, Any]:
+def _document(reply: Response) -> dict[str, Any]:
     """The JSON object of an answer. Raises DriverError."""
     _check(reply)
     if not reply.body:
@@ -201,7 +201,7 @@ def _document(reply: Reply) -> dict[str, Any]:
     return found
 
 
-def _check(reply: Reply) -> None:
+def _check(reply: Response) -> None:
     """Raises ApiError for a refusal, as the original tells of it."""
     if reply.status < BAD_REQUEST:
         return

@@ -22,7 +22,7 @@ from kvraft.layers.fleet.ctl.table import (
 from kvraft.lib.cli.errors import Failure
 from kvraft.lib.cli.exitcodes import OWN_USAGE, SUCCESS
 from kvraft.lib.cli.flags import Flags, Parsed, parse
-from kvraft.lib.cli.process import end_with
+from kvraft.lib.cli.process import run_and_exit
 from kvraft.lib.go.quoting import quote
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ _ACTIONS: Final = ("help", "version")  # no variable gives them: they say what t
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
     """Entry point of the command; ends the process."""
-    end_with(PROGRAM, run, argv)
+    run_and_exit(PROGRAM, run, argv)
 
 
 def run(
@@ -48,9 +48,9 @@ def run(
 ) -> int:
     """Run one command; prints what it has to say and returns the exit status."""
     if stdout.isatty() or stderr.isatty():
-        from kvraft.lib.cli.sanitize import shown_safely
+        from kvraft.lib.cli.sanitize import sanitized
 
-        stdout, stderr = shown_safely(stdout), shown_safely(stderr)
+        stdout, stderr = sanitized(stdout), sanitized(stderr)
 
     def make_context(options: Flags) -> Context:
         streams = stdin, stdout, stderr

@@ -18,7 +18,7 @@ from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, UnitState, Wanted
 from kvraft.lib.cli.errors import Failure
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE
-from kvraft.lib.cli.sanitize import drawing_on
+from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft.lib.go.quoting import visible
 
 if TYPE_CHECKING:
@@ -224,7 +224,7 @@ class ProgressLine:
     """One line on a terminal that tells what is waited for; nothing in a log."""
 
     def __init__(self, context: Context) -> None:
-        self._terminal = drawing_on(context.stderr) if context.stderr.isatty() else None
+        self._terminal = raw_terminal(context.stderr) if context.stderr.isatty() else None
 
     def show(self, text: str) -> None:
         """Put this in place of what was there; "" for nothing."""
