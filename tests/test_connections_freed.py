@@ -27,9 +27,9 @@ from kvraft.server.transport.handshake import (
     ACCEPTANCE,
     SNAPSHOT_PATH,
     STREAM_PATH,
-    AnswerReader,
     HandshakeError,
-    request_head,
+    HandshakeParser,
+    upgrade_request,
 )
 from kvraft.server.transport.tls import Tls
 from tests.server.api.fakes import FakeService
@@ -214,14 +214,14 @@ def test_clients_of_the_discovery_service() -> None:
 
 
 def test_callers_of_the_peer_port() -> None:
-    greeting = request_head(STREAM_PATH, "127.0.0.1", HELLO)
+    greeting = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
     ways = WAYS | {
         "is a member": Way(greeting),
         "is a member of another cluster": Way(
-            request_head(STREAM_PATH, "127.0.0.1", HELLO._replace(cluster_id=7)),
+            upgrade_request(STREAM_PATH, "127.0.0.1", HELLO._replace(cluster_id=7)),
             until_the_end=True,
         ),
-        "sends a snapshot": Way(request_head(SNAPSHOT_PATH, "127.0.0.1", HELLO)),
+        "sends a snapshot": Way(upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)),
         "sends broken frames": Way(greeting + b"\xff" * 64, until_the_end=True),
     }
 
@@ -268,7 +268,7 @@ def test_connections_within_a_program() -> None:
 def test_greetings_among_members() -> None:
     async def main() -> None:
         async def answered(data: bytes) -> None:
-            reader = AnswerReader()
+            reader = HandshakeParser()
             with contextlib.suppress(HandshakeError):
                 reader.feed(data)
 

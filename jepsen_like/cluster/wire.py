@@ -23,7 +23,7 @@ from collections import Counter, deque
 from typing import Final, NamedTuple
 
 from kvraft.lib import limits
-from kvraft.server.transport.codec import Pieces, head_of
+from kvraft.server.transport.codec import RecordDecoder, record_header
 
 _REPLAYED_FRAMES: Final = 64  # how far back a repeated frame may come from
 _REPLAYED_BYTES: Final = 1 << 20
@@ -91,7 +91,7 @@ class Carrier:
         """Each frame that a rule strikes is counted in `counts` under the name of the rule."""
         self._rng = rng
         self._counts = counts
-        self._pieces = Pieces(limits.MAX_SNAPSHOT_CHUNK_BYTES)
+        self._pieces = RecordDecoder(limits.MAX_SNAPSHOT_CHUNK_BYTES)
         self._held: list[_Held] = []
         self._clogged: list[bytes] = []
         self._sent: deque[bytes] = deque(maxlen=_REPLAYED_FRAMES)
@@ -113,7 +113,7 @@ class Carrier:
     def take(self, data: bytes, rule: Rule, now_s: float) -> None:
         """Bytes from the sender. Raises MalformedFrame if they are no pieces."""
         for body in self._pieces.feed(data):
-            piece = head_of(body) + body
+            piece = record_header(body) + body
             if self.ended:
                 return
             if rule.silent:
@@ -262,7 +262,7 @@ def no_frame(rng: random.Random) -> bytes:
         b"\x91" * _DEEP,  # deeper than any decoder may go
     ))  # fmt: skip
     unsealed = (b"GET /v2/keys HTTP/1.1\r\n\r\n", rng.randbytes(40))
-    return rng.choice((head_of(body) + body, *unsealed))
+    return rng.choice((record_header(body) + body, *unsealed))
 
 
 def too_long(rng: random.Random) -> bytes:

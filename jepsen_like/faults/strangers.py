@@ -23,7 +23,7 @@ from jepsen_like.faults.steps import check_no_storm, highest_term, until
 from kvraft.core.raft.message import Append, Vote
 from kvraft.server.frames import FRAME_NUMBERS
 from kvraft.server.transport.codec import FrameEncoder
-from kvraft.server.transport.handshake import REMOVED, STREAM_PATH, Hello, request_head
+from kvraft.server.transport.handshake import REMOVED, STREAM_PATH, Hello, upgrade_request
 
 FAR_TERM: Final = 1 << 40
 """No election gets there by itself."""
@@ -60,7 +60,7 @@ async def call_in(url: str, hello: Hello) -> int:
     try:
         async with asyncio.timeout(ANSWER_S):
             reader, writer = await asyncio.open_connection(target.hostname, target.port)
-            writer.write(request_head(STREAM_PATH, target.netloc, hello))
+            writer.write(upgrade_request(STREAM_PATH, target.netloc, hello))
             writer.write(FrameEncoder(FRAME_NUMBERS).encode(frames))
             words = (await reader.readline()).split()
             return int(words[1]) if len(words) > 1 else NO_ANSWER

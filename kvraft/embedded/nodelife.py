@@ -34,8 +34,8 @@ from kvraft.lib.program.refusal import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, bootstrap
-from kvraft.server.bootstrap.addresses import Bound, Group
-from kvraft.server.bootstrap.initialstate import OpenedMember, open_member, other_cluster
+from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.bootstrap.initialstate import OpenedMember, cluster_mismatch_warning, open_member
 from kvraft.server.diskqueue import DiskThread, InlineQueue, MakeQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
@@ -137,7 +137,7 @@ class Life:
         """
         if not self.observed_url:
             self.member.max_observers = most
-            (bound,) = await addresses.take(Group((ANY_PORT,)))
+            (bound,) = await addresses.bind_all(ListenGroup((ANY_PORT,)))
             await self.member.listen((ANY_PORT,), bound)
             self.observed_url = _real_url(bound) or ""
 
@@ -204,7 +204,9 @@ class Starter:
         client_urls, peer_urls = (() if url is None else (url,) for url in self._urls)
         backlog = usual_backlog() if early else 0
         try:
-            peers, clients = await addresses.take(Group(peer_urls), Group(client_urls, backlog))
+            peers, clients = await addresses.bind_all(
+                ListenGroup(peer_urls), ListenGroup(client_urls, backlog)
+            )
         except OSError as error:
             raise StartFailed(str(error.strerror or error)) from error
         self._urls = _real_url(clients), _real_url(peers)
@@ -274,7 +276,7 @@ class Starter:
                 opened = reopen_storage(self.memory, settings.data_dir)
             if opened is None:
                 return await open_member(settings, _no_tls, self.memory)
-            if other := other_cluster(settings, opened.recovered, opened.store):
+            if other := cluster_mismatch_warning(settings, opened.recovered, opened.store):
                 opened.storage.close()
                 raise StartFailed(f"{other}; give another data_dir, or the arguments of this one")
             return opened

@@ -54,11 +54,11 @@ class Announcer:
         """Log, once, that this member has been removed."""
         if not self._removed:
             from kvraft.server.bootstrap.runningcluster import (
-                tell_removal,  # a module for members that join
+                log_removal,  # a module for members that join
             )
 
             self._removed = True
-            tell_removal()
+            log_removal()
 
     def _leadership(self) -> bool:
         core = self._replica.core

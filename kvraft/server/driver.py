@@ -25,7 +25,7 @@ from kvraft.server import limits
 from kvraft.server.diskqueue import DiskThread, MakeQueue
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.transport.handshake import HandshakeError
-from kvraft.server.transport.snapshot import read_by
+from kvraft.server.transport.snapshot import read_chunks
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Frame, Replica
@@ -381,7 +381,9 @@ class Driver:
         ok = False
         began_ns = self._stats.now_ns()
         try:
-            chunks = read_by(self._snapshot_queue.run, self._storage.read_snapshot(message.meta))
+            chunks = read_chunks(
+                self._snapshot_queue.run, self._storage.read_snapshot(message.meta)
+            )
             ok = await self._hub.send_snapshot(message, chunks)
             if ok:
                 self._unsent_snapshots.pop(message.to, None)

@@ -28,7 +28,7 @@ from kvraft.lib.program.refusal import StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, bootstrap, datadirkind
-from kvraft.server.bootstrap.addresses import Bound, Group
+from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.datadirkind import ProcessKind
 from kvraft.server.bootstrap.discoveryerrors import ClusterFull
@@ -56,7 +56,7 @@ async def run(settings: ServerSettings) -> ExitStatus:
 
 async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
     """Start in the mode of the data directory, or else of the flags. Raises StartRefused."""
-    mode, lines = datadirkind.decide(PosixFiles(), settings.data_dir)
+    mode, lines = datadirkind.detect_kind(PosixFiles(), settings.data_dir)
     logs.emit(lines)
     if mode is ProcessKind.PROXY or (mode is ProcessKind.EMPTY and settings.proxy != "off"):
         return await _start_proxy(settings, shutdown)
@@ -199,8 +199,9 @@ async def _take_addresses(settings: ServerSettings) -> Sequence[Bound]:
     joining = settings.join and not PosixFiles().is_dir(f"{settings.data_dir}/member")
     backlog = 0 if joining else usual_backlog()
     try:
-        bound = await addresses.take(
-            Group(settings.listen_peer_urls), Group(settings.listen_client_urls, backlog)
+        bound = await addresses.bind_all(
+            ListenGroup(settings.listen_peer_urls),
+            ListenGroup(settings.listen_client_urls, backlog),
         )
     except OSError as error:
         raise refused(str(error.strerror or error)) from error

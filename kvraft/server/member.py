@@ -180,7 +180,7 @@ class Member:
         `bound`: their sockets, if the addresses are taken already.
         """
         if bound is None:
-            (bound,) = await addresses.take(addresses.Group(peer_urls))
+            (bound,) = await addresses.bind_all(addresses.ListenGroup(peer_urls))
         await self.listen(peer_urls, bound)
         self._driver.start(self._hub)
         if self._clock_probe is not None:
@@ -532,7 +532,7 @@ class Member:
             if connection.sender in refused:
                 connection.abort()  # it may not know; when it calls again, it is told
         if self._network is not None:
-            self._network.turn_away(self.member_id, refused)
+            self._network.notify_removed(self.member_id, refused)
         if self._replica.removals.own_ns is not None:
             self._announcer.removal()
 

@@ -20,7 +20,7 @@ import kvraft
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from kvraft.core.storage import PosixFiles
 from kvraft.server.backup import open_directory
-from kvraft.server.bootstrap.replay import census_of
+from kvraft.server.bootstrap.replay import summarize_store
 from tests.released.contents import ROOT_PASSWORD, SOON_GONE, ask, contents
 from tests.released.counter import Counter
 
@@ -72,7 +72,7 @@ def kvraft_(*words: object, module: str = "kvraft") -> str:
 
 def state_of(data_dir: Path) -> dict[str, Any]:
     store = open_directory(PosixFiles(), str(data_dir), None).replica.store
-    *counts, digest = census_of(store)
+    *counts, digest = summarize_store(store)
     return {"index": store.index, "counts": counts, "digest": digest.hex()}
 
 

@@ -6,12 +6,12 @@ import contextlib
 import socket
 from collections.abc import Iterator
 
-from kvraft.server.bootstrap.addresses import Group, take
+from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
 
 
 async def sockets_at(url: str) -> tuple[socket.socket, ...]:
     """The sockets of a URL, bound and not listening yet."""
-    (bound,) = await take(Group((url,)))
+    (bound,) = await bind_all(ListenGroup((url,)))
     return bound[url]
 
 

@@ -28,7 +28,7 @@ class ApplyError(CallerError):
     """A step of the plan cannot be carried out."""
 
 
-class Tree:
+class RootDirectory:
     """The files of a system, by its root directory."""
 
     def __init__(self, root: str) -> None:
@@ -86,7 +86,7 @@ class Tree:
         return bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
 
 
-def apply(steps: Sequence[Step], tree: Tree, say: Callable[[str], None]) -> None:
+def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], None]) -> None:
     """Carry out and report all steps. Raises CallerError, usually before anything has changed."""
     with ExitStack() as files:
         staged = {
@@ -103,13 +103,13 @@ def apply(steps: Sequence[Step], tree: Tree, say: Callable[[str], None]) -> None
             elif isinstance(step, Call):
                 if not tree.is_this_host:
                     continue
-                say(str(step))
-                _run(step, say)
+                report(str(step))
+                _run(step, report)
                 continue
-            say(str(step))
+            report(str(step))
 
 
-def _stage(step: Write, tree: Tree, files: ExitStack) -> AtomicFile:
+def _stage(step: Write, tree: RootDirectory, files: ExitStack) -> AtomicFile:
     """Write the new file beside the old one."""
     path = tree.resolve(step.path)
     if os.path.isdir(path) and not os.path.islink(path):
@@ -140,7 +140,7 @@ def _remove_if_empty(path: str) -> None:
         os.rmdir(path)
 
 
-def _owner(step: Write, tree: Tree) -> tuple[int | None, int | None]:
+def _owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | None]:
     """The ids for `user`, `user:group` or `:group` in that system."""
     user, _, group = step.owner.partition(":")
     return (
@@ -149,7 +149,7 @@ def _owner(step: Write, tree: Tree) -> tuple[int | None, int | None]:
     )
 
 
-def _id_of(name: str, table: str, step: Write, tree: Tree) -> int:
+def _id_of(name: str, table: str, step: Write, tree: RootDirectory) -> int:
     if name == "root":
         return 0  # a new image may have no table yet
     number = name if name.isdecimal() else ""
@@ -166,7 +166,7 @@ def _id_of(name: str, table: str, step: Write, tree: Tree) -> int:
     return int(number)
 
 
-def _set_mask(step: Mask | Unmask, tree: Tree) -> bool:
+def _set_mask(step: Mask | Unmask, tree: RootDirectory) -> bool:
     """Mask or unmask a unit; False if nothing had to be done. Raises CallerError."""
     path = tree.resolve(step.path)
     try:
@@ -199,12 +199,12 @@ def _unmask(path: str) -> bool:
     return True
 
 
-def _run(call: Call, say: Callable[[str], None]) -> None:
+def _run(call: Call, report: Callable[[str], None]) -> None:
     """Run a program, which shares our output."""
     try:
         status = subprocess.run(call.words, input=call.text.encode(), check=False).returncode
     except OSError as error:
-        say(f"{call.words[0]}: {(error.strerror or str(error)).lower()}")
+        report(f"{call.words[0]}: {(error.strerror or str(error)).lower()}")
     else:
         if status:
-            say(f"{call.words[0]}: status {status}")
+            report(f"{call.words[0]}: status {status}")

@@ -26,7 +26,7 @@ from kvraft.layers.cloudinit import (
     variables,
 )
 from kvraft.layers.cloudinit.cloudconfig import Host
-from kvraft.layers.cloudinit.executor import Tree
+from kvraft.layers.cloudinit.executor import RootDirectory
 from kvraft.layers.cloudinit.files import BadContent, encode, gunzip
 from kvraft.layers.cloudinit.plan import Call, NotApplied, Step, Write
 from kvraft.layers.cloudinit.settings import CloudinitSettings
@@ -51,10 +51,10 @@ def main(argv: list[str] | None = None) -> None:
     try:
         sys.exit(run(given, os.environ))
     except BadDocument as error:
-        _complain(f"{given.from_file}: {error}; nothing was changed")
+        _print_error(f"{given.from_file}: {error}; nothing was changed")
         sys.exit(0 if given.ignore_failure else 1)
     except CallerError as error:
-        _complain(str(error))
+        _print_error(str(error))
         sys.exit(1)
 
 
@@ -64,13 +64,13 @@ def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
     # Only a warning, even with --validate: documents are usually validated on another machine.
     for line, name in variables.without_value(text, environ):
         unset = f"${name} has no value; set {variables.ADDRESSES[name]}"
-        _complain(str(Finding(line, validator.WARNING, unset)))
+        _print_error(str(Finding(line, validator.WARNING, unset)))
     text = variables.substitute(text, environ)
-    tree = Tree(given.root)
+    tree = RootDirectory(given.root)
     if given.validate:
         findings = validate(text, tree.is_read_only)
         for finding in findings:
-            _complain(str(finding))
+            _print_error(str(finding))
         return 1 if findings else 0
     name = socket.gethostname() if tree.is_this_host else tree.read("/etc/hostname").strip()
     host = Host(name or "localhost", tree.is_this_host, environ, tree.read, tree.is_read_only)
@@ -80,13 +80,13 @@ def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
         raise BadDocument(str(error)) from None
     for step in steps:
         if isinstance(step, NotApplied):
-            _complain(str(step))
+            _print_error(str(step))
     todo = [step for step in steps if not isinstance(step, NotApplied)]
     if given.dry_run:
         for step in todo:
-            _say(str(step))
+            _print(str(step))
     else:
-        executor.apply(todo, tree, _say)
+        executor.apply(todo, tree, _print)
     return 0
 
 
@@ -117,7 +117,7 @@ def plan(text: str, host: Host, workspace: str) -> list[Step]:
     else:
         findings = validate(text, host.is_read_only)
     for finding in findings:
-        _complain(str(finding))
+        _print_error(str(finding))
     for line, level, text_, key in findings:
         if level == validator.ERROR:
             raise CallerError(f"line {line}: {key}{': ' if key else ''}{text_}")
@@ -153,7 +153,7 @@ def _read(path: str) -> str:
     raise BadDocument("it is larger than 16 MiB")
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     """Print a line. A reader that ends early, such as `head`, must not interrupt the work."""
     try:
         sys.stdout.write(f"{visible(text)}\n")
@@ -162,7 +162,7 @@ def _say(text: str) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _complain(text: str) -> None:
+def _print_error(text: str) -> None:
     sys.stderr.write(f"{visible(text)}\n")
 
 

@@ -27,7 +27,7 @@ class ListOf(NamedTuple):
 
 
 Section = Mapping[str, "Field | ListOf | Section"]
-Shape = Field | ListOf | Section
+Schema = Field | ListOf | Section
 
 _WORD: Final = Field(TEXT, re.compile("[^\0]*"))  # system calls end names and paths there
 _CONTENT: Final = Field()

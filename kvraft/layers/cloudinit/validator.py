@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from kvraft.layers.cloudinit import limits, schema
 from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, LIST, MAP, NULL, TEXT, Item
 from kvraft.layers.cloudinit.files import BadContent, content_of, mode_of
-from kvraft.layers.cloudinit.schema import Field, ListOf, Shape
+from kvraft.layers.cloudinit.schema import Field, ListOf, Schema
 from kvraft.lib.go.quoting import quote
 
 ERROR: Final = "error"
@@ -23,7 +23,7 @@ _SCHEME: Final = re.compile("[A-Za-z][A-Za-z0-9+.-]*:")
 _MAX_MODE: Final = 0o7777
 
 # The kinds that are accepted for each wanted kind.
-_TAKES: Final = {
+_ACCEPTED_KINDS: Final = {
     TEXT: (TEXT, INT, FLOAT, BOOL),
     FLOAT: (FLOAT, INT),
     INT: (INT,),
@@ -58,12 +58,12 @@ def check(root: Item, is_read_only: Callable[[str], bool]) -> list[Finding]:
     ]
 
 
-def check_keys(root: Item, shape: Shape, level: str) -> list[Finding]:
+def check_keys(root: Item, expected: Schema, level: str) -> list[Finding]:
     """Find unknown keys and wrong values.
 
     `level` is that of a value of the wrong kind.
     """
-    return [*_check_shape(root, shape, level), *_check_values(root, shape, "")]
+    return [*_check_types(root, expected, level), *_check_values(root, expected, "")]
 
 
 def _check_discovery(root: Item) -> Iterator[Finding]:
@@ -105,38 +105,38 @@ def _check_permissions(root: Item) -> Iterator[Finding]:
         yield Finding(item.line, WARNING, text)
 
 
-def _check_shape(item: Item, shape: Shape, level: str) -> Iterator[Finding]:
-    if not has_right_kind(item, shape):
-        text = f"incorrect type for {quote(item.name)} (want {_wanted(shape)})"
+def _check_types(item: Item, expected: Schema, level: str) -> Iterator[Finding]:
+    if not has_right_kind(item, expected):
+        text = f"incorrect type for {quote(item.name)} (want {_wanted(expected)})"
         yield Finding(item.line, level, text)
-    elif isinstance(shape, ListOf):
+    elif isinstance(expected, ListOf):
         for each in item.items:
-            yield from _check_shape(each, shape.entry, level)
-    elif not isinstance(shape, Field):
+            yield from _check_types(each, expected.entry, level)
+    elif not isinstance(expected, Field):
         for each in item.items:
-            if each.name not in shape:
+            if each.name not in expected:
                 yield Finding(each.line, WARNING, f"unrecognized key {quote(each.name)}")
             elif each.kind != NULL:
-                yield from _check_shape(each, shape[each.name], level)
+                yield from _check_types(each, expected[each.name], level)
 
 
-def _check_values(item: Item, shape: Shape, key: str) -> Iterator[Finding]:
-    if not has_right_kind(item, shape):
+def _check_values(item: Item, expected: Schema, key: str) -> Iterator[Finding]:
+    if not has_right_kind(item, expected):
         return
-    if isinstance(shape, Field):
-        if item.text and shape.pattern is not None and not shape.pattern.fullmatch(item.text):
+    if isinstance(expected, Field):
+        if item.text and expected.pattern is not None and not expected.pattern.fullmatch(item.text):
             text = item.text
             if len(text) > limits.MAX_SHOWN_CHARS:
                 text = f"{text[: limits.MAX_SHOWN_CHARS]}..."
             yield Finding(item.line, ERROR, f"invalid value {text}", key)
-    elif isinstance(shape, ListOf):
+    elif isinstance(expected, ListOf):
         for each in item.items:
-            yield from _check_values(each, shape.entry, key)
+            yield from _check_values(each, expected.entry, key)
     else:
         for each in item.items:
-            if each.name in shape:
+            if each.name in expected:
                 path = f"{key}.{each.name}" if key else each.name
-                yield from _check_values(each, shape[each.name], path)
+                yield from _check_values(each, expected[each.name], path)
 
 
 def _check_paths(root: Item, is_read_only: Callable[[str], bool]) -> Iterator[Finding]:
@@ -155,16 +155,16 @@ def _check_end(root: Item) -> Iterator[Finding]:
         yield Finding(root.next_line, WARNING, "only the first document is read")
 
 
-def has_right_kind(item: Item, shape: Shape) -> bool:
-    if isinstance(shape, Field):
-        return item.kind in _TAKES[shape.kind]
-    return item.kind == (LIST if isinstance(shape, ListOf) else MAP)
+def has_right_kind(item: Item, expected: Schema) -> bool:
+    if isinstance(expected, Field):
+        return item.kind in _ACCEPTED_KINDS[expected.kind]
+    return item.kind == (LIST if isinstance(expected, ListOf) else MAP)
 
 
-def _wanted(shape: Shape) -> str:
-    if isinstance(shape, Field):
-        return shape.kind
-    return f"[]{_wanted(shape.entry)}" if isinstance(shape, ListOf) else "struct"
+def _wanted(expected: Schema) -> str:
+    if isinstance(expected, Field):
+        return expected.kind
+    return f"[]{_wanted(expected.entry)}" if isinstance(expected, ListOf) else "struct"
 
 
 def _at(item: Item, *names: str) -> Item | None:

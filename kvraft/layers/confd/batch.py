@@ -21,7 +21,7 @@ from kvraft.layers.confd.limits import RETRY_S, SHOWN_ERRORS
 from kvraft.layers.confd.lines import log
 from kvraft.layers.confd.renderer import render
 from kvraft.layers.confd.resource import Group, Resource
-from kvraft.layers.confd.stagedfile import MadeFiles, Stage
+from kvraft.layers.confd.stagedfile import Manifest, StagedFile
 from kvraft.lib.atomicfile import AtomicFile
 from kvraft.lib.go.quoting import quote
 
@@ -32,7 +32,7 @@ class Change(NamedTuple):
     resource: Resource
     dest: str
     differences: list[str]
-    stage: Stage | None = None
+    stage: StagedFile | None = None
     name: str = ""
     """With `each`: the name of its key."""
 
@@ -48,7 +48,7 @@ class Batch(ExitStack):
     def __init__(self, group: Group, keep_stage_files: bool) -> None:
         super().__init__()
         self._keep = keep_stage_files
-        self._made: list[MadeFiles] = []
+        self._made: list[Manifest] = []
         # What each destination is written for, so that no two keys or resources share one.
         self._owners = {each.dest: each.file for each in group}
         self.changes: list[Change] = []
@@ -56,7 +56,7 @@ class Batch(ExitStack):
 
     def add(self, resource: Resource, listing: Listing) -> None:
         """Render all files of a resource. Raises KvraftError if it is in a group."""
-        with self._noting_errors(resource):
+        with self._collecting_errors(resource):
             values = without_prefix(listing.values, resource.prefix)
             matches = matching(resource.each, values) if resource.each else []
             # A store that has just lost its keys must not empty a file, or remove all files.
@@ -78,7 +78,7 @@ class Batch(ExitStack):
         """Call `act` with each change, and drop those for which it raises a KvraftError."""
         changes, self.changes = self.changes, []
         for each in changes:
-            with self._noting_errors(each.resource, may_fail):
+            with self._collecting_errors(each.resource, may_fail):
                 act(each)
                 self.changes.append(each)
 
@@ -99,7 +99,7 @@ class Batch(ExitStack):
             raise self.errors[0]
 
     def _add_each(self, resource: Resource, matches: list[str], keys: Keys) -> None:
-        made, guard = MadeFiles(resource.dest), None
+        made, guard = Manifest(resource.dest), None
         if matches:
             # Stage files are named after the pattern, so the next run finds those of a killed
             # one, whatever keys there are. Spaces would split `{{.src}}` in a shell command.
@@ -107,7 +107,7 @@ class Batch(ExitStack):
         else:
             log.warning("%s: no key matches %s", resource.file, resource.each)
         for key in matches:
-            with self._noting_errors(resource):
+            with self._collecting_errors(resource):
                 dest, variables = self._claim(key, resource, made), variables_of(key)
                 data = render(resource.src, keys, variables)
                 self._stage(resource, dest, data, guard, variables["name"])
@@ -117,7 +117,7 @@ class Batch(ExitStack):
                 self.changes.append(Change(resource, dest, [f"{dest} has lost its key"]))
         self._made.append(made)
 
-    def _claim(self, key: str, resource: Resource, made: MadeFiles) -> str:
+    def _claim(self, key: str, resource: Resource, made: Manifest) -> str:
         """Reserve the file of a key, and return its path. Raises KeySkipped."""
         dest = file_of(key, resource.dest)
         if dest in self._owners:
@@ -139,7 +139,7 @@ class Batch(ExitStack):
         name: str = "",
     ) -> None:
         with ExitStack() as own:
-            stage = own.enter_context(Stage(dest, self._keep, guard))
+            stage = own.enter_context(StagedFile(dest, self._keep, guard))
             stage.fill(data, resource.mode, resource.uid, resource.gid)
             if differences := stage.differences():
                 if guard:
@@ -150,7 +150,7 @@ class Batch(ExitStack):
                 log.debug("Target config %s in sync", dest)
 
     @contextmanager
-    def _noting_errors(self, resource: Resource, may_fail: bool = False) -> Iterator[None]:
+    def _collecting_errors(self, resource: Resource, may_fail: bool = False) -> Iterator[None]:
         """Keep an error in `errors`, and go on with the other files; in a group raise it."""
         try:
             yield

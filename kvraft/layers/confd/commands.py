@@ -88,9 +88,9 @@ class Commands:
         with tempfile.TemporaryFile() as output:
             process = self._start(command, output, is_check)
             status = self._wait(process, timeout_s, is_check)
-            said = _tail(output)
-        if said:
-            log.log(logging.DEBUG if status == 0 else logging.ERROR, "%s", quote(said))
+            text = _tail(output)
+        if text:
+            log.log(logging.DEBUG if status == 0 else logging.ERROR, "%s", quote(text))
         if status is None:
             raise CommandError(f"killed after {timeout_s:g} s: {command}")
         if status:

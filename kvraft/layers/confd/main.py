@@ -66,12 +66,12 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     except KvraftError as error:
         log.critical("%s", error)
         sys.exit(1)
-    except _Signalled as asked:
+    except _Signalled as signalled:
         if given.onetime or given.explain:
             from kvraft.lib.program.process import die_by  # the parent has to see how it ended
 
-            die_by(asked.number)
-        log.info("Captured %s. Exiting...", _SIGNAL_NAMES[asked.number])
+            die_by(signalled.number)
+        log.info("Captured %s. Exiting...", _SIGNAL_NAMES[signalled.number])
         _exit_at_once(0)
 
 

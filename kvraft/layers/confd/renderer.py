@@ -24,8 +24,8 @@ from typing import Final
 from kvraft.errors import CallerError
 from kvraft.layers.confd.functions import arithmetic, jsontext, keys, lists, strings, surroundings
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.functions.surroundings import Service, Surroundings
-from kvraft.layers.confd.functions.times import Moment
+from kvraft.layers.confd.functions.surroundings import Host, Service
+from kvraft.layers.confd.functions.times import Time
 from kvraft.layers.confd.lines import log
 from kvraft.lib.go.template import Template, TemplateError
 from kvraft.lib.go.template.signatures import Function
@@ -60,7 +60,7 @@ def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> byt
     if path.endswith(_JINJA_ENDING):
         return to_bytes(render_jinja(path, text, seen, names))
     try:
-        template = Template.parse(posixpath.basename(path), text, functions(seen, Machine()))
+        template = Template.parse(posixpath.basename(path), text, functions(seen, LocalHost()))
     except TemplateError as error:
         raise RenderingError(f"Unable to process template {path}, {error}") from None
     return to_bytes(template.render(names))
@@ -71,14 +71,14 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
 
     Raises RenderingError, which names the line.
     """
-    folder, name = posixpath.split(path)
+    directory, name = posixpath.split(path)
     jinja2, sandbox = need("jinja2", name), need("jinja2.sandbox", name)
     environment = sandbox.ImmutableSandboxedEnvironment(
-        loader=jinja2.FileSystemLoader(folder, encoding="utf-8-sig"),
+        loader=jinja2.FileSystemLoader(directory, encoding="utf-8-sig"),
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
     )
-    known = functions(seen, Machine())
+    known = functions(seen, LocalHost())
     environment.globals |= {called: function.call for called, function in known.items()}
     environment.globals |= jsontext.AS_WRITTEN
     try:
@@ -98,7 +98,7 @@ def _line(error: Exception) -> int:
     return next((frame.lineno or 0 for frame in frames[::-1] if frame.filename == _JINJA_SOURCE), 0)
 
 
-def functions(seen: Keys, around: Surroundings) -> dict[str, Function]:
+def functions(seen: Keys, host: Host) -> dict[str, Function]:
     """The functions of confd, without those that every template has.
 
     `cget` and the other functions for encrypted values are missing: confd has them only with a
@@ -110,17 +110,17 @@ def functions(seen: Keys, around: Surroundings) -> dict[str, Function]:
         **lists.FUNCTIONS,
         **strings.FUNCTIONS,
         **keys.functions(seen),
-        **surroundings.functions(around),
+        **surroundings.functions(host),
     }
 
 
-class Machine:
-    """The real `Surroundings`. Look-ups block until there is an answer."""
+class LocalHost:
+    """The real `Host`. Look-ups block until there is an answer."""
 
-    def now(self) -> Moment:
+    def now(self) -> Time:
         time_ns = time.time_ns()
         here = time.localtime(time_ns // 1_000_000_000)
-        return Moment(time_ns, here.tm_gmtoff, here.tm_zone, time.monotonic_ns())
+        return Time(time_ns, here.tm_gmtoff, here.tm_zone, time.monotonic_ns())
 
     def variable(self, name: str) -> str:
         return os.environ.get(name, "")

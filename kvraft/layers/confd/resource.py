@@ -137,7 +137,7 @@ def load(path: str, confdir: str, prefix: str) -> Resource:
         reason = error.strerror or error
         raise ResourceError(f"Cannot process template resource {path} - {reason}") from None
     table = document.table("template")
-    for name in document.unasked():
+    for name in document.unused():
         reason = "ignored; a file has one resource, and all of it stands below [template]"
         log.warning("%s: %s", path, document.error(name, reason))
     for text in table.ignored(_MEANT):

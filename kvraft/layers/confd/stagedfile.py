@@ -14,7 +14,7 @@ from kvraft.lib.atomicfile import AtomicFile, FileError, failed
 _READ_BYTES: Final = 1 << 20
 
 
-class Stage(AtomicFile):
+class StagedFile(AtomicFile):
     """A rendered file beside its destination."""
 
     def __exit__(self, *error: Any) -> None:
@@ -36,7 +36,7 @@ class Stage(AtomicFile):
         ]
 
 
-class Reminder:
+class ReloadMarker:
     """A hidden file beside the destination: its service has not been reloaded yet.
 
     It outlives this process, which may end between the change and the reload. Only a file of this
@@ -62,7 +62,7 @@ class Reminder:
             os.unlink(self._path)
 
 
-class MadeFiles:
+class Manifest:
     """The list of files that `each` has made, kept in a hidden file beside them.
 
     No others are replaced or removed. A file is listed before it is made, and removed before it is

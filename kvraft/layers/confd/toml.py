@@ -1,7 +1,7 @@
 """TOML files as people save them, with errors that name the file, the line and the cause.
 
 As in confd, the case of names does not matter. Types are checked when a value is asked for. Values
-that the program never asks for are ignored, and `unasked` names them. Pure, except `load`.
+that the program never asks for are ignored, and `unused` names them. Pure, except `load`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _TYPES: Final[dict[type, str]] = {
     dict: "map",
 }
 _ASSIGNMENT: Final = re.compile(r"\s*([\w-]+)\s*=\s*([^\s\"'{#\\][^\"'#\\]*?)\s*(?:#.*)?")
-_TRUTHS: Final = {
+_BOOLEANS: Final = {
     **dict.fromkeys(("yes", "on", "true"), "true"),
     **dict.fromkeys(("no", "off", "false"), "false"),
 }
@@ -43,21 +43,21 @@ class Table:
         ordered = sorted(values.items(), key=lambda item: item[0] == item[0].lower())
         self._values = {name.lower(): value for name, value in ordered}
         self._text = text
-        self._asked: set[str] = set()
+        self._used: set[str] = set()
         self._tables: dict[str, Table] = {}
 
     def __contains__(self, name: str) -> bool:
         return name in self._values
 
     def table(self, name: str) -> Table:
-        value = self._asked_for(name, {})
+        value = self._get(name, {})
         if not isinstance(value, dict):
             hint = f"write [{name}], once" if isinstance(value, list) else ""
             raise self._mismatch(name, value, "a Go struct", hint)
         return self._tables.setdefault(name, Table(value, self._text))
 
     def string(self, name: str) -> str:
-        value = self._asked_for(name, "")
+        value = self._get(name, "")
         if not isinstance(value, str):
             hint = "write it in quotes" if isinstance(value, int | float) else ""
             raise self._mismatch(name, value, "a Go string", hint)
@@ -66,7 +66,7 @@ class Table:
         return value
 
     def integer(self, name: str, default: int) -> int:
-        value = self._asked_for(name, default)
+        value = self._get(name, default)
         if not isinstance(value, int) or isinstance(value, bool):
             is_number = isinstance(value, str) and value.isdecimal()
             hint = "write it without quotes" if is_number else "write a number"
@@ -75,17 +75,17 @@ class Table:
 
     def duration(self, name: str) -> str:
         """A duration as text for `durations.py`; it may be written as a number of seconds."""
-        value = self._asked_for(name, "")
+        value = self._get(name, "")
         return str(value) if type(value) in (int, float) else self.string(name)
 
     def boolean(self, name: str) -> bool:
-        value = self._asked_for(name, False)
+        value = self._get(name, False)
         if not isinstance(value, bool):
             raise self._mismatch(name, value, "a Go bool", "write true or false, without quotes")
         return value
 
     def strings(self, name: str) -> tuple[str, ...]:
-        value = self._asked_for(name, [])
+        value = self._get(name, [])
         if not isinstance(value, list):
             raise self._mismatch(name, value, "a Go slice", f'write {name} = ["..."]')
         for item in value:
@@ -93,9 +93,9 @@ class Table:
                 raise self._mismatch(name, item, "a Go string", "write each item in quotes")
         return tuple(value)
 
-    def unasked(self) -> list[str]:
+    def unused(self) -> list[str]:
         """The names in this table that the program has not asked for."""
-        return sorted(self._values.keys() - self._asked)
+        return sorted(self._values.keys() - self._used)
 
     def ignored(self, meant: Mapping[str, str], known: Collection[str] = ()) -> list[str]:
         """A remark about each of these, with the name that was probably meant.
@@ -103,16 +103,16 @@ class Table:
         `meant` maps common mistakes to right names; `known` are further right names.
         """
         texts = []
-        for name in self.unasked():
+        for name in self.unused():
             from difflib import get_close_matches  # here, since it is hardly ever needed
 
-            near = meant.get(name) or "".join(get_close_matches(name, {*self._asked, *known}, 1))
+            near = meant.get(name) or "".join(get_close_matches(name, {*self._used, *known}, 1))
             advice = f"; did you mean {near}?" if near else ""
             texts.append(str(self.error(name, f"ignored, as there is no such setting{advice}")))
         return texts
 
-    def _asked_for(self, name: str, default: object) -> object:
-        self._asked.add(name)
+    def _get(self, name: str, default: object) -> object:
+        self._used.add(name)
         return self._values.get(name, default)
 
     def error(self, name: str, reason: str) -> TomlError:
@@ -161,7 +161,7 @@ def _quoted(line: str) -> str:
     try:
         tomllib.loads(f"value = {value}")
     except tomllib.TOMLDecodeError:
-        return f"; write {name} = {_TRUTHS.get(value.lower()) or _in_quotes(value)}"
+        return f"; write {name} = {_BOOLEANS.get(value.lower()) or _in_quotes(value)}"
     return ""
 
 

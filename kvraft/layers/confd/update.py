@@ -21,7 +21,7 @@ from kvraft.layers.confd.errors import ReloadFailed
 from kvraft.layers.confd.limits import LOCK_TTL_S
 from kvraft.layers.confd.lines import log
 from kvraft.layers.confd.resource import Group, Resource, check_group
-from kvraft.layers.confd.stagedfile import Reminder
+from kvraft.layers.confd.stagedfile import ReloadMarker
 from kvraft.lib.go.template import TemplateError
 
 
@@ -115,7 +115,7 @@ class Updater:
         the lock was lost.
         """
         noop = self._settings.noop
-        reminders = [Reminder(each.dest) for each in group if each.reload_retry_s]
+        markers = [ReloadMarker(each.dest) for each in group if each.reload_retry_s]
         # Without the lock there will be another batch, with the same stage files.
         keep = self._settings.keep_stage_file and (noop or check_lock is not None)
         with Batch(group, keep) as batch:
@@ -124,21 +124,21 @@ class Updater:
             if noop:
                 self._log_noop(group, batch.changes)
             elif check_lock is None:
-                if batch.changes or any(each.is_set() for each in reminders):
+                if batch.changes or any(each.is_set() for each in markers):
                     return False
             else:
                 batch.try_each(self._check)
                 if batch.changes:
                     check_lock()
-                    for reminder in reminders:
-                        reminder.set()
+                    for marker in markers:
+                        marker.set()
                     batch.apply()
                     self.changes += len(batch.changes)
-        if not noop and (batch.changes or any(each.is_set() for each in reminders)):
+        if not noop and (batch.changes or any(each.is_set() for each in markers)):
             try:
                 self._reload(group[0])
-                for reminder in reminders:
-                    reminder.clear()
+                for marker in markers:
+                    marker.clear()
                 for made in batch.changes or group:
                     log.info("Target config %s has been updated", made.dest)
             except ReloadFailed as error:

@@ -47,13 +47,13 @@ from kvraft.layers.flannel.networkconfig import BackendError, ConfigError, Netwo
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnetfile import SubnetFile
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 _log = logger("flannel")
 KeepRules = Callable[[Iterable[RuleSet], Iterable[RuleSet]], Coroutine[Any, Any, None]]
 """See `iptables.keep`."""
 
-_STORE_IS_AWAY: Final = (DidNotHappen, OutcomeUnknown, ReadFailed)
+_STORE_UNAVAILABLE: Final = (DidNotHappen, OutcomeUnknown, ReadFailed)
 
 
 class Daemon:
@@ -81,7 +81,7 @@ class Daemon:
         self._own_changed = asyncio.Event()
         self._hold_s = limits.HOLD_S if settings.keep_subnet else 0.0
         self._lost = LostLeases(self._hold_s)
-        self._strange_keys = TroubleLog(_log)
+        self._invalid_keys = DedupLogger(_log)
 
     async def run(self) -> None:
         """Be a host of the network until the lease is lost for good. Raises KvraftError."""
@@ -106,7 +106,7 @@ class Daemon:
             await sync.start(lease.subnet)
             subnet_file = SubnetFile(network.network, lease.subnet, sync.mtu, settings.ip_masq)
             self._write(subnet_file)
-            await _first_to_end(
+            await _run_until_one_ends(
                 self._follow(lease.subnet),
                 self._repair(sync, lease.subnet),
                 self._renew(lease),
@@ -134,7 +134,7 @@ class Daemon:
     async def _config(self) -> NetworkConfig:
         """Wait for a valid configuration of the network. Raises BackendError."""
         key = f"{self._settings.etcd_prefix}/config"
-        problems = TroubleLog(_log, logging.ERROR)
+        problems = DedupLogger(_log, logging.ERROR)
         while True:
             try:
                 node = (await self._store.get(key, quorum=True)).node
@@ -166,11 +166,11 @@ class Daemon:
         self, network: NetworkConfig, attributes: Attributes, previous: IPv4Network | None
     ) -> Lease:
         """Take a lease, as soon as the store answers. Raises LeaseError if there is none."""
-        failures = TroubleLog(_log)
+        failures = DedupLogger(_log)
         while True:
             try:
                 lease, lines = await self._leases.acquire(network, attributes, previous, self._rng)
-            except _STORE_IS_AWAY as error:
+            except _STORE_UNAVAILABLE as error:
                 failures.update(f"failed to acquire lease (trying again): {error}")
                 await asyncio.sleep(limits.RETRY_S)
             except (LeaseError, ClientError) as error:
@@ -230,9 +230,9 @@ class Daemon:
             now_s = self._clock()
             files = self._tree.files.items()
             listing = read_listing(node for key, node in files if parent_of(key) == self._tree.root)
-            strange = listing.strange.items()
-            self._strange_keys.update(
-                *(f"{key} is no lease and does not count: {reason}" for key, reason in strange)
+            invalid = listing.invalid.items()
+            self._invalid_keys.update(
+                *(f"{key} is no lease and does not count: {reason}" for key, reason in invalid)
             )
             leases = self._lost.counted(listing.leases, now_s)
             # A store without our lease may have lost those of others, too.
@@ -248,7 +248,7 @@ class Daemon:
     async def _renew(self, lease: Lease) -> None:
         """Renew the lease in time; returns when it is lost for good."""
         own, due_s = lease.attributes, self._due_s(lease)
-        failed_checks = TroubleLog(_log, logging.ERROR)
+        failed_checks = DedupLogger(_log, logging.ERROR)
         while True:
             try:
                 async with asyncio.timeout(min(max(0.0, due_s - self._clock()), limits.WAKE_S)):
@@ -316,7 +316,7 @@ class Daemon:
         return lease
 
 
-async def _first_to_end(*works: Coroutine[Any, Any, None]) -> None:
+async def _run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
     """Run all at once until one ends, and raise its exception."""
     tasks = [asyncio.create_task(work) for work in works]
     try:

@@ -17,35 +17,35 @@ from kvraft.layers.flannel.interface import Interface, choose, public_address
 from kvraft.layers.flannel.iptables import RuleError
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import Leases
-from kvraft.layers.flannel.networkstatus import Facts
+from kvraft.layers.flannel.networkstatus import NetworkState
 from kvraft.layers.flannel.routes import Attachment
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnetfile import SubnetFile
 
-Say = Callable[[str], object]
+Write = Callable[[str], object]
 
 
-async def show(given: FlannelSettings, store: KeyOperations, kernel: Kernel, say: Say) -> int:
+async def show(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
     """Print the network as this host sees it; returns 0."""
     found = networkstatus.rows(await _facts(given, store, kernel))
     if given.json:
-        say(json.dumps([row._asdict() for row in found], indent=2) + "\n")
+        write(json.dumps([row._asdict() for row in found], indent=2) + "\n")
     else:
-        say(networkstatus.table(found))
+        write(networkstatus.table(found))
     return 0
 
 
-async def check(given: FlannelSettings, store: KeyOperations, kernel: Kernel, say: Say) -> int:
+async def check(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
     """Print each fault with its remedy; returns 1 if there is any."""
     found = list(networkstatus.faults(await _facts(given, store, kernel)))
     for fault in found:
-        say(f"{fault.text}\n    {fault.remedy}\n")
+        write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
-        say("nothing is wrong on this host\n")
+        write("nothing is wrong on this host\n")
     return 1 if found else 0
 
 
-async def clean_up(given: FlannelSettings, kernel: Kernel, say: Say) -> int:
+async def clean_up(given: FlannelSettings, kernel: Kernel, write: Write) -> int:
     """Remove what a daemon has left in the kernel, and its file; returns 0."""
     file = _subnet_file(given)
     own, tunnel = file.subnet, _tunnel(file, await kernel.interfaces())
@@ -54,22 +54,22 @@ async def clean_up(given: FlannelSettings, kernel: Kernel, say: Say) -> int:
     here = Attachment("", IPv4Interface(own), own.network_address, file.network, own, tunnel)
     for entry in sorted(await kernel.entries(here), key=str):
         await kernel.remove(entry)
-        say(f"removed {entry}\n")
+        write(f"removed {entry}\n")
     if tunnel:
         await kernel.remove_device(tunnel)
-        say(f"removed {tunnel}\n")
+        write(f"removed {tunnel}\n")
     for rules in iptables.rule_sets(file.network, file.subnet, True):
         try:
             if count := await iptables.remove(rules):
-                say(f"removed {count} rules from {rules.table} {rules.chain}\n")
+                write(f"removed {count} rules from {rules.table} {rules.chain}\n")
         except RuleError as error:
-            say(f"{error}\n")
+            write(f"{error}\n")
     subnetfile.remove(given.subnet_file)
-    say(f"removed {given.subnet_file}\n")
+    write(f"removed {given.subnet_file}\n")
     return 0
 
 
-async def _facts(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -> Facts:
+async def _facts(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -> NetworkState:
     file = _subnet_file(given)
     network = networkconfig.parse((await store.get(f"{given.etcd_prefix}/config")).node.value or "")
     interfaces = await kernel.interfaces()
@@ -89,7 +89,7 @@ async def _facts(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -
     )
     listing = await Leases(store, given.etcd_prefix).listing()
     hosts = sorted({lease.attributes.public_ip for lease in listing.leases} - {here.public_ip})
-    return Facts(
+    return NetworkState(
         network,
         listing,
         here,

@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel.limits import IPTABLES_TIMEOUT_S, RULES_INTERVAL_S
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 _log = logger("flannel")
 _PROGRAM: Final = "iptables"
 _MULTICAST: Final = "224.0.0.0/4"
-_HIDING: Final = frozenset(("MASQUERADE", "SNAT"))
+_SOURCE_NAT: Final = frozenset(("MASQUERADE", "SNAT"))
 
 
 class RuleError(KvraftError):
@@ -43,20 +43,20 @@ def rule_sets(network: IPv4Network, subnet: IPv4Network, masquerade: bool) -> li
     forward = (f"-s {network} -j ACCEPT", f"-d {network} -j ACCEPT")
     sets = [RuleSet("filter", "FORWARD", forward, network)]
     if masquerade:
-        hiding = (
+        source_nat = (
             f"-s {network} -d {network} -j RETURN",
             f"-s {network} ! -d {_MULTICAST} -j MASQUERADE",
             f"! -s {network} -d {subnet} -j RETURN",
             f"! -s {network} -d {network} -j MASQUERADE",
         )
-        sets.append(RuleSet("nat", "POSTROUTING", hiding, network))
+        sets.append(RuleSet("nat", "POSTROUTING", source_nat, network))
     return sets
 
 
 def changes(rules: RuleSet, present: Sequence[str]) -> list[str]:
     """The commands that put a set in place, in a chain with the rules `present`."""
-    hiding = (at for at, rule in enumerate(present) if _hides(rule, rules))
-    before = present[: next(hiding, len(present))]
+    source_nat = (at for at, rule in enumerate(present) if _rewrites_source(rule, rules))
+    before = present[: next(source_nat, len(present))]
     ours = tuple(rule for rule in present if rule in rules.rules)
     if ours == rules.rules == tuple(rule for rule in before if rule in rules.rules):
         return []
@@ -69,13 +69,13 @@ def _removing(rules: RuleSet, present: Sequence[str]) -> list[str]:
     return [f"-D {rules.chain} {rule}" for rule in present if rule in rules.rules]
 
 
-def _hides(rule: str, rules: RuleSet) -> bool:
+def _rewrites_source(rule: str, rules: RuleSet) -> bool:
     """Whether another program's rule may change the source of packets within the network."""
     if rule in rules.rules:
         return False
     try:
         words = shlex.split(rule)
-        return not _HIDING.isdisjoint(words) and not _is_elsewhere(words, rules.network)
+        return not _SOURCE_NAT.isdisjoint(words) and not _is_elsewhere(words, rules.network)
     except ValueError:  # for example a mask with gaps
         return True
 
@@ -93,7 +93,7 @@ def _is_elsewhere(words: Sequence[str], network: IPv4Network) -> bool:
 
 async def keep(wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet] = ()) -> None:
     """Put these sets in place again and again; the same error is logged once."""
-    wanted, old, errors = tuple(wanted), tuple(instead_of), TroubleLog(_log, logging.ERROR)
+    wanted, old, errors = tuple(wanted), tuple(instead_of), DedupLogger(_log, logging.ERROR)
     while True:
         try:
             for rules in old:
@@ -132,9 +132,9 @@ async def listed(chain: str) -> str:
 
 async def _read(rules: RuleSet) -> list[str]:
     """All rules of the chain, without its name."""
-    said = await _call(_PROGRAM, "-t", rules.table, "-S", rules.chain)
+    text = await _call(_PROGRAM, "-t", rules.table, "-S", rules.chain)
     head = f"-A {rules.chain} "
-    return [line.removeprefix(head) for line in said.splitlines() if line.startswith(head)]
+    return [line.removeprefix(head) for line in text.splitlines() if line.startswith(head)]
 
 
 async def _change(rules: RuleSet, needed: Sequence[str]) -> None:
@@ -168,8 +168,8 @@ async def _call(program: str, *words: str, given: str = "") -> str:
         if process.returncode is None:
             process.kill()
             await process.wait()
-    said = output.decode(errors="replace").strip()
+    text = output.decode(errors="replace").strip()
     if process.returncode:
         # Another program may have held the lock: the rules stay until they can be read.
-        raise RuleError(f"{' '.join((program, *words))}: {said or process.returncode}")
-    return said
+        raise RuleError(f"{' '.join((program, *words))}: {text or process.returncode}")
+    return text

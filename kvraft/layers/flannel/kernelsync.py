@@ -29,7 +29,7 @@ from kvraft.layers.flannel.networkconfig import (
 from kvraft.layers.flannel.routes import Attachment, Entry, Route, Tunnel, difference, wanted
 from kvraft.layers.flannel.udp import Forwarder
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 _log = logger("flannel")
 _PRIVATE_MAC: Final = 0x02  # in the first byte: no manufacturer's; its lowest bit, 0: for one host
@@ -57,7 +57,7 @@ class KernelSync:
         self._forwarder: Forwarder | None = None
         self._here: Attachment | None = None
         self._inherited: frozenset[Entry] | None = None  # the entries before the first `apply`
-        self._troubles = TroubleLog(_log)
+        self._problems = DedupLogger(_log)
 
     async def prepare(self, rng: random.Random) -> None:
         """Make sure that this host can use the backend. Raises KernelError."""
@@ -118,7 +118,7 @@ class KernelSync:
         want = wanted(self._config.backend, here, leases)
         if self._forwarder is not None:
             self._forwarder.learn(want.peers)
-        troubles = {
+        problems = {
             f"{lease.subnet} is not reachable: {why}" for lease, why in want.skipped.items()
         }
         try:
@@ -130,7 +130,7 @@ class KernelSync:
                 self._inherited = frozenset(present)
             todo = difference(want.entries, present)
         except KernelError as error:
-            self._troubles.update(str(error))
+            self._problems.update(str(error))
             return
         kept = self._inherited if keep_inherited else frozenset()
         extra = [entry for entry in todo.remove if entry not in kept]
@@ -144,8 +144,8 @@ class KernelSync:
                     level = logging.INFO if isinstance(entry, Route) else logging.DEBUG
                     _log.log(level, "%s %s", done, entry)
                 except KernelError as error:
-                    troubles.add(str(error))
-        self._troubles.update(*sorted(troubles))
+                    problems.add(str(error))
+        self._problems.update(*sorted(problems))
 
     def close(self) -> None:
         """End, but leave the kernel's state as it is, so that a restart interrupts nothing."""

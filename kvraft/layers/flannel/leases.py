@@ -61,14 +61,14 @@ class Lease:
 
 
 class Listing(NamedTuple):
-    """All leases; `strange` are keys that are no leases, with the reason.
+    """All leases; `invalid` are keys that are no leases, with the reason.
 
     `taken` includes the subnets of unreadable leases.
     """
 
     leases: tuple[Lease, ...]
     taken: tuple[IPv4Network, ...]
-    strange: Mapping[str, str]
+    invalid: Mapping[str, str]
 
 
 def attributes_of(public_ip: IPv4Address, kind: str, mac: str = "") -> Attributes:
@@ -92,19 +92,19 @@ def subnet_of(key: str) -> IPv4Network | None:
 
 
 def read_listing(nodes: Iterable[KeyNode]) -> Listing:
-    leases, taken, strange = [], [], {}
+    leases, taken, invalid = [], [], {}
     for node in nodes:
         subnet = subnet_of(node.key)
         if subnet is None:
-            strange[node.key] = "its name is no subnet, such as 10.5.34.0-24"
+            invalid[node.key] = "its name is no subnet, such as 10.5.34.0-24"
             continue
         taken.append(subnet)
         try:
             leases.append(read_lease(node, subnet))
         except ValueError as error:
-            strange[node.key] = str(error)
+            invalid[node.key] = str(error)
     leases.sort(key=lambda lease: lease.subnet)
-    return Listing(tuple(leases), tuple(taken), strange)
+    return Listing(tuple(leases), tuple(taken), invalid)
 
 
 def read_lease(node: KeyNode, subnet: IPv4Network) -> Lease:

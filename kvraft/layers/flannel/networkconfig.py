@@ -170,8 +170,8 @@ def _backend(fields: Mapping[str, object]) -> Backend:
             kind,
             port=_number(kind, fields, "Port", 0, _MAX_PORT),
             vni=_number(kind, fields, "VNI", 1, _MAX_VNI),
-            gbp=_truth(kind, fields, "GBP"),
-            direct_routing=_truth(kind, fields, "DirectRouting"),
+            gbp=_boolean(kind, fields, "GBP"),
+            direct_routing=_boolean(kind, fields, "DirectRouting"),
         )
     if kind in OVERHEAD_BYTES:
         return Backend(kind)
@@ -186,7 +186,7 @@ def _number(kind: str, fields: Mapping[str, object], name: str, default: int, hi
     raise _bad_option(kind, name, f"a whole number up to {highest}", value)
 
 
-def _truth(kind: str, fields: Mapping[str, object], name: str) -> bool:
+def _boolean(kind: str, fields: Mapping[str, object], name: str) -> bool:
     value = fields.get(name.lower(), False)
     if isinstance(value, bool):
         return value

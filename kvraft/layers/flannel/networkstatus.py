@@ -1,6 +1,6 @@
 """The status of a network as one of its hosts sees it, and the faults of this host.
 
-Pure: `diagnostics.py` reads the `Facts`. Each fault has a remedy.
+Pure: `diagnostics.py` reads the `NetworkState`. Each fault has a remedy.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _OURS: Final = "flannel"
 _LOOPBACK: Final = "lo"
 
 
-class Facts(NamedTuple):
+class NetworkState(NamedTuple):
     """The present state of the network and of this host."""
 
     config: NetworkConfig
@@ -54,7 +54,7 @@ class Fault(NamedTuple):
     remedy: str
 
 
-def rows(facts: Facts) -> list[Row]:
+def rows(facts: NetworkState) -> list[Row]:
     want = wanted(facts.config.backend, facts.here, facts.listing.leases)
     return [
         Row(
@@ -68,7 +68,7 @@ def rows(facts: Facts) -> list[Row]:
     ]
 
 
-def _path(facts: Facts, want: Wanted, lease: Lease) -> str:
+def _path(facts: NetworkState, want: Wanted, lease: Lease) -> str:
     if lease.subnet == facts.here.subnet:
         return "this host"
     if lease in want.skipped:
@@ -91,7 +91,7 @@ def table(found: Collection[Row]) -> str:
     )
 
 
-def faults(facts: Facts) -> Iterator[Fault]:
+def faults(facts: NetworkState) -> Iterator[Fault]:
     """All faults of this host, the most basic first."""
     here = facts.here
     restart = "systemctl restart kvraft-flanneld"
@@ -124,7 +124,7 @@ def faults(facts: Facts) -> Iterator[Fault]:
         yield Fault(f"the kernel does not have {entry}", restart)
 
 
-def _route_faults(facts: Facts) -> Iterator[Fault]:
+def _route_faults(facts: NetworkState) -> Iterator[Fault]:
     """Other hosts that this one cannot reach through the network's interface."""
     if facts.config.backend.kind == ALLOC:
         return
@@ -139,7 +139,7 @@ def _route_faults(facts: Facts) -> Iterator[Fault]:
             yield Fault(f"{text} {', '.join(some)}", f"kvraft-flanneld -iface {device}")
 
 
-def _interface_faults(facts: Facts, interface: Interface) -> Iterator[Fault]:
+def _interface_faults(facts: NetworkState, interface: Interface) -> Iterator[Fault]:
     name, here = interface.name, facts.here
     if name.startswith(_OURS):
         return

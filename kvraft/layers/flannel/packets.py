@@ -17,7 +17,7 @@ _VERSION: Final = 4
 _TTL, _PROTOCOL, _CHECKSUM, _SOURCE, _DESTINATION = 8, 9, 10, 12, 16
 _ICMP: Final = 1
 _UNREACHABLE: Final = 3  # of these, code 0: the network
-_ANSWER_TTL: Final = 8
+_REPLY_TTL: Final = 8
 _QUOTED_BYTES: Final = 8  # after the header: the ports, for the sender
 _FIRST_MULTICAST: Final = 224
 
@@ -86,7 +86,7 @@ def unreachable(packet: bytes, address: IPv4Address) -> bytes:
         _HEADER_BYTES + len(body),
         0,
         0,
-        _ANSWER_TTL,
+        _REPLY_TTL,
         _ICMP,
         0,
         address.packed,

@@ -18,7 +18,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from kvraft.layers.flannel.kernel import KernelError
-from kvraft.layers.flannel.limits import PACKETS_PER_TURN
+from kvraft.layers.flannel.limits import PACKETS_PER_BATCH
 from kvraft.layers.flannel.packets import Switch, hop, unreachable
 
 _TUN: Final = "/dev/net/tun"
@@ -71,7 +71,7 @@ class Forwarder:
         self._socket.close()
 
     def _from_containers(self, switch: Switch) -> None:
-        for _ in range(PACKETS_PER_TURN):
+        for _ in range(PACKETS_PER_BATCH):
             try:
                 packet = os.read(self._tun, _MAX_PACKET_BYTES)
             except OSError:  # nothing more, or the device is down
@@ -86,7 +86,7 @@ class Forwarder:
                     continue
 
     def _from_hosts(self, switch: Switch) -> None:
-        for _ in range(PACKETS_PER_TURN):
+        for _ in range(PACKETS_PER_BATCH):
             try:
                 packet, sender = self._socket.recvfrom(_MAX_PACKET_BYTES)
             except BlockingIOError:
@@ -116,9 +116,9 @@ def _open_tun() -> tuple[str, int]:
         ) from None
     try:
         request = struct.pack("16sH14x", b"flannel%d", _IFF_TUN_NO_PI)
-        answer = fcntl.ioctl(handle, _TUNSETIFF, request)
+        response = fcntl.ioctl(handle, _TUNSETIFF, request)
     except OSError as error:
         os.close(handle)
         reason = f"no tun device can be made: {error.strerror}"
         raise KernelError(f"{reason}; run as root or with CAP_NET_ADMIN") from None
-    return answer[:16].rstrip(b"\0").decode(), handle
+    return response[:16].rstrip(b"\0").decode(), handle

@@ -28,7 +28,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import limits
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 _log = logger("fleet")
 
@@ -57,7 +57,7 @@ class Heartbeats:
         self._written: dict[str, _Written] = {}
         self._gate = asyncio.Semaphore(limits.WRITES_AT_ONCE)
         self._away = False
-        self._refusals = TroubleLog(_log, logging.ERROR)
+        self._refusals = DedupLogger(_log, logging.ERROR)
 
     async def keep(self, wanted: Mapping[str, Heartbeat]) -> None:
         """Have exactly these in the registry, as far as it can be reached."""

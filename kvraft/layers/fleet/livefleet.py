@@ -23,7 +23,7 @@ from kvraft.layers.fleet.limits import RETRY_S, SILENCE_S
 from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registryview import RegistryView
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 _log = logger("fleet")
 
@@ -42,7 +42,7 @@ class LiveFleet:
         self._heard_s = -math.inf
         self._answering: bool | None = None  # None: not known yet
         self._since_s = 0.0  # when that began
-        self._skipped_keys = TroubleLog(_log)
+        self._skipped_keys = DedupLogger(_log)
         self._news = asyncio.Event()
 
     def fleet(self) -> Fleet:

@@ -28,7 +28,7 @@ from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import write_machine
 from kvraft.lib.go.quoting import quote
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 ID_FILE: Final = "/etc/machine-id"
 _ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
@@ -155,7 +155,7 @@ class Registration:
                 _log.error("another machine has this one's id, and says %s; %s", there, advice)
 
     async def _write(self, value: str) -> None:
-        failures = TroubleLog(_log, logging.ERROR)
+        failures = DedupLogger(_log, logging.ERROR)
         while True:
             try:
                 await self._lease.set(self._key, value)

@@ -25,7 +25,7 @@ from kvraft.layers.fleet.livefleet import LiveFleet
 from kvraft.layers.fleet.model import UnitState, Wanted
 from kvraft.layers.fleet.records import Keys
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 _log = logger("fleet")
 _FAILED: Final = "failed"
@@ -78,7 +78,7 @@ class StateReporter:
         self._tail_lines = tail_lines
 
     async def run(self) -> None:
-        failures = TroubleLog(_log, logging.ERROR)
+        failures = DedupLogger(_log, logging.ERROR)
         while True:
             try:
                 await self.report()

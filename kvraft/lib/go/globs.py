@@ -75,13 +75,13 @@ def _class(pattern: str, at: int) -> tuple[str, int]:
     return f"[{'^' if negated else ''}{ranges}]", at + 1
 
 
-def _character(pattern: str, at: int, refused: tuple[str, ...] = ("",)) -> tuple[str, int]:
+def _character(pattern: str, at: int, forbidden: tuple[str, ...] = ("",)) -> tuple[str, int]:
     """The character at `at`, or the one after a backslash there; and the position after it."""
     found = pattern[at : at + 1]
     if found == "\\":
         at += 1
         found = pattern[at : at + 1]
-        refused = ("",)
-    if found in refused:
+        forbidden = ("",)
+    if found in forbidden:
         raise PatternError("syntax error in pattern")
     return found, at + 1

@@ -24,7 +24,7 @@ _NAMED: Final = {
 _LINE_ENDS: Final = str.maketrans({"\n": "\\n", "\r": "\\r"})
 # Controls but for the tab and the end of a line, marks that change the direction of writing, line
 # separators, invisible characters, and single bytes, which old terminals take for controls.
-_STEERING: Final = re.compile(
+_UNSAFE: Final = re.compile(
     "\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f"
     "\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\U000e0000-\U000e007f\ud800-\udfff]"
 )
@@ -49,7 +49,7 @@ def quote(text: str, mark: str = '"', *, ascii_only: bool = False) -> str:
 
 def visible(text: str) -> str:
     """`text` with each character that would steer a terminal escaped; lines and tabs stay."""
-    return text if text.isprintable() else _STEERING.sub(lambda found: _escape(found[0]), text)
+    return text if text.isprintable() else _UNSAFE.sub(lambda found: _escape(found[0]), text)
 
 
 def one_line(text: str) -> str:

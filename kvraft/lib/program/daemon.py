@@ -127,7 +127,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
 async def _serve(
     server: Server, shutdown: Shutdown, notifier: Notifier, hangup: Hangup
 ) -> ExitStatus:
-    supervised = Supervision(server, notifier)
+    supervised = StatusReporter(server, notifier)
 
     def reload() -> None:
         notifier.reloading()
@@ -185,7 +185,7 @@ class Hangup:
             loop.call_later(limits.HANGUP_POLL_S, self._die_with_terminal, parent, deadline_s)
 
 
-class Supervision:
+class StatusReporter:
     """Tells systemd the state of a running server, flushes merged log lines, counts open files.
 
     One timer does it once a second; more often until systemd has heard that the start is complete.

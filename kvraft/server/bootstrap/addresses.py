@@ -28,7 +28,7 @@ Sockets = tuple[socket.socket, ...]
 Bound = Mapping[str, Sequence[socket.socket]]
 """The sockets of each URL; none for one whose addresses all belong to another URL as well."""
 
-_ANYWHERE: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
+_WILDCARDS: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
 _Owner = tuple[int, str]
 """The number of a group, and a scheme."""
 _KEEP_ALIVE_S: Final = 30  # what etcd 2.3 sets
@@ -36,7 +36,7 @@ _MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPRO
 """What is said of an address, or of a family, that this machine does not have."""
 
 
-class Group(NamedTuple):
+class ListenGroup(NamedTuple):
     """The URLs of one service, which may share addresses as long as their schemes are equal.
 
     `backlog`: how many clients may connect before the service listens; 0: they are refused.
@@ -46,7 +46,7 @@ class Group(NamedTuple):
     backlog: int = 0
 
 
-class _Spot(NamedTuple):
+class _BindAddress(NamedTuple):
     """The address that one socket is bound to."""
 
     family: socket.AddressFamily
@@ -56,14 +56,14 @@ class _Spot(NamedTuple):
 
     @property
     def is_wildcard(self) -> bool:
-        return self.host == _ANYWHERE[self.family]
+        return self.host == _WILDCARDS[self.family]
 
     def error(self, number: int | None) -> OSError:
         """The error if it cannot be bound."""
         zone = f"%{socket.if_indextoname(self.zone)}" if self.zone else ""
         return bind_error(number, self.host + zone, self.port)
 
-    def meets(self, other: _Spot) -> bool:
+    def overlaps(self, other: _BindAddress) -> bool:
         """Whether a connection could be for both."""
         if (self.family, self.port) != (other.family, other.port) or not self.port:
             return False
@@ -73,18 +73,18 @@ class _Spot(NamedTuple):
 class _UrlAddresses(NamedTuple):
     """The addresses of a URL: those it names, and the other half of a wildcard."""
 
-    named: Sequence[_Spot]
-    implied: Sequence[_Spot]
+    named: Sequence[_BindAddress]
+    implied: Sequence[_BindAddress]
 
 
-async def take(*groups: Group) -> list[dict[str, Sockets]]:
+async def bind_all(*groups: ListenGroup) -> list[dict[str, Sockets]]:
     """Take all addresses of these groups, or none.
 
     Raises OSError, telling as Go does which address cannot be used.
     """
     taken: list[dict[str, Sockets]] = [{} for _ in groups]
     problem: OSError | None = None
-    for bound, outcomes in zip(taken, await attempt(*groups), strict=True):
+    for bound, outcomes in zip(taken, await try_bind(*groups), strict=True):
         for url, outcome in outcomes.items():
             if isinstance(outcome, OSError):
                 problem = problem or outcome
@@ -96,21 +96,23 @@ async def take(*groups: Group) -> list[dict[str, Sockets]]:
     return taken
 
 
-async def attempt(*groups: Group) -> list[dict[str, Sockets | OSError]]:
+async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
     """Take what can be taken: for each URL its sockets, or the error."""
     found = [{url: await _look_up(address(url)) for url in group.urls} for group in groups]
     resolvable = (each for urls in found for each in urls.values() if not isinstance(each, OSError))
-    named = [spot for resolved in resolvable for spot in resolved.named]
-    holders: dict[_Spot, _Owner] = {}
+    named = [target for resolved in resolvable for target in resolved.named]
+    holders: dict[_BindAddress, _Owner] = {}
     outcomes: list[dict[str, Sockets | OSError]] = []
     for number, urls in enumerate(found):
         outcomes.append({})
         for url, resolved in urls.items():
             if not isinstance(resolved, OSError):
-                implied = [spot for spot in resolved.implied if not any(map(spot.meets, named))]
+                implied = [
+                    target for target in resolved.implied if not any(map(target.overlaps, named))
+                ]
                 owner = (number, address(url).scheme)
-                spots, backlog = [*resolved.named, *implied], groups[number].backlog
-                outcomes[-1][url] = _taken(spots, owner, holders, backlog)
+                targets, backlog = [*resolved.named, *implied], groups[number].backlog
+                outcomes[-1][url] = _bind_url(targets, owner, holders, backlog)
             else:
                 outcomes[-1][url] = resolved
     return outcomes
@@ -140,54 +142,57 @@ async def _look_up(where: Address) -> _UrlAddresses | OSError:
             found = await loop.getaddrinfo(host, where.port, type=kind, flags=flags)
     except OSError as error:
         return OSError(error.errno, f"listen tcp: lookup {where.host}: {error.strerror or error}")
-    spots = list(dict.fromkeys(_spot(family, sockaddr) for family, *_, sockaddr in found))
-    wildcards = {spot.family for spot in spots if spot.is_wildcard}
-    others = [family for family in _ANYWHERE if wildcards and family not in wildcards]
-    return _UrlAddresses(spots, [_Spot(f, _ANYWHERE[f], where.port) for f in others])
+    targets = list(dict.fromkeys(_bind_address(family, sockaddr) for family, *_, sockaddr in found))
+    wildcards = {target.family for target in targets if target.is_wildcard}
+    others = [family for family in _WILDCARDS if wildcards and family not in wildcards]
+    return _UrlAddresses(targets, [_BindAddress(f, _WILDCARDS[f], where.port) for f in others])
 
 
-def _spot(family: socket.AddressFamily, sockaddr: tuple[Any, ...]) -> _Spot:
+def _bind_address(family: socket.AddressFamily, sockaddr: tuple[Any, ...]) -> _BindAddress:
     host, port, *more = sockaddr
     if family == socket.AF_INET6:
         mapped = IPv6Address(host).ipv4_mapped  # what sockets of that family alone cannot take
         if mapped is not None:
-            return _Spot(socket.AF_INET, str(mapped), port)
-    return _Spot(family, host, port, more[1] if more else 0)
+            return _BindAddress(socket.AF_INET, str(mapped), port)
+    return _BindAddress(family, host, port, more[1] if more else 0)
 
 
-def _taken(
-    spots: Sequence[_Spot], owner: _Owner, holders: dict[_Spot, _Owner], backlog: int
+def _bind_url(
+    targets: Sequence[_BindAddress],
+    owner: _Owner,
+    holders: dict[_BindAddress, _Owner],
+    backlog: int,
 ) -> Sockets | OSError:
     """Take the addresses of one URL but for those that its owner has already."""
-    free = [spot for spot in spots if holders.get(spot) != owner]
-    for spot in free:
-        if any(map(spot.meets, holders)):  # the kernel would tell only once both listen
-            return spot.error(errno.EADDRINUSE)
-    attempts = 1 if spots[0].port else limits.FREE_PORT_ATTEMPTS
+    free = [target for target in targets if holders.get(target) != owner]
+    for target in free:
+        if any(map(target.overlaps, holders)):  # the kernel would tell only once both listen
+            return target.error(errno.EADDRINUSE)
+    attempts = 1 if targets[0].port else limits.FREE_PORT_ATTEMPTS
     for left in reversed(range(attempts)):
         try:
-            sockets = _bound(free, backlog, needed=free == spots)
+            sockets = _bind_existing(free, backlog, needed=free == targets)
         except OSError as error:
             if error.errno == errno.EADDRINUSE and left:
                 continue  # the port is free at one address and taken at another
             return error
-        holders.update({_spot(sock.family, sock.getsockname()): owner for sock in sockets})
+        holders.update({_bind_address(sock.family, sock.getsockname()): owner for sock in sockets})
         return sockets
     raise AssertionError("unreachable")
 
 
-def _bound(spots: Sequence[_Spot], backlog: int, *, needed: bool) -> Sockets:
+def _bind_existing(targets: Sequence[_BindAddress], backlog: int, *, needed: bool) -> Sockets:
     """Sockets at one port of those addresses that exist; if one is `needed`, none is an error."""
     sockets: list[socket.socket] = []
     missing: OSError | None = None
     try:
-        for spot in spots:
+        for target in targets:
             if sockets:
-                spot = spot._replace(port=sockets[0].getsockname()[1])
+                target = target._replace(port=sockets[0].getsockname()[1])
             try:
-                sockets.append(_bind(spot, backlog))
+                sockets.append(_bind(target, backlog))
             except OSError as error:
-                named = spot.error(error.errno)
+                named = target.error(error.errno)
                 if error.errno not in _MISSING:
                     raise named from error
                 missing = missing or named
@@ -199,18 +204,18 @@ def _bound(spots: Sequence[_Spot], backlog: int, *, needed: bool) -> Sockets:
     return tuple(sockets)
 
 
-def _bind(spot: _Spot, backlog: int) -> socket.socket:
+def _bind(target: _BindAddress, backlog: int) -> socket.socket:
     try:
-        sock = socket.socket(spot.family, socket.SOCK_STREAM)
+        sock = socket.socket(target.family, socket.SOCK_STREAM)
     except PermissionError as error:  # a sandbox hides the family
         raise OSError(errno.EAFNOSUPPORT, error.strerror) from error
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        where: tuple[Any, ...] = (spot.host, spot.port)
-        if spot.family == socket.AF_INET6:
+        where: tuple[Any, ...] = (target.host, target.port)
+        if target.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            where = (*where, 0, spot.zone)
+            where = (*where, 0, target.zone)
         sock.bind(where)
         if backlog:
             sock.listen(backlog)

@@ -74,7 +74,7 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
         raise _failed(settings, error) from error
 
 
-async def obstacle(settings: ServerSettings, context: ContextSource) -> str:
+async def check_admission(settings: ServerSettings, context: ContextSource) -> str:
     """What `admit` would wait for, if anything; changes nothing. Raises JoinError as it does."""
     try:
         async with _connected(settings, context) as client:
@@ -206,9 +206,9 @@ async def _add(client: Client, settings: ServerSettings, context: ContextSource)
     await _reserve_name(client, settings)
     remote, same = await _examine(client, settings, context)  # the last holder may have joined
     for old in same:
-        await _repeated(partial(client.remove_member, format_id(old.id)))
+        await _retried(partial(client.remove_member, format_id(old.id)))
         _log.info("removed %s, which this member replaces", _described(old))
-    added = await _repeated(partial(client.add_member, settings.initial_advertise_peer_urls))
+    added = await _retried(partial(client.add_member, settings.initial_advertise_peer_urls))
     others = tuple({*remote.members} - {*same})
     return JoinedCluster(Identity(parse_id(added.id), remote.cluster_id), others)
 
@@ -228,15 +228,15 @@ async def _reserve_name(client: Client, settings: ServerSettings) -> None:
     key, holder = _reservation(settings)
     ttl_s = limits.NAME_RESERVATION_S
     with suppress(KeyExists):
-        await _repeated(partial(client.create, key, holder, ttl=ttl_s))
+        await _retried(partial(client.create, key, holder, ttl=ttl_s))
         return
     try:
-        await _repeated(partial(client.compare_and_swap, key, holder, prev_value=holder, ttl=ttl_s))
+        await _retried(partial(client.compare_and_swap, key, holder, prev_value=holder, ttl=ttl_s))
     except (CompareFailed, KeyNotFound):
         raise DidNotHappen(f"another process is joining with the name {settings.name}") from None
 
 
-async def _repeated(change: Callable[[], Awaitable[T]]) -> T:
+async def _retried(change: Callable[[], Awaitable[T]]) -> T:
     """Make a change that is safe to repeat.
 
     A round-robin load balancer could otherwise send it to the same dead backend in every round.

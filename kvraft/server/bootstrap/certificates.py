@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 from kvraft.server.bootstrap import limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 
@@ -41,9 +41,9 @@ class Certificates:
         self.peer, self.client = loaded
         for warning in peer_port_warnings(settings, self.client, self.peer):
             _log.warning("%s", warning)
-        self._trouble_log = TroubleLog(_log)
+        self._problem_log = DedupLogger(_log)
         self._task: asyncio.Task[None] | None = None
-        self._look_now = asyncio.Event()
+        self._reload_requested = asyncio.Event()
 
     def problems(self) -> list[str]:
         """Reasons why others refuse these certificates, or soon will."""
@@ -52,7 +52,7 @@ class Certificates:
 
     def start(self) -> None:
         """Log what is wrong, and look after the files from now on."""
-        self._trouble_log.update(*self.problems())
+        self._problem_log.update(*self.problems())
         if self._watched():
             self._task = asyncio.create_task(self._watch(), name="certificates")
 
@@ -60,7 +60,7 @@ class Certificates:
         """Look at the files soon: what SIGHUP asks for."""
         if self._watched():
             _log.info("looking for changed TLS files")
-        self._look_now.set()
+        self._reload_requested.set()
 
     async def stop(self) -> None:
         if self._task is not None:
@@ -74,13 +74,13 @@ class Certificates:
         while True:
             try:
                 async with asyncio.timeout(limits.CERTIFICATE_CHECK_S):
-                    await self._look_now.wait()
+                    await self._reload_requested.wait()
             except TimeoutError:
                 pass
-            self._look_now.clear()
+            self._reload_requested.clear()
             for tls in self._watched():
                 await asyncio.to_thread(tls.reload_if_changed)
-            self._trouble_log.update(*self.problems())
+            self._problem_log.update(*self.problems())
 
 
 def proxy_peer_port(settings: ServerSettings) -> tuple[str, ...]:
@@ -116,7 +116,7 @@ def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iter
         )
 
 
-def lent_certificate(settings: ServerSettings) -> str:
+def open_proxy_warning(settings: ServerSettings) -> str:
     """A warning if a proxy lends its certificate to strangers, or an empty text."""
     certificate = settings.peer_tls.cert_file
     asks = settings.client_tls.client_cert_auth

@@ -34,7 +34,7 @@ class ProcessKind(Enum):
     PROXY = "proxy"
 
 
-def decide(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]]:
+def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]]:
     """The kind of process, and what there is to log about it. Raises StartRefused."""
     try:
         names = sorted(files.list_dir(data_dir)) if files.exists(data_dir) else []
@@ -62,7 +62,7 @@ def decide(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]]:
     return found[0], lines
 
 
-def odd_name(directory: str) -> str:
+def name_warning(directory: str) -> str:
     """A warning about the name of a directory, which is then taken as it stands.
 
     A shell would have removed quotes and replaced `~`; files with settings for containers and
@@ -90,13 +90,13 @@ def make_wal_dir(files: Files, wal_dir: str) -> None:
     _make(files, wal_dir, "cannot write to WAL directory")
 
 
-def _make(files: Files, directory: str, complaint: str) -> None:
+def _make(files: Files, directory: str, prefix: str) -> None:
     try:
         make_dirs(files, posixpath.normpath(directory))
     except OSError as error:
         path = error.filename or directory
-        raise refused(f"{complaint}: mkdir {path}: {_words(error)}") from None
-    _probe(files, directory, complaint)
+        raise refused(f"{prefix}: mkdir {path}: {_go_reason(error)}") from None
+    _probe(files, directory, prefix)
 
 
 def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
@@ -129,15 +129,15 @@ def in_use(detail: str) -> StartRefused:
     )
 
 
-def _probe(files: Files, directory: str, complaint: str) -> None:
+def _probe(files: Files, directory: str, prefix: str) -> None:
     path = posixpath.join(directory, _PROBE)
     try:
         files.close(files.create(path))
         files.remove(path)
     except OSError as error:
         if not isinstance(disk_error(path, error), DiskFull):  # no matter of rights, and it passes
-            raise refused(f"{complaint}: open {path}: {_words(error)}") from None
+            raise refused(f"{prefix}: open {path}: {_go_reason(error)}") from None
 
 
-def _words(error: OSError) -> str:
+def _go_reason(error: OSError) -> str:
     return (error.strerror or str(error)).lower()

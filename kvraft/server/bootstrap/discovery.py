@@ -34,8 +34,8 @@ from kvraft.server.bootstrap.discoveryclient import (
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
 
 _log = logs.logger("discovery")
-_GONE: Final = frozenset(("delete", "expire", "compareAndDelete"))
-_TAKEN: Final = frozenset(("set", "create", "update", "compareAndSwap"))
+_DELETE_ACTIONS: Final = frozenset(("delete", "expire", "compareAndDelete"))
+_WRITE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
 
 
 class _Full(RequestFailed):
@@ -72,7 +72,7 @@ async def join_cluster(
     timing = timing or Timing()
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
-            search = _Search(client, own, timing)
+            search = _Discovery(client, own, timing)
             found = await search.join(value)
         cluster = _cluster(found.members, found.size)
     except _Full:
@@ -97,7 +97,7 @@ async def get_cluster(url: str, proxy: str, *, timing: Timing | None = None) -> 
     timing = timing or Timing()
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
-            found = await _Search(client, "", timing).look()
+            found = await _Discovery(client, "", timing).get_members()
         cluster = _cluster(found.members, found.size)
     except RequestFailed as failure:
         raise errors.fatal(failure.text) from None
@@ -128,14 +128,14 @@ class _Found(NamedTuple):
     size: int
 
 
-class _Places(NamedTuple):
+class _TokenState(NamedTuple):
     """The places of a token, and who holds them."""
 
     size: int
     listing: Listing
 
 
-class _Search:
+class _Discovery:
     """One attempt to find out the members; `own` is this member's id, empty for a proxy."""
 
     def __init__(self, client: DiscoveryClient, own: str, timing: Timing) -> None:
@@ -146,7 +146,7 @@ class _Search:
 
     async def join(self, value: str) -> _Found:
         """Check, register, confirm, check again, wait."""
-        self._require_place(await self._check())
+        self._require_slot(await self._check())
         index = await self._client.register(self._own, value)
         try:
             await self._client.wait_for_own(self._own, index)
@@ -156,24 +156,24 @@ class _Search:
             _log.warning("could not confirm the registration: %s", failure.text)
         return await self._complete()
 
-    async def look(self) -> _Found:
+    async def get_members(self) -> _Found:
         """Find the members without taking a place."""
         return await self._complete()
 
     async def _complete(self) -> _Found:
         """Check and wait until all places are taken, however often the service is cut off."""
         while True:
-            places = await self._check()
-            self._require_place(places)
-            members = await self._wait(places)
+            state = await self._check()
+            self._require_slot(state)
+            members = await self._wait(state)
             if members is not None:
-                _log.log(logs.NOTICE, "found %d needed peer(s)", places.size)
-                return _Found(members, places.size)
+                _log.log(logs.NOTICE, "found %d needed peer(s)", state.size)
+                return _Found(members, state.size)
 
-    def _require_place(self, places: _Places) -> None:
+    def _require_slot(self, state: _TokenState) -> None:
         """Raise _Full if all places are taken, and none by this member."""
-        members = places.listing.registrations[: places.size]
-        if self._own and len(members) == places.size and not self._is_among(members):
+        members = state.listing.registrations[: state.size]
+        if self._own and len(members) == state.size and not self._is_among(members):
             raise _Full
 
     def _is_among(self, members: Sequence[Registration]) -> bool:
@@ -181,17 +181,17 @@ class _Search:
 
     # --- check -------------------------------------------------------------------------
 
-    async def _check(self) -> _Places:
+    async def _check(self) -> _TokenState:
         while True:
             try:
-                return _Places(await self._client.size(), await self._client.listing())
-            except ServiceUnreachable as trouble:
-                await self._back_off("cluster status check", trouble)
+                return _TokenState(await self._client.size(), await self._client.listing())
+            except ServiceUnreachable as error:
+                await self._back_off("cluster status check", error)
 
-    async def _back_off(self, doing: str, trouble: ServiceUnreachable) -> None:
+    async def _back_off(self, doing: str, error: ServiceUnreachable) -> None:
         self._retries += 1
         delay_s = min(2**self._retries, limits.DISCOVERY_MAX_BACKOFF_S)
-        _log.error("error #0: %s", trouble.text)
+        _log.error("error #0: %s", error.text)
         _log.info(
             "%s: error connecting to %s, retrying in %s",
             doing,
@@ -202,9 +202,9 @@ class _Search:
 
     # --- wait --------------------------------------------------------------------------
 
-    async def _wait(self, places: _Places) -> tuple[Registration, ...] | None:
+    async def _wait(self, state: _TokenState) -> tuple[Registration, ...] | None:
         """Wait for all members; None if the directory has to be read again."""
-        size, listing = places
+        size, listing = state
         known = {item.id_hex: item for item in listing.registrations[:size]}
         for item in known.values():
             self._announce(item.id_hex)
@@ -213,7 +213,9 @@ class _Search:
             missing = size - len(known)
             _log.log(logs.NOTICE, "found %d peer(s), waiting for %d more", len(known), missing)
             event = await self._next_event(index)
-            if event is None or (event.key == listing.directory and event.action in _GONE):
+            if event is None or (
+                event.key == listing.directory and event.action in _DELETE_ACTIONS
+            ):
                 return None
             index = event.modified_index + 1
             self._count(event, listing.directory, known)
@@ -227,8 +229,8 @@ class _Search:
         while True:
             try:
                 event = await self._client.wait(index)
-            except ServiceUnreachable as trouble:
-                await self._back_off("waiting for other nodes", trouble)
+            except ServiceUnreachable as error:
+                await self._back_off("waiting for other nodes", error)
                 return None
             except RequestRejected as refused:
                 if refused.code == HISTORY_CLEARED:
@@ -243,10 +245,10 @@ class _Search:
         parent, _, id_hex = event.key.rpartition("/")
         if parent != directory or event.is_directory:
             return
-        if event.action in _GONE:
+        if event.action in _DELETE_ACTIONS:
             if known.pop(id_hex, None) is not None:
                 _log.warning("peer %s has been removed from the token", id_hex)
-        elif event.action in _TAKEN:
+        elif event.action in _WRITE_ACTIONS:
             if id_hex not in known:
                 self._announce(id_hex)
             known[id_hex] = Registration(id_hex, event.value, event.created_index)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
 
 
-async def with_first_members(settings: ServerSettings) -> ServerSettings:
+async def with_initial_members(settings: ServerSettings) -> ServerSettings:
     """The settings with `initial_cluster` filled. Raises StartRefused, or ClusterFull.
 
     With discovery, registers this member and waits until all are there, which may take for ever.
@@ -52,7 +52,7 @@ async def with_first_members(settings: ServerSettings) -> ServerSettings:
     return settings
 
 
-async def first_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
+async def initial_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
     """The peer URLs at which a proxy looks for the members first. Raises StartRefused."""
     cluster: Mapping[str, tuple[str, ...]] = settings.initial_cluster
     if settings.discovery:

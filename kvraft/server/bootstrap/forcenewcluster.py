@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 _log: Final = logs.logger("etcdserver")
 
 
-class Leading(NamedTuple):
+class ActiveMember(NamedTuple):
     """Another member that answers, and says who leads."""
 
     member: int
@@ -53,11 +53,11 @@ class Leading(NamedTuple):
     leader: int
 
 
-Probe = Callable[[int, Sequence["MemberInfo"]], Awaitable[list[Leading]]]
+Probe = Callable[[int, Sequence["MemberInfo"]], Awaitable[list[ActiveMember]]]
 """Given the cluster id and the other members: those that answer and have a leader."""
 
 
-class ForcingRefused(Exception):
+class ClusterNotLost(Exception):
     """The cluster is not lost; the text says what to do instead."""
 
 
@@ -78,7 +78,7 @@ async def force_new_cluster(
     others = [info for member, info in members.items() if member != own_id]
     living = await probe(recovered.identity.cluster_id, others)
     if living:
-        raise ForcingRefused(_advice(own_id, living))
+        raise ClusterNotLost(_advice(own_id, living))
     forced = forced_log(recovered, store, peer_urls)
     entries = forced.entries[len(recovered.entries) :]
     loop = asyncio.get_running_loop()
@@ -142,19 +142,21 @@ def _changes(before: Replica, own_id: int, peer_urls: Sequence[str]) -> list[Con
     return changes
 
 
-async def ask_members(
+async def probe_members(
     cluster_id: int, others: Sequence[MemberInfo], context: ContextSource
-) -> list[Leading]:
+) -> list[ActiveMember]:
     """The probe for members on the network; `context` is for those at https URLs."""
     peers = [(info.id, url) for info in others for url in info.peer_urls]
     await asyncio.gather(*(DNS_CACHE.prepare(server_address(url).host) for _, url in peers))
-    answers = await asyncio.gather(
-        *(_ask(cluster_id, member, url, context) for member, url in peers)
+    responses = await asyncio.gather(
+        *(_probe(cluster_id, member, url, context) for member, url in peers)
     )
-    return [answer for answer in answers if answer is not None]
+    return [response for response in responses if response is not None]
 
 
-async def _ask(cluster_id: int, member: int, url: str, context: ContextSource) -> Leading | None:
+async def _probe(
+    cluster_id: int, member: int, url: str, context: ContextSource
+) -> ActiveMember | None:
     """The answer of one member; None if it is out of reach, of another cluster or leaderless."""
     try:
         async with asyncio.timeout(FORCE_PROBE_TIMEOUT_MS / 1000):
@@ -162,7 +164,7 @@ async def _ask(cluster_id: int, member: int, url: str, context: ContextSource) -
         document = json.loads(found.body)
         if parse_id(found.cluster_id) != cluster_id or not document["leader"]:
             return None
-        return Leading(member, url, parse_id(document["leader"]))
+        return ActiveMember(member, url, parse_id(document["leader"]))
     except (OSError, ValueError, TypeError, LookupError, RecursionError):
         return None
 
@@ -171,7 +173,7 @@ def _change(kind: ConfChangeKind, member: int, peer_urls: Sequence[str]) -> Conf
     return ConfChange(kind, member, membership.encode_context(ChangeContext(tuple(peer_urls))))
 
 
-def _advice(own_id: int, living: Sequence[Leading]) -> str:
+def _advice(own_id: int, living: Sequence[ActiveMember]) -> str:
     where = ", ".join(f"{format_id(found.member)} ({found.url})" for found in living)
     leader = format_id(living[0].leader)
     own = format_id(own_id)

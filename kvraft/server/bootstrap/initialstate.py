@@ -27,7 +27,7 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.refusal import StartRefused, refused
 from kvraft.server.bootstrap import bootstrap, datadirkind, limits
 from kvraft.server.bootstrap import settings as server_settings
-from kvraft.server.bootstrap.firstmembers import with_first_members
+from kvraft.server.bootstrap.firstmembers import with_initial_members
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -64,7 +64,7 @@ class OpenedMember(NamedTuple):
     follow_up: FollowUp | None = None
 
 
-class _Ready(NamedTuple):
+class _OpenedStorage(NamedTuple):
     """The state of a member before its snapshot has been read."""
 
     storage: Storage
@@ -92,7 +92,7 @@ async def open_member(
 async def _open(files: Files, settings: ServerSettings, context: ContextSource) -> OpenedMember:
     exists = Storage.exists(files, settings.data_dir, settings.wal_dir)
     for given in (settings.data_dir, settings.wal_dir or ""):
-        if reason := datadirkind.odd_name(given):
+        if reason := datadirkind.name_warning(given):
             _log.warning("%s", reason)
     datadirkind.make_data_dir(files, settings.data_dir)
     if settings.wal_dir and not exists:
@@ -131,7 +131,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
             known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
             if settings.join:
                 follow_up = partial(update_record, recovered.identity, urls, context)
-        if exists and (ignored := other_cluster(settings, recovered, store)):
+        if exists and (ignored := cluster_mismatch_warning(settings, recovered, store)):
             _log.warning("%s; these flags are ignored, as the cluster has been founded", ignored)
         start = next_start(files, settings.data_dir, int(time.time()))
     except BaseException:
@@ -143,7 +143,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
 # --- a member that has been here before -----------------------------------------------------
 
 
-async def _reopen(files: Files, settings: ServerSettings) -> _Ready:
+async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
     datadirkind.check_writable(files, settings.data_dir, settings.wal_dir)
     wal_dir = settings.wal_dir or posixpath.join(settings.data_dir, "member", "wal")
     ignored = "ignored since a cluster has already been initialized. Valid log found at"
@@ -156,11 +156,11 @@ async def _reopen(files: Files, settings: ServerSettings) -> _Ready:
     for note in recovered.repaired:
         _log.warning("%s", note)
     if settings.force_new_cluster:
-        return _Ready(storage, recovered)
+        return _OpenedStorage(storage, recovered)
     own, cluster = (format_id(i) for i in recovered.identity)
     commit = recovered.hard_state.commit
     _log.info("restarting member %s in cluster %s at commit index %d", own, cluster, commit)
-    return _Ready(storage, recovered)
+    return _OpenedStorage(storage, recovered)
 
 
 async def _open_when_there_is_space(
@@ -220,15 +220,15 @@ async def _force(
     """Make this member the only one of its cluster, unless the others are still one."""
     from kvraft.server.bootstrap import forcenewcluster  # for emergencies
 
-    probe = partial(forcenewcluster.ask_members, context=context)
+    probe = partial(forcenewcluster.probe_members, context=context)
     urls = settings.initial_advertise_peer_urls
     try:
         return await forcenewcluster.force_new_cluster(storage, recovered, store, urls, probe)
-    except forcenewcluster.ForcingRefused as error:
+    except forcenewcluster.ClusterNotLost as error:
         raise refused(str(error), "etcdserver") from error
 
 
-def other_cluster(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
+def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
     """A warning if the flags describe another cluster than the data, or an empty text.
 
     They may have changed since, or others may have founded it: a discovery service, DNS. A member
@@ -255,12 +255,14 @@ def other_cluster(settings: ServerSettings, recovered: Recovered, store: Store) 
 # --- a new member ---------------------------------------------------------------------------
 
 
-async def _create_cluster(files: Files, settings: ServerSettings, context: ContextSource) -> _Ready:
+async def _create_cluster(
+    files: Files, settings: ServerSettings, context: ContextSource
+) -> _OpenedStorage:
     """A member of a new cluster, unless its peers have seen it before."""
-    settings = await with_first_members(settings)
-    refusal = await asyncio.to_thread(server_settings.check_new_cluster, settings)
-    if refusal is not None:
-        raise StartRefused(*refusal.lines)
+    settings = await with_initial_members(settings)
+    rejection = await asyncio.to_thread(server_settings.check_new_cluster, settings)
+    if rejection is not None:
+        raise StartRefused(*rejection.lines)
     founding = bootstrap.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
@@ -277,10 +279,10 @@ async def _create_cluster(files: Files, settings: ServerSettings, context: Conte
     entries, hard_state = bootstrap.initial_entries(founding.members)
     storage = _create(files, settings, founding.identity, entries, hard_state)
     recovered = Recovered(founding.identity, hard_state, None, entries, [])
-    return _Ready(storage, recovered, tuple(member.id for member in founding.members))
+    return _OpenedStorage(storage, recovered, tuple(member.id for member in founding.members))
 
 
-async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _Ready:
+async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _OpenedStorage:
     """A member of a running cluster: its log is empty, the leader fills it."""
     from kvraft.server.bootstrap import runningcluster
 
@@ -295,23 +297,23 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
             settings = await _with_members(settings)
             joined = await runningcluster.join(settings.initial_cluster, settings.name, context)
     except runningcluster.RemovedError as error:
-        runningcluster.tell_removal()
+        runningcluster.log_removal()
         raise StartRefused(code=0) from error
     except runningcluster.JoinError as error:
         raise refused(str(error)) from error
     storage = _create(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])
-    return _Ready(storage, recovered, known_members=joined.members, follow_up=follow_up)
+    return _OpenedStorage(storage, recovered, known_members=joined.members, follow_up=follow_up)
 
 
 async def _with_members(settings: ServerSettings) -> ServerSettings:
     """The settings of a member that was added before it was started, checked."""
     if settings.discovery:
         raise refused("discovery URL should not be set when joining existing initial cluster")
-    settings = await with_first_members(settings)
-    refusal = server_settings.check_joining(settings)
-    if refusal is not None:
-        raise StartRefused(*refusal.lines)
+    settings = await with_initial_members(settings)
+    rejection = server_settings.check_joining(settings)
+    if rejection is not None:
+        raise StartRefused(*rejection.lines)
     return settings
 
 

@@ -48,24 +48,24 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
     reader, writer = await connect_streams(
         address, limits.JOIN_TIMEOUT_S, context_for(url, context)
     )
-    answer = ResponseParser()
+    response = ResponseParser()
     try:
         head = f"GET {path} HTTP/1.1\r\nHost: {address.header}\r\nConnection: close\r\n\r\n"
         writer.write(head.encode("ascii"))
         left = max_bytes + limits.MAX_HEAD_BYTES
-        while not answer.complete:
+        while not response.complete:
             data = await reader.read(left)
             left -= len(data)
             if data:
-                answer.feed(data)
-            elif not (left and answer.end()):
+                response.feed(data)
+            elif not (left and response.end()):
                 raise ValueError("the answer breaks off, or is too long")
-        if answer.status != 200:
-            raise NotServed(f"status {answer.status}")
-        cluster_id = value_of(answer.fields, b"x-etcd-cluster-id") or b""
-        return PeerDocument(cluster_id.decode("latin-1"), answer.take_body())
+        if response.status != 200:
+            raise NotServed(f"status {response.status}")
+        cluster_id = value_of(response.fields, b"x-etcd-cluster-id") or b""
+        return PeerDocument(cluster_id.decode("latin-1"), response.take_body())
     finally:
-        answer.close()
+        response.close()
         writer.close()
 
 

@@ -14,7 +14,7 @@ from kvraft.core.replica.outcomes import ChangeKind, ChangeOutcome, MemberChange
 from kvraft.lib.go.urls import resolve_host, same_urls
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.refusal import refused
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.runningcluster import serves_at
 
@@ -63,7 +63,7 @@ async def update_record(
 ) -> None:
     """Record these peer URLs for the running member; retries until that succeeds."""
     change = MemberChange(ChangeKind.UPDATE, identity.member_id, urls)
-    problems = TroubleLog(_log)
+    problems = DedupLogger(_log)
     cannot = f"cannot change the peer URLs to {','.join(urls)}"
     while not any(m.id == identity.member_id and m.peer_urls == urls for m in member.members()):
         await asyncio.sleep(limits.ADMISSION_PAUSE_S)

@@ -43,7 +43,7 @@ _CONFIG: Final = ReplicaSettings(
 )
 
 
-class Census(NamedTuple):
+class StoreSummary(NamedTuple):
     """The contents of a snapshot."""
 
     keys: int
@@ -110,7 +110,7 @@ def committed_index(recovered: Recovered, store: Store) -> int:
     return commit
 
 
-def census(chunks: Iterable[bytes]) -> Census:
+def summarize(chunks: Iterable[bytes]) -> StoreSummary:
     """Count what the chunks of a snapshot hold; they have to be proved already."""
     keys = directories = with_ttl = 0
     digest = sha256()
@@ -128,12 +128,12 @@ def census(chunks: Iterable[bytes]) -> Census:
                 keys += is_file
                 directories += not is_file
                 with_ttl += row[-1] != 0
-    return Census(keys, directories, with_ttl, digest.digest())
+    return StoreSummary(keys, directories, with_ttl, digest.digest())
 
 
-def census_of(store: Store) -> Census:
-    """As `census`; the digest is the one that members with equal stores agree on."""
-    return census(store.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES))
+def summarize_store(store: Store) -> StoreSummary:
+    """As `summarize`; the digest is the one that members with equal stores agree on."""
+    return summarize(store.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES))
 
 
 def _concerns_members(entry: Entry) -> bool:

@@ -27,10 +27,10 @@ from kvraft.server.bootstrap.peerdocument import CALLERS_PATH, NotServed, fetch,
 from kvraft.server.transport.handshake import (
     REMOVED,
     STREAM_PATH,
-    AnswerReader,
     HandshakeError,
+    HandshakeParser,
     Hello,
-    request_head,
+    upgrade_request,
 )
 
 if TYPE_CHECKING:
@@ -104,10 +104,10 @@ async def already_bootstrapped(
     Each of them may lag behind, so what one of them knows counts. All are asked
     at once: a peer that is down refuses at once, and only silence takes its time.
     """
-    answers = await asyncio.gather(
+    responses = await asyncio.gather(
         *(describe(url, timeout_s, context) for url in sorted(set(urls)))
     )
-    return next((found for found in answers if found and found.has_seen(own_id)), None)
+    return next((found for found in responses if found and found.has_seen(own_id)), None)
 
 
 class JoinedCluster(NamedTuple):
@@ -155,7 +155,7 @@ async def _find_own(
     A peer that has just been restarted, or is slow, may not have heard of it yet: if what one says
     does not fit, the next one is asked.
     """
-    refusal: JoinError | None = None
+    rejection: JoinError | None = None
     for url in sorted(others):
         remote = await describe(url, limits.JOIN_TIMEOUT_S, context)
         if remote is None:
@@ -164,10 +164,10 @@ async def _find_own(
             # Host names may have to be looked up, which takes as long as it likes.
             own = await asyncio.to_thread(_match, initial_cluster, own_name, remote, resolve_host)
         except JoinError as error:
-            refusal = refusal or error
+            rejection = rejection or error
         else:
             return remote, own
-    raise refusal or JoinError(
+    raise rejection or JoinError(
         "cannot fetch cluster info from peer urls: "
         "could not retrieve cluster information from the given urls"
     )
@@ -200,17 +200,17 @@ def _match(
 ) -> MemberInfo:
     """The own place among the members; each of them must have the URLs that the flags name."""
 
-    def refusal(why: str) -> JoinError:
+    def rejection(why: str) -> JoinError:
         return JoinError(f"error validating peerURLs {_in_go_syntax(remote)}: {why}")
 
     if len(initial_cluster) != len(remote.members):
-        raise refusal("member count is unequal")
+        raise rejection("member count is unequal")
     own: MemberInfo | None = None
     left = list(remote.members)
     for name, urls in initial_cluster.items():
         found = next((one for one in left if same_urls(urls, one.peer_urls, resolve)), None)
         if found is None:
-            raise refusal("unmatched member while checking PeerURLs")
+            raise rejection("unmatched member while checking PeerURLs")
         left.remove(found)
         if name == own_name:
             own = found
@@ -239,7 +239,7 @@ async def describe(
             return None
         # A peer is there. Its answer may keep a member that has lost its data from voting
         # again, so a slow answer is worth waiting for.
-        async with asyncio.timeout(max(timeout_s, limits.MEMBERS_ANSWER_S)):
+        async with asyncio.timeout(max(timeout_s, limits.MEMBERS_RESPONSE_S)):
             return await _documents(url, context)
     except (OSError, HandshakeError, ValueError, RecursionError):
         return None
@@ -257,14 +257,14 @@ async def _listens(url: str, timeout_s: float) -> bool:
 async def _documents(url: str, context: ContextSource | None) -> RemoteCluster:
     """Raises what `fetch` does, and ValueError for documents that make no sense."""
     listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
-    told = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
+    version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
     try:
         called = await fetch(url, CALLERS_PATH, context, limits.MAX_MEMBERS_BYTES)
         callers = read_callers(called.body)
     except NotServed:
         callers = None
     members = read_members(listed.body)
-    return RemoteCluster(parse_id(listed.cluster_id), members, read_version(told.body), callers)
+    return RemoteCluster(parse_id(listed.cluster_id), members, read_version(version.body), callers)
 
 
 def read_callers(body: bytes) -> frozenset[int]:
@@ -325,18 +325,18 @@ async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> 
     ssl_context = context() if context is not None and url.startswith("https:") else None
     reader, writer = await connect_streams(address, limits.JOIN_TIMEOUT_S, ssl_context)
     try:
-        writer.write(request_head(STREAM_PATH, address.header, hello))
-        answer = AnswerReader()
+        writer.write(upgrade_request(STREAM_PATH, address.header, hello))
+        response = HandshakeParser()
         async with asyncio.timeout(limits.JOIN_TIMEOUT_S):
             while data := await reader.read(1 << 16):
-                if answer.feed(data) is not None:
+                if response.feed(data) is not None:
                     return
         raise HandshakeError("connection closed")
     finally:
         writer.close()
 
 
-def tell_removal() -> None:
+def log_removal() -> None:
     """The lines of a member that has been removed for good."""
     _log.error("the member has been permanently removed from the cluster")
     _log.info("the data-dir used by this member must be removed.")

@@ -114,7 +114,7 @@ class ServerSettings(NamedTuple):
         return logging.DEBUG if self.debug else logging.INFO
 
 
-class _SettingsRefused(Exception):
+class _InvalidSettings(Exception):
     """The settings make no sense; carries the lines that say why, the worst last."""
 
     def __init__(self, *lines: LogLine) -> None:
@@ -141,7 +141,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
         except FlagValueError as error:
             raise _fatal(str(error)) from None
         return _build(flags)
-    except _SettingsRefused as refused:
+    except _InvalidSettings as refused:
         lines = (*flags.lines, *refused.lines)
         return Exit(1, lines=lines, log_format=flags.text("log-format"))
 
@@ -166,7 +166,7 @@ def check_new_cluster(
         _check_own_name(settings)
         _check_own_urls(settings, resolve)
         _check_duplicates(settings)
-    except _SettingsRefused as refused:
+    except _InvalidSettings as refused:
         return Exit(1, lines=refused.lines)
     return None
 
@@ -176,7 +176,7 @@ def check_joining(settings: ServerSettings) -> Exit | None:
     try:
         _check_own_name(settings)
         _check_duplicates(settings)
-    except _SettingsRefused as refused:
+    except _InvalidSettings as refused:
         return Exit(1, lines=refused.lines)
     return None
 
@@ -423,7 +423,7 @@ def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> 
         texts.append("forgot to set --initial-cluster flag?")
     if advertised == serverflags.DEFAULT_PEER_URLS:
         texts.append("forgot to set --initial-advertise-peer-urls flag?")
-    raise _SettingsRefused(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
+    raise _InvalidSettings(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
 
 
 def _check_duplicates(settings: ServerSettings) -> None:
@@ -433,10 +433,10 @@ def _check_duplicates(settings: ServerSettings) -> None:
         raise _fatal(f"initial cluster {cluster} has duplicate url")
 
 
-def _unverified(reason: str, *more: LogLine) -> _SettingsRefused:
+def _unverified(reason: str, *more: LogLine) -> _InvalidSettings:
     text = f"error verifying flags, {reason} {_SEE_HELP}"
-    return _SettingsRefused(LogLine(logging.ERROR, "etcdmain", text), *more)
+    return _InvalidSettings(LogLine(logging.ERROR, "etcdmain", text), *more)
 
 
-def _fatal(text: str) -> _SettingsRefused:
-    return _SettingsRefused(LogLine(logging.CRITICAL, "etcdmain", text))
+def _fatal(text: str) -> _InvalidSettings:
+    return _InvalidSettings(LogLine(logging.CRITICAL, "etcdmain", text))

@@ -15,7 +15,7 @@ from kvraft.lib.http.guards import Guards, Refusals
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap import addresses
-from kvraft.server.bootstrap.addresses import Group
+from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.service import SENT_BYTES, DiscoveryService
 from kvraft.server.http.target import mend_start
@@ -77,7 +77,7 @@ class DiscoveryFront(Front):
 
     async def start(self, url: str) -> int:
         """Listen there; the port, which may be one that was free. Raises OSError."""
-        (bound,) = await addresses.take(Group((url,)))
+        (bound,) = await addresses.bind_all(ListenGroup((url,)))
         for sock in bound[url]:
             await self.open(sock=sock)
         port: int = bound[url][0].getsockname()[1]

@@ -27,7 +27,7 @@ from kvraft.server.observer.history import UNKNOWN, log_checksum
 from kvraft.server.observer.limits import AHEAD_MARGIN_S, SOURCE_SILENCE_S
 from kvraft.server.observer.notices import FRAME_NUMBERS, Notice, NoticeKind
 from kvraft.server.observer.tree import Branch, Tree, joined
-from kvraft.server.transport.codec import FrameEncoder, head_of
+from kvraft.server.transport.codec import FrameEncoder, record_header
 
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import Unavailable
@@ -292,8 +292,8 @@ class Feeds:
         try:
             yield self._encoder.encode([message])
             for chunk in view.chunks(SNAPSHOT_CHUNK_NODES):
-                yield head_of(chunk) + chunk
-            yield head_of(b"")
+                yield record_header(chunk) + chunk
+            yield record_header(b"")
         finally:
             view.close()
 

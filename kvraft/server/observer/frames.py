@@ -12,7 +12,7 @@ from kvraft.server.observer.history import UNKNOWN
 from kvraft.server.observer.limits import CLOCK_INTERVAL_S
 from kvraft.server.observer.notices import Notice, NoticeKind, encode_clock, frame_from_wire
 from kvraft.server.observer.replica import ClusterReplaced, UselessSource
-from kvraft.server.transport.codec import Pieces, frame_of
+from kvraft.server.transport.codec import RecordDecoder, frame_of
 
 if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObservedState
@@ -25,7 +25,7 @@ class SourceFrames:
         """`send`: writes to the source."""
         self._state = state
         self._send = send
-        self._pieces = Pieces(
+        self._pieces = RecordDecoder(
             max(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES, shared_limits.MAX_FRAME_BYTES)
         )
         self._restorer: Restorer | None = None

@@ -59,7 +59,9 @@ class ObserverServer(ProxyServer):
             return
         self._connections: set[PeerConnection] = set()
         factory = peer_protocol_factory(self._peers, from_wire, self._connections)
-        (self._bound_peers,) = await addresses.take(addresses.Group(self.listen_peer_urls))
+        (self._bound_peers,) = await addresses.bind_all(
+            addresses.ListenGroup(self.listen_peer_urls)
+        )
         for url, sockets in self._bound_peers.items():
             context = self.certificates.peer.listener(url)
             loop = asyncio.get_running_loop()

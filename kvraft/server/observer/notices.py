@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.core.raft.entry import MAX_ID
 from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
-from kvraft.server.transport.codec import Frame, head_of
+from kvraft.server.transport.codec import Frame, record_header
 
 _NOTICE: Final = 128  # the frames between members have lower numbers
 _CLOCK: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
@@ -58,7 +58,7 @@ def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
 def encode_clock(now_ns: int) -> bytes:
     """A reading of the observer's clock, as it is sent to the source."""
     body = _CLOCK.pack(now_ns)
-    return head_of(body) + body
+    return record_header(body) + body
 
 
 def decode_clock(body: bytes) -> int | None:

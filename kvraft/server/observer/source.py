@@ -22,10 +22,10 @@ from kvraft.server.transport.handshake import (
     OBSERVE_PATH,
     POSITION,
     VERIFY,
-    AnswerReader,
     HandshakeError,
+    HandshakeParser,
     Hello,
-    request_head,
+    upgrade_request,
 )
 from kvraft.server.transport.peer import context_for
 
@@ -121,7 +121,7 @@ class SourceFollower:
             position = f"{POSITION}: {replica.applied_index}-{replica.applied_term}"
             checksum, clock_ns = self._state.verification(last_resort=self.search.rounds > 1)
             verify = f"{VERIFY}: {checksum}-{clock_ns}"
-            writer.write(request_head(OBSERVE_PATH, address.header, hello, position, verify))
+            writer.write(upgrade_request(OBSERVE_PATH, address.header, hello, position, verify))
             await self._listen(url, cluster_id, reader, writer.write)
         finally:
             writer.close()
@@ -129,7 +129,7 @@ class SourceFollower:
     async def _listen(
         self, url: str, cluster_id: int, reader: asyncio.StreamReader, send: Callable[[bytes], None]
     ) -> None:
-        answer = AnswerReader()
+        answer = HandshakeParser()
         accepted = False
         stream = SourceFrames(self._state, send)
         reporter = Reporter(self._report, send)

@@ -24,7 +24,7 @@ from kvraft.server.observer.limits import (
     REPORT_S,
 )
 from kvraft.server.observer.notices import decode_clock
-from kvraft.server.transport.codec import Pieces, head_of
+from kvraft.server.transport.codec import RecordDecoder, record_header
 
 _MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all readers of JSON take
 
@@ -86,7 +86,7 @@ class Reporter:
         self._due_s = now_s + _pause_s(report)
         if report != self._last:
             self._last = report
-            self._write(head_of(report) + report)
+            self._write(record_header(report) + report)
 
 
 def _pause_s(report: bytes) -> float:
@@ -111,7 +111,7 @@ class Branch:
     """The reports of one observer to its source."""
 
     def __init__(self) -> None:
-        self._pieces = Pieces(MAX_REPORT_BYTES)
+        self._pieces = RecordDecoder(MAX_REPORT_BYTES)
         self._tree = Tree((), 1)  # one of an earlier release never tells more
         self._applied = self._applied_above = 0
         self._next_s = -math.inf  # when another report should have come

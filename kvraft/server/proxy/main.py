@@ -33,9 +33,9 @@ from kvraft.lib.program.daemon import Server
 from kvraft.lib.program.refusal import refused
 from kvraft.server.api.client_port import Port
 from kvraft.server.bootstrap import addresses, datadirkind, proxystate
-from kvraft.server.bootstrap.addresses import Bound, Group
-from kvraft.server.bootstrap.certificates import Certificates, lent_certificate, proxy_peer_port
-from kvraft.server.bootstrap.firstmembers import first_peer_urls
+from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_port
+from kvraft.server.bootstrap.firstmembers import initial_peer_urls
 from kvraft.server.bootstrap.peerdocument import read_members
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.proxy.checks import Checks
@@ -197,12 +197,12 @@ class ProxyServer(Server):
         )
         port.start()
         loop = asyncio.get_running_loop()
-        (self._bound,) = await addresses.take(Group(settings.listen_client_urls))
+        (self._bound,) = await addresses.bind_all(ListenGroup(settings.listen_client_urls))
         for url, sockets in self._bound.items():
             context = self.certificates.client.listener(url)
             self._listeners.append(await listen(loop, port.connection, sockets, context))
             _main_log.info("proxy: listening for client requests on %s", url)
-        if warning := lent_certificate(settings):
+        if warning := open_proxy_warning(settings):
             _main_log.warning("proxy: %s", warning)
 
     def _port_for(self, parts: ProxyParts) -> Port:
@@ -374,7 +374,7 @@ async def start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
             shown = " ".join(urls)
             _main_log.info('proxy: using peer urls [%s] from cluster file "%s"', shown, path)
         else:
-            urls = await first_peer_urls(settings)
+            urls = await initial_peer_urls(settings)
             _main_log.info("proxy: using peer urls [%s]", " ".join(urls))
         server = _server(settings)(settings, urls, shutdown.fatal)
         await server.start()

@@ -26,7 +26,7 @@ import msgpack
 from kvraft.lib import limits as shared_limits
 from kvraft.server.transport import limits
 
-_HEAD: Final = Struct("<III")
+_HEADER: Final = Struct("<III")
 _ALL_BITS: Final = 0xFFFF_FFFF
 
 Frame = tuple[Any, ...]
@@ -37,11 +37,11 @@ class MalformedFrame(Exception):
     """A peer sent bytes that are no frame of ours."""
 
 
-def head_of(body: bytes) -> bytes:
-    return _HEAD.pack(len(body), len(body) ^ _ALL_BITS, crc32(body))
+def record_header(body: bytes) -> bytes:
+    return _HEADER.pack(len(body), len(body) ^ _ALL_BITS, crc32(body))
 
 
-class Pieces:
+class RecordDecoder:
     """Finds the bodies of sealed pieces in the bytes of one connection."""
 
     def __init__(self, max_bytes: int = shared_limits.MAX_FRAME_BYTES) -> None:
@@ -56,9 +56,9 @@ class Pieces:
         if self._missing > 0:
             return
         data = b"".join(self._parts)
-        start, end = 0, _HEAD.size
+        start, end = 0, _HEADER.size
         while end <= len(data):
-            length, inverse, crc = _HEAD.unpack_from(data, start)
+            length, inverse, crc = _HEADER.unpack_from(data, start)
             if length ^ inverse != _ALL_BITS:
                 raise MalformedFrame("no frame begins here")
             if length > self._max_bytes:
@@ -70,7 +70,7 @@ class Pieces:
             if crc32(body) != crc:
                 raise MalformedFrame("damaged on its way: the checksum does not fit")
             start = end + length
-            end = start + _HEAD.size
+            end = start + _HEADER.size
             yield body
         self._parts = [data[start:]]
         self._missing = end - len(data)
@@ -96,7 +96,7 @@ class FrameEncoder:
         for frame in frames:
             fields = frame if whole else frame[: self._old_field_counts.get(type(frame))]
             body = pack((numbers[type(frame)], *fields))
-            parts += (head_of(body), body)
+            parts += (record_header(body), body)
             if len(body) > shared_limits.PACKER_BYTES:
                 self._pack = pack = msgpack.Packer().pack
         return b"".join(parts)
@@ -107,11 +107,11 @@ class FrameDecoder:
 
     def __init__(self, from_wire: FromWire) -> None:
         self._from_wire = from_wire
-        self._pieces = Pieces()
+        self._records = RecordDecoder()
 
     def feed(self, data: bytes) -> Iterator[Frame]:
         """The frames completed by `data`. Raises MalformedFrame."""
-        for body in self._pieces.feed(data):
+        for body in self._records.feed(data):
             yield frame_of(body, self._from_wire)
 
 

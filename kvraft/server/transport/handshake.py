@@ -52,7 +52,7 @@ class HandshakeError(Exception):
         self.status = status
 
 
-def request_head(path: str, host: str, hello: Hello, *more: str) -> bytes:
+def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
     """The bytes that open a connection; `more` are lines of further headers."""
     lines = [
         f"GET {path} HTTP/1.1",
@@ -95,7 +95,7 @@ ACCEPTANCE = (
 ).encode("ascii")
 
 
-def refusal_of(
+def rejection_of(
     hello: Hello, cluster_id: int, member_id: int, is_removed: Callable[[int], bool]
 ) -> tuple[int, str] | None:
     """Status and reason why this member does not talk to the caller; None if it does."""
@@ -108,7 +108,7 @@ def refusal_of(
     return None
 
 
-class _Answer:
+class _Response:
     """Takes the calls of the parser of an answer."""
 
     def __init__(self) -> None:
@@ -127,18 +127,18 @@ class _Answer:
         self.complete = True
 
 
-class AnswerReader:
-    """Reads the answer to `request_head`; the bytes after it belong to the frames."""
+class HandshakeParser:
+    """Reads the answer to `upgrade_request`; the bytes after it belong to the frames."""
 
     def __init__(self) -> None:
         # The parser refers to the object that it calls. If that were this reader, only the garbage
         # collector could free the two.
-        self._answer = _Answer()
-        self._parser = httptools.HttpResponseParser(self._answer)
+        self._response = _Response()
+        self._parser = httptools.HttpResponseParser(self._response)
 
     @property
     def reads_whole_frames(self) -> bool:
-        return self._answer.reads_whole_frames
+        return self._response.reads_whole_frames
 
     def feed(self, data: bytes) -> bytes | None:
         """Bytes after an acceptance, None while incomplete. Raises HandshakeError."""
@@ -148,8 +148,8 @@ class AnswerReader:
             return data[upgrade.args[0] :]
         except httptools.HttpParserError as error:
             raise HandshakeError(f"no HTTP answer: {error}") from error
-        if self._answer.complete:
-            reason = self._answer.body.decode("utf-8", "replace").strip()
+        if self._response.complete:
+            reason = self._response.body.decode("utf-8", "replace").strip()
             status = self._parser.get_status_code()
             raise HandshakeError(f"refused with status {status}: {reason}", status)
         return None

@@ -30,7 +30,7 @@ from kvraft.server.transport.handshake import (
     Hello,
     hello_from_headers,
     pair_from_headers,
-    refusal_of,
+    rejection_of,
 )
 
 if TYPE_CHECKING:
@@ -192,7 +192,7 @@ class PeerConnection(asyncio.Protocol):
         path = request_path(self._url)
         document = None if path is None else self._port.document(path)
         if path is None:
-            self._refuse(400, "400 Bad Request")
+            self._reject(400, "400 Bad Request")
             return
         if document is None:
             status, headers, body = 404, _PLAIN_ERROR, b"404 page not found\n"
@@ -205,7 +205,7 @@ class PeerConnection(asyncio.Protocol):
             if document.names_cluster:
                 headers += f"X-Etcd-Cluster-Id: {self._port.cluster_id:x}\r\n"
             body = document.body
-        self._answer(status, headers, body, head_only=method == b"HEAD", keep_alive=keep_alive)
+        self._respond(status, headers, body, head_only=method == b"HEAD", keep_alive=keep_alive)
         self._url = b""
         self._headers = {}
         self._head_bytes = 0
@@ -217,7 +217,7 @@ class PeerConnection(asyncio.Protocol):
             data = data.replace(b"\n", b"\r\n")  # typed by hand
         self._head_bytes += len(data)
         if self._head_bytes > limits.MAX_PEER_HEAD_BYTES:
-            self._refuse(431, "request head too large")
+            self._reject(431, "request head too large")
             return
         try:
             self._parser.feed_data(data)
@@ -225,7 +225,7 @@ class PeerConnection(asyncio.Protocol):
             self._parser = None
             self._upgrade(data[upgrade.args[0] :])
         except httptools.HttpParserError:
-            self._refuse(400, "400 Bad Request")
+            self._reject(400, "400 Bad Request")
 
     def _upgrade(self, rest: bytes) -> None:
         hello = hello_from_headers(self._headers)
@@ -233,10 +233,10 @@ class PeerConnection(asyncio.Protocol):
         if path == OBSERVE_PATH:
             self._observe(hello)
             return
-        refusal = self._refusal(hello, path)
-        if refusal is not None:
-            self._port.warn(refusal[1])
-            self._refuse(*refusal)
+        rejection = self._rejection(hello, path)
+        if rejection is not None:
+            self._port.warn(rejection[1])
+            self._reject(*rejection)
             return
         assert hello is not None
         assert self._transport is not None
@@ -255,11 +255,11 @@ class PeerConnection(asyncio.Protocol):
         """Let an observer follow. It is no member, and may follow any of them."""
         position = pair_from_headers(self._headers, POSITION)
         if hello is None or position is None or hello.cluster_id != self._port.cluster_id:
-            self._refuse(412, "an observer of another cluster, or without a position")
+            self._reject(412, "an observer of another cluster, or without a position")
             return
         feed = self._port.feed(*position, hello.peer_urls, pair_from_headers(self._headers, VERIFY))
         if not isinstance(feed, asyncio.Protocol):
-            self._refuse(503, "\n".join(["it feeds no further observers", *feed]))
+            self._reject(503, "\n".join(["it feeds no further observers", *feed]))
             return
         transport = self._transport
         assert transport is not None
@@ -269,15 +269,15 @@ class PeerConnection(asyncio.Protocol):
         transport.set_protocol(feed)
         feed.connection_made(transport)
 
-    def _refusal(self, hello: Hello | None, path: str) -> tuple[int, str] | None:
+    def _rejection(self, hello: Hello | None, path: str) -> tuple[int, str] | None:
         port = self._port
         if path not in (STREAM_PATH, SNAPSHOT_PATH):
             return 404, "404 page not found"
         if hello is None:
             return 400, "missing or malformed cluster id, sender or recipient"
-        return refusal_of(hello, port.cluster_id, port.member_id, port.is_removed)
+        return rejection_of(hello, port.cluster_id, port.member_id, port.is_removed)
 
-    def _answer(
+    def _respond(
         self, status: int, headers: str, body: bytes, *, head_only: bool, keep_alive: bool
     ) -> None:
         assert self._transport is not None
@@ -291,7 +291,7 @@ class PeerConnection(asyncio.Protocol):
             self._parser = None
             self._transport.close()
 
-    def _refuse(self, status: int, reason: str) -> None:
+    def _reject(self, status: int, reason: str) -> None:
         assert self._transport is not None
         self._parser = None
         body = reason.encode()

@@ -47,7 +47,7 @@ class MemoryNetwork:
 
     def __init__(self) -> None:
         self._ports: dict[int, MemoryPort] = {}
-        self._tell_removed: dict[int, Callable[[int], None]] = {}
+        self._on_removed: dict[int, Callable[[int], None]] = {}
         self._blocked: set[tuple[int, int]] = set()
 
     def join(
@@ -64,21 +64,21 @@ class MemoryNetwork:
         """
         assert port.member_id not in self._ports, "two members with one id"
         self._ports[port.member_id] = port
-        self._tell_removed[port.member_id] = on_removed
+        self._on_removed[port.member_id] = on_removed
         loop = asyncio.get_running_loop()
         return MemoryLinks(self, loop, port, on_unreachable, on_removed)
 
     def leave(self, port: MemoryPort) -> None:
         """Make a member unreachable; harmless if it is."""
         if self._ports.get(port.member_id) is port:
-            del self._ports[port.member_id], self._tell_removed[port.member_id]
+            del self._ports[port.member_id], self._on_removed[port.member_id]
 
-    def turn_away(self, by: int, removed: Iterable[int]) -> None:
+    def notify_removed(self, by: int, removed: Iterable[int]) -> None:
         """Tell members of their removal. On a wire they hear of it when they call again."""
         loop = asyncio.get_running_loop()
         for member_id in removed:
             if self.reach(by, member_id) is not None:
-                loop.call_soon(self._tell_removed[member_id], by)
+                loop.call_soon(self._on_removed[member_id], by)
 
     def block(self, sender: int, to: int) -> None:
         """Lose all frames from one member to another one, also those under way."""
@@ -117,7 +117,7 @@ class MemoryLinks:
         self._own_id = port.member_id
         self._on_unreachable = on_unreachable
         self._on_removed = on_removed
-        self._under_way: dict[int, int] = {}  # bytes that have not arrived, by member
+        self._in_flight: dict[int, int] = {}  # bytes that have not arrived, by member
         self._sent: dict[int, int] = {}
         self._closed = False
 
@@ -132,7 +132,7 @@ class MemoryLinks:
             self._send(member_id, batch)
 
     def _send(self, member_id: int, batch: list[Frame]) -> None:
-        waiting = self._under_way.get(member_id, 0)
+        waiting = self._in_flight.get(member_id, 0)
         if (
             self._closed
             or self._network.reach(self._own_id, member_id) is None
@@ -141,12 +141,12 @@ class MemoryLinks:
             self._on_unreachable(member_id)
             return
         size = sum(map(_size, batch))
-        self._under_way[member_id] = waiting + size
+        self._in_flight[member_id] = waiting + size
         self._sent[member_id] = self._sent.get(member_id, 0) + size
         self._loop.call_soon(self._deliver, member_id, batch, size)
 
     def _deliver(self, member_id: int, batch: list[Frame], size: int) -> None:
-        self._under_way[member_id] -= size
+        self._in_flight[member_id] -= size
         port = self._network.reach(self._own_id, member_id)
         if self._closed or port is None:
             return

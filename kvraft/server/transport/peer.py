@@ -21,10 +21,10 @@ from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
     REMOVED,
     STREAM_PATH,
-    AnswerReader,
     HandshakeError,
+    HandshakeParser,
     Hello,
-    request_head,
+    upgrade_request,
 )
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class _StreamProtocol(asyncio.Protocol):
 
     def __init__(self, head: bytes) -> None:
         self._head = head
-        self._reader: AnswerReader | None = AnswerReader()
+        self._reader: HandshakeParser | None = HandshakeParser()
         loop = asyncio.get_running_loop()
         self.accepted: asyncio.Future[None] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
@@ -67,7 +67,7 @@ class _StreamProtocol(asyncio.Protocol):
             self._fail(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        why = f"connection closed: {failure(exc)}" if exc else "connection closed"
+        why = f"connection closed: {describe_failure(exc)}" if exc else "connection closed"
         self._fail(HandshakeError(why))
         if not self.closed.done():
             self.closed.set_result(None)
@@ -106,7 +106,7 @@ class Peer:
         self._transport: asyncio.Transport | None = None
         self._whole_frames = False
         self._context = context
-        self._complaints: set[str] = set()
+        self._reported: set[str] = set()
         self._task = asyncio.create_task(self._keep_connected(), name=f"peer-{hello.to:x}")
 
     @property
@@ -140,7 +140,7 @@ class Peer:
             try:
                 await self._stay_connected(url)
             except (OSError, TimeoutError, HandshakeError) as error:
-                self._complain(f"{url}: {failure(error)}")
+                self._report_failure(f"{url}: {describe_failure(error)}")
                 if isinstance(error, HandshakeError):
                     DNS_CACHE.doubt(server_address(url).host)  # it may be another machine's by now
                     if error.status == REMOVED:
@@ -156,22 +156,22 @@ class Peer:
             self._transport = protocol.transport
             self._whole_frames = protocol.reads_whole_frames
             self.reached = url
-            self._complaints.clear()
+            self._reported.clear()
             self._on_state(self.member_id, True, url)
             await protocol.closed
-            self._complain(f"{url}: connection closed")
+            self._report_failure(f"{url}: connection closed")
         finally:
             self._transport = None
             protocol.transport.close()
 
-    def _complain(self, reason: str) -> None:
+    def _report_failure(self, reason: str) -> None:
         """Report each reason once: a member that is down is dialled ten times a second.
 
         Reasons may take turns: a refused certificate shows as an alert, or as a reset that
         overtakes it.
         """
-        if reason not in self._complaints and len(self._complaints) < limits.MAX_PEER_COMPLAINTS:
-            self._complaints.add(reason)
+        if reason not in self._reported and len(self._reported) < limits.MAX_REPORTED_FAILURES:
+            self._reported.add(reason)
             self._on_state(self.member_id, False, reason)
 
 
@@ -184,12 +184,12 @@ def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None
     return source()
 
 
-def failure(error: BaseException) -> str:
+def describe_failure(error: BaseException) -> str:
     """Why a connection failed, in words that stay the same from one attempt to the next."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the member's certificate does not verify: {error.verify_message}"
-    if said := remote_alert(error):
-        return said
+    if text := remote_alert(error):
+        return text
     if isinstance(error, ssl.SSLError) and error.reason:
         return f"TLS: {error.reason.replace('_', ' ').lower()}"
     return str(error) or "timed out"
@@ -208,7 +208,7 @@ async def dial(
     certificate for the host in the URL.
     """
     address = server_address(url)
-    head = request_head(path, address.header, hello)
+    head = upgrade_request(path, address.header, hello)
     limit_s = limits.PEER_CONNECT_TIMEOUT_MS / 1000
     _, protocol = await connect(address, lambda: factory(head), limit_s, context_for(url, source))
     return protocol

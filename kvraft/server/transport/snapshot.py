@@ -16,12 +16,12 @@ from kvraft.lib import limits as shared_limits
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.server.transport import limits
-from kvraft.server.transport.codec import MalformedFrame, Pieces, frame_of, head_of
+from kvraft.server.transport.codec import MalformedFrame, RecordDecoder, frame_of, record_header
 from kvraft.server.transport.handshake import (
     SNAPSHOT_PATH,
-    AnswerReader,
     HandshakeError,
-    request_head,
+    HandshakeParser,
+    upgrade_request,
 )
 from kvraft.server.transport.peer import context_for
 
@@ -51,20 +51,20 @@ async def send_snapshot(
     limit_s = limits.PEER_CONNECT_TIMEOUT_MS / 1000
     reader, writer = await connect_streams(address, limit_s, context_for(url, source))
     try:
-        writer.write(request_head(SNAPSHOT_PATH, address.header, hello))
+        writer.write(upgrade_request(SNAPSHOT_PATH, address.header, hello))
         await _accepted(reader)
         writer.write(encoder.encode([message]))
         async for chunk in chunks:
             if chunk:  # an empty piece is the end
                 _require_open(writer)
-                writer.write(head_of(chunk) + chunk)
+                writer.write(record_header(chunk) + chunk)
                 async with asyncio.timeout(_TIMEOUT):
                     await writer.drain()
         _require_open(writer)
-        writer.write(head_of(b""))
+        writer.write(record_header(b""))
         async with asyncio.timeout(_TIMEOUT):
-            answer = await reader.read(1)
-        if answer != _RECEIVED:
+            response = await reader.read(1)
+        if response != _RECEIVED:
             raise HandshakeError("the member could not take the snapshot")
     finally:
         writer.close()
@@ -77,22 +77,22 @@ def _require_open(writer: asyncio.StreamWriter) -> None:
 
 
 async def _accepted(reader: asyncio.StreamReader) -> None:
-    answer = AnswerReader()
+    response = HandshakeParser()
     rest = None
     async with asyncio.timeout(_TIMEOUT):
         while rest is None:
             data = await reader.read(_READ_BYTES)
             if not data:
                 raise HandshakeError("connection closed")
-            rest = answer.feed(data)
+            rest = response.feed(data)
 
 
-async def pieces(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
     """The pieces that the sender writes: the frame, then the chunks up to the last one.
 
     Raises MalformedFrame, TimeoutError, or ConnectionError when it breaks off.
     """
-    found = Pieces(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES)
+    found = RecordDecoder(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES)
     while True:
         async with asyncio.timeout(_TIMEOUT):
             data = await reader.read(_READ_BYTES)
@@ -107,8 +107,8 @@ async def pieces(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
 async def received_parts(
     reader: asyncio.StreamReader, member_id: int, from_wire: FromWire
 ) -> AsyncIterator[InstallSnapshot | bytes]:
-    """The message and the chunks of a snapshot for this member. Raises as `pieces` does."""
-    stream = pieces(reader)
+    """The message and the chunks of a snapshot for this member. Raises as `read_records` does."""
+    stream = read_records(reader)
     message = frame_of(await anext(stream, b""), from_wire)
     if type(message) is not InstallSnapshot or message.to != member_id:
         raise MalformedFrame("this is no snapshot for this member")
@@ -117,7 +117,7 @@ async def received_parts(
         yield chunk
 
 
-async def read_by(
+async def read_chunks(
     run: Callable[[Callable[[], Any]], Awaitable[Any]], chunks: Iterator[bytes]
 ) -> AsyncIterator[bytes]:
     """The chunks of a stored snapshot. `run` reads each when the one before is on its way."""

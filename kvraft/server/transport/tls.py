@@ -91,7 +91,7 @@ class _ServerObject(ssl.SSLObject):
                 self.hello = None
             if not self.session_reused or hello is None:
                 raise
-            self._begin_anew(hello)
+            self._restart_handshake(hello)
         except ssl.SSLError:
             alert = self.outgoing.read()
             if alert and self.socket is not None:
@@ -101,7 +101,7 @@ class _ServerObject(ssl.SSLObject):
                     pass  # the client is gone
             raise
 
-    def _begin_anew(self, hello: bytes) -> None:
+    def _restart_handshake(self, hello: bytes) -> None:
         """Make OpenSSL forget the session that it was about to resume, and read the hello again.
 
         It forgets a session when it hears of an error. Its answer so far is dropped.
@@ -163,7 +163,7 @@ class Tls:
         """Nothing is read yet: see `load`."""
         self.files = files
         self.side = "peer" if peer else "client"
-        self._marks: object = None  # of the files that were read last: they show a change
+        self._fingerprints: object = None  # of the files that were read last: they show a change
         self._loaded: _Loaded | None = None
 
     @classmethod
@@ -171,7 +171,7 @@ class Tls:
         """Read the files. Raises TlsError. Blocks for some milliseconds."""
         tls = cls(files, peer=peer)
         if files.paths or files.client_cert_auth:
-            tls._marks = tls._marks_now()
+            tls._fingerprints = tls._current_fingerprints()
             tls._loaded = _load(files, peer)
         return tls
 
@@ -202,10 +202,10 @@ class Tls:
 
         Blocks: not for the event loop's thread. One call at a time.
         """
-        marks = self._marks_now()
-        if marks == self._marks:
+        fingerprints = self._current_fingerprints()
+        if fingerprints == self._fingerprints:
             return
-        self._marks = marks
+        self._fingerprints = fingerprints
         try:
             self._loaded = _load(self.files, self.side == "peer")
         except TlsError as error:
@@ -233,7 +233,7 @@ class Tls:
             return frozenset()
         return frozenset(self._loaded.client.get_ca_certs(binary_form=True))
 
-    def refusal_of_name(self, host: str) -> str:
+    def hostname_error(self, host: str) -> str:
         """Why a client that trusts our certificate refuses it at this host; empty if it does not.
 
         Takes some milliseconds.
@@ -257,7 +257,7 @@ class Tls:
         assert context is not None, "a listener has had one from the start"
         return context
 
-    def _marks_now(self) -> object:
+    def _current_fingerprints(self) -> object:
         return [_files.fingerprint(path) for path in self.files.paths]
 
 

@@ -35,9 +35,9 @@ from kvraft.server.bootstrap import (
 )
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap import settings as server_settings
-from kvraft.server.bootstrap.addresses import Group
+from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.bootstrap.certificates import (
-    lent_certificate,
+    open_proxy_warning,
     peer_port_warnings,
     proxy_peer_port,
 )
@@ -99,7 +99,7 @@ def _count(number: int, word: str) -> str:
 
 def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessKind]:
     try:
-        kind, lines = datadirkind.decide(PosixFiles(), settings.data_dir)
+        kind, lines = datadirkind.detect_kind(PosixFiles(), settings.data_dir)
     except StartRefused as refusal:
         yield error(_text(refusal))
         return ProcessKind.MEMBER
@@ -130,18 +130,18 @@ async def _take_addresses(flags: Mapping[str, Sequence[str]]) -> list[Finding]:
     """Take all at once, so that two flags that name the same address are noticed."""
     findings: list[Finding] = []
     # Listening, since sockets of two processes may share an address as long as neither does.
-    groups = [Group(urls, backlog=1) for urls in flags.values()]
-    for flag, outcomes in zip(flags, await addresses.attempt(*groups), strict=True):
+    groups = [ListenGroup(urls, backlog=1) for urls in flags.values()]
+    for flag, outcomes in zip(flags, await addresses.try_bind(*groups), strict=True):
         for url, outcome in outcomes.items():
             if isinstance(outcome, OSError):
-                findings.append(error(_why_not(outcome, url, flag)))
+                findings.append(error(_bind_advice(outcome, url, flag)))
             else:
                 findings.append(ok(f"{url} can be listened at."))
                 addresses.close({url: outcome})
     return findings
 
 
-def _why_not(problem: OSError, url: str, flag: str) -> str:
+def _bind_advice(problem: OSError, url: str, flag: str) -> str:
     advice = {
         errno.EADDRINUSE: "another process, or another of these flags, has this address; stop that "
         f"process or choose another port in --{flag}",
@@ -221,7 +221,7 @@ def _certificates(
     )
     if client is not None and peer is not None:
         yield from map(warning, peer_port_warnings(settings, client, peer))
-    if kind is ProcessKind.PROXY and (text := lent_certificate(settings)):
+    if kind is ProcessKind.PROXY and (text := open_proxy_warning(settings)):
         yield warning(f"{text[0].upper()}{text[1:]}.")
     return peer
 
@@ -242,7 +242,7 @@ def _check_tls(
         if days * _DAY_S >= transport_limits.CERTIFICATE_NOTICE_S:
             yield ok(f"{what[0].upper()}{what[1:]} is good for another {days} days.")
     for url in advertised:
-        reason = tls.refusal_of_name(address(url).host) if url.startswith("https:") else ""
+        reason = tls.hostname_error(address(url).host) if url.startswith("https:") else ""
         if reason:
             yield warning(
                 f"The certificate in {tls.files.cert_file} is not for {url}, where others are told "
@@ -266,7 +266,7 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
         yield from _discovery(settings)
         return
     try:
-        settings = asyncio.run(firstmembers.with_first_members(settings))
+        settings = asyncio.run(firstmembers.with_initial_members(settings))
     except StartRefused as refusal:
         yield error(_text(refusal))
         return
@@ -274,19 +274,19 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
     if refused is not None:
         yield error("; ".join(line.text for line in refused.lines))
         return
-    founding = bootstrap.new_cluster(
+    new_members = bootstrap.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
-    own_id = founding.identity.member_id
-    own, cluster = (format_id(i) for i in founding.identity)
-    size = len(founding.members)
+    own_id = new_members.identity.member_id
+    own, cluster = (format_id(i) for i in new_members.identity)
+    size = len(new_members.members)
     yield ok(f"A start founds cluster {cluster} of {_count(size, 'member')}; this one is {own}.")
     if size % 2 == 0:
         yield warning(
             f"A cluster of {size} survives no more failures than one of {size - 1}: an odd number "
             "of members is better."
         )
-    others = [url for one in founding.members if one.id != own_id for url in one.peer_urls]
+    others = [url for one in new_members.members if one.id != own_id for url in one.peer_urls]
     context = None if peer_tls is None else peer_tls.client_context
     if not others:
         return
@@ -314,7 +314,7 @@ def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding
         yield error("--discovery is for new clusters; leave it out to join an existing one.")
         return
     try:
-        settings = asyncio.run(firstmembers.with_first_members(settings))
+        settings = asyncio.run(firstmembers.with_initial_members(settings))
         refused = server_settings.check_joining(settings)
         if refused is not None:
             raise StartRefused(*refused.lines)
@@ -356,7 +356,7 @@ def _first_members(settings: ServerSettings, kind: ProcessKind) -> Iterator[Find
         yield from _discovery(settings)
         return
     try:
-        urls = asyncio.run(firstmembers.first_peer_urls(settings))
+        urls = asyncio.run(firstmembers.initial_peer_urls(settings))
     except StartRefused as refusal:
         yield error(_text(refusal))
     else:

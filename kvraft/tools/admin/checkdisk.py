@@ -15,7 +15,7 @@ from kvraft.core.storage.datadir import Paths
 from kvraft.errors import StorageError
 from kvraft.lib.files import DIRECTORY_MODE, parent
 from kvraft.server.bootstrap import proxystate
-from kvraft.server.bootstrap.datadirkind import ProcessKind, lock_held, odd_name
+from kvraft.server.bootstrap.datadirkind import ProcessKind, lock_held, name_warning
 from kvraft.tools.admin import limits
 from kvraft.tools.admin.findings import Finding, error, ok, warning
 
@@ -44,7 +44,7 @@ def check_disk(
     files = PosixFiles()
     paths = Paths.of(settings.data_dir, settings.wal_dir)
     for given in (settings.data_dir, settings.wal_dir or ""):
-        if reason := odd_name(given):
+        if reason := name_warning(given):
             yield warning(f"{reason}.")
     yield from _content(files, settings, kind, paths)
     try:

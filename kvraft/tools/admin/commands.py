@@ -40,7 +40,7 @@ from kvraft.server.backup import (
     reread_if_damaged,
 )
 from kvraft.server.bootstrap import settings as server_settings
-from kvraft.server.bootstrap.replay import Census, census_of, last_index
+from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
 from kvraft.tools.admin import newcluster
 from kvraft.tools.admin.download import NO_QUORUM, BackupSource, DownloadFailed, download
 from kvraft.tools.admin.limits import BACKUP_READ_TIMEOUT_S
@@ -173,9 +173,9 @@ def restore(argv: list[str]) -> int:
     settings = server_settings.parse(words, {})
     if isinstance(settings, server_settings.Exit):
         return server_settings.report(settings, sys.stdout, sys.stderr)
-    refusal = server_settings.check_new_cluster(settings)
-    if refusal is not None:
-        return server_settings.report(refusal, sys.stdout, sys.stderr)
+    rejection = server_settings.check_new_cluster(settings)
+    if rejection is not None:
+        return server_settings.report(rejection, sys.stdout, sys.stderr)
     return _guarded(partial(_restore, flags, settings))
 
 
@@ -230,7 +230,7 @@ def _output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
     output = OutputFile(name, sys.stdout)
     if output.is_stdout and sys.stdout.isatty():
         raise OutputError("cannot write a backup to a terminal: redirect it, or give --out FILE")
-    return output, _complain if output.is_stdout else _say
+    return output, _print_error if output.is_stdout else _print
 
 
 def _backup_online(
@@ -242,7 +242,7 @@ def _backup_online(
     endpoints = _endpoints(parser, flag)
     tls_files = options.tls_files(flag, os.environ)
     context = command_context(*tls_files) if any(tls_files) else None
-    output, say = _output(flags.out)
+    output, report = _output(flags.out)
     user = flags.username
     if user and ":" not in user:
         user = f"{user}:{_password(user)}"
@@ -272,19 +272,23 @@ def _backup_online(
             if symptom in str(error)
         )
         return _failed("\n".join([str(error), *hints]))
-    say(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
+    report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
     if left_out:
-        say(f"left out the {left_out} of users, and the user root: give --user root to have them")
+        report(
+            f"left out the {left_out} of users, and the user root: give --user root to have them"
+        )
     return 0
 
 
 def _backup_offline(flags: argparse.Namespace) -> int:
-    output, say = _output(flags.out)
+    output, report = _output(flags.out)
     found = backup_file(PosixFiles(), flags.data_dir, flags.wal_dir, output)
     replica = found.replica
-    say(f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}")
+    report(
+        f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}"
+    )
     if found.left_out:
-        say(f"left out {_not_certain(found)}")
+        report(f"left out {_uncommitted_entries(found)}")
     return 0
 
 
@@ -297,12 +301,12 @@ def _backup_directory(flags: argparse.Namespace) -> int:
         flags.backup_wal_dir,
     )
     member, cluster = (format_id(number) for number in identity)
-    _say(f"saved {flags.backup_dir}: member {member} of cluster {cluster}")
-    _say("start it with --force-new-cluster once, then without")
+    _print(f"saved {flags.backup_dir}: member {member} of cluster {cluster}")
+    _print("start it with --force-new-cluster once, then without")
     return 0
 
 
-def _not_certain(found: Directory) -> str:
+def _uncommitted_entries(found: Directory) -> str:
     return (
         f"the last {found.left_out} of the log's entries, which this member alone cannot know to be"
         " committed; a backup of the running cluster has them if they are"
@@ -313,22 +317,22 @@ def _not_certain(found: Directory) -> str:
 
 
 def _verify_file(path: str) -> int:
-    proved = newcluster.prove(PosixFiles(), path)
-    info = proved.info
+    verified = newcluster.verify_backup(PosixFiles(), path)
+    info = verified.info
     rows = [("cluster id", format_id(info.cluster_id))]
     if info.created_unix_s is not None:
         made = datetime.fromtimestamp(info.created_unix_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
         rows.append(("made by member", f"{format_id(info.member_id)}, {made}, {info.program}"))
     rows += [
         ("raft index", f"{info.meta.index} of term {info.meta.term}"),
-        ("etcd index", str(proved.etcd_index)),
+        ("etcd index", str(verified.etcd_index)),
         ("members", _ids(info)),
-        *_census_rows(proved.census),
+        *_summary_rows(verified.summary),
     ]
     kind = "backup" if info.created_unix_s is not None else "snapshot"
-    _say(f"{kind} {path}")
+    _print(f"{kind} {path}")
     _table(rows)
-    _say("whole and readable")
+    _print("whole and readable")
     return 0
 
 
@@ -340,7 +344,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     member, cluster = (format_id(number) for number in recovered.identity)
     meta = recovered.snapshot
     hard = recovered.hard_state
-    _say(f"data directory {path}")
+    _print(f"data directory {path}")
     _table(
         [
             ("cluster id", cluster),
@@ -351,30 +355,30 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
             ("snapshots", f"{found.snapshots}, in use: {'none' if meta is None else meta.index}"),
             ("etcd index", str(replica.store.index)),
             ("members", ", ".join(map(format_id, replica.members)) or "none"),
-            *_census_rows(census_of(replica.store)),
+            *_summary_rows(summarize_store(replica.store)),
         ]
     )
     for remark in found.remarks:
-        _say(f"note: {remark}")
+        _print(f"note: {remark}")
     if state.left_out:
-        _say(f"note: not counted are {_not_certain(state)}")
+        _print(f"note: not counted are {_uncommitted_entries(state)}")
     if not found.problems:
-        _say("whole and readable")
+        _print("whole and readable")
         return 0
     for problem in found.problems:
-        _complain(f"damaged: {problem}")
+        _print_error(f"damaged: {problem}")
     return _failed(
         "the member can start, but has lost a reserve. Make a backup of the running cluster now;"
         f" then kvraftctl member remove {member}, empty {path}, and add the member again"
     )
 
 
-def _census_rows(census: Census) -> list[tuple[str, str]]:
+def _summary_rows(summary: StoreSummary) -> list[tuple[str, str]]:
     return [
-        ("keys", str(census.keys)),
-        ("directories", str(census.directories)),
-        ("with a TTL", str(census.with_ttl)),
-        ("digest", census.digest.hex()),
+        ("keys", str(summary.keys)),
+        ("directories", str(summary.directories)),
+        ("with a TTL", str(summary.with_ttl)),
+        ("digest", summary.digest.hex()),
     ]
 
 
@@ -391,21 +395,21 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
         return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
     with building(files, flags.data_dir):
-        proved = newcluster.prove(files, flags.file)
+        verified = newcluster.verify_backup(files, flags.file)
         founding = newcluster.restored_cluster(
-            proved, settings.initial_cluster, settings.initial_cluster_token, settings.name
+            verified, settings.initial_cluster, settings.initial_cluster_token, settings.name
         )
         remarks = newcluster.restore(
-            files, flags.file, proved, founding, flags.data_dir, flags.wal_dir
+            files, flags.file, verified, founding, flags.data_dir, flags.wal_dir
         )
     for remark in remarks:
-        _complain(f"note: {remark}")
+        _print_error(f"note: {remark}")
     member, cluster = (format_id(number) for number in founding.identity)
-    _say(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
+    _print(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
     _table(
         [
-            ("keys", f"{proved.census.keys}, etcd index {proved.etcd_index}"),
-            ("before", f"cluster {format_id(proved.info.cluster_id)}"),
+            ("keys", f"{verified.summary.keys}, etcd index {verified.etcd_index}"),
+            ("before", f"cluster {format_id(verified.info.cluster_id)}"),
             *(
                 ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
                 for info in founding.members
@@ -414,9 +418,9 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     )
     others = [info.name for info in founding.members if info.name != settings.name]
     if others:
-        _say(f"restore the same file with the same --initial-cluster as {', '.join(others)}, too")
+        _print(f"restore the same file with the same --initial-cluster as {', '.join(others)}, too")
     elif "initial-cluster" not in settings.given:
-        _complain("note: this is a cluster of one; for several members give --initial-cluster")
+        _print_error("note: this is a cluster of one; for several members give --initial-cluster")
     return 0
 
 
@@ -465,17 +469,17 @@ class _Parser(argparse.ArgumentParser):
 
 def _table(rows: Sequence[tuple[str, str]]) -> None:
     for name, value in rows:
-        _say(f"  {name:<15} {value}")
+        _print(f"  {name:<15} {value}")
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     sys.stdout.write(text + "\n")
 
 
-def _complain(text: str) -> None:
+def _print_error(text: str) -> None:
     sys.stderr.write(without_credentials(text) + "\n")
 
 
 def _failed(text: str) -> int:
-    _complain(f"kvraft: {text}")
+    _print_error(f"kvraft: {text}")
     return 1

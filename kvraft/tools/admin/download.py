@@ -89,8 +89,8 @@ def _open(endpoint: str, source: BackupSource) -> Connection:
     connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
     if (status := connection.answer.status) != 200:
         with closing(connection):
-            said = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
-        raise DownloadFailed(_explain(status, said, user))
+            body = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
+        raise DownloadFailed(_explain(status, body, user))
     return connection
 
 

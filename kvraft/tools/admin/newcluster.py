@@ -23,22 +23,22 @@ from kvraft.core.store.codec import Restorer, with_records
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import Corrupt
 from kvraft.server.bootstrap import bootstrap
-from kvraft.server.bootstrap.replay import Census, census
+from kvraft.server.bootstrap.replay import StoreSummary, summarize
 
 if TYPE_CHECKING:
     from kvraft.core.storage import Files
     from kvraft.server.bootstrap.bootstrap import NewCluster
 
 
-class ProvedBackup(NamedTuple):
+class VerifiedBackup(NamedTuple):
     """A saved state that was read to its end and found right."""
 
     info: BackupInfo
-    census: Census
+    summarize: StoreSummary
     etcd_index: int
 
 
-def prove(files: Files, path: str) -> ProvedBackup:
+def verify_backup(files: Files, path: str) -> VerifiedBackup:
     """Read a backup or a snapshot file, and build the store that it describes.
 
     Raises Corrupt or ForeignData.
@@ -46,7 +46,7 @@ def prove(files: Files, path: str) -> ProvedBackup:
     state = open_state(files, path)
     restorer = Restorer()
     try:
-        found = census(_fed(state.chunks(), restorer))
+        found = summarize(_fed(state.chunks(), restorer))
         store = restorer.finish()
     except CorruptSnapshot as error:
         advice = "this file cannot be used: take an older backup"
@@ -58,21 +58,21 @@ def prove(files: Files, path: str) -> ProvedBackup:
         raise Corrupt(path, 0, "the head tells another etcd index than the keys", "take another")
     if not (info.meta.index and info.meta.term):
         raise Corrupt(path, 0, "nothing had been written yet", "start a new cluster instead")
-    return ProvedBackup(info, found, store.index)
+    return VerifiedBackup(info, found, store.index)
 
 
 def restored_cluster(
-    proved: ProvedBackup, initial_cluster: Mapping[str, Sequence[str]], token: str, name: str
+    verified: VerifiedBackup, initial_cluster: Mapping[str, Sequence[str]], token: str, name: str
 ) -> NewCluster:
-    info = proved.info
-    origin = f"{info.cluster_id:x} {info.meta.index} {proved.census.digest.hex()}"
+    info = verified.info
+    origin = f"{info.cluster_id:x} {info.meta.index} {verified.summarize.digest.hex()}"
     return bootstrap.new_cluster(initial_cluster, f"{token}\n{origin}", name)
 
 
 def restore(
     files: Files,
     path: str,
-    proved: ProvedBackup,
+    verified: VerifiedBackup,
     founding: NewCluster,
     data_dir: str,
     wal_dir: str | None = None,
@@ -82,7 +82,7 @@ def restore(
     Raises Corrupt if there is a member already, and what the disk raises; leaves nothing then.
     """
     voters = tuple(member.id for member in founding.members)
-    meta = SnapshotMeta(proved.info.meta.index, proved.info.meta.term, Membership(voters, ()))
+    meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
     state = open_state(files, path)
     try:
         storage = Storage.create(

@@ -17,7 +17,7 @@ from jepsen_like.cluster.proxy import MAX_HELD_BYTES
 from jepsen_like.cluster.wire import Rule
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.raft.message import Heartbeat, InstallSnapshot
-from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError, Hello, request_head
+from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError, Hello, upgrade_request
 from kvraft.server.transport.peer import Peer
 from kvraft.server.transport.snapshot import send_snapshot
 from tests.server.transport.members import (
@@ -207,7 +207,7 @@ async def test_what_is_held_back_is_bounded(proxies: Proxies, ports: list[Port])
     proxies.set_rules({(0, 1): Rule(clogged=True)})
     port = urlsplit(proxies.peer_url(1)).port
     _, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(request_head(STREAM_PATH, "one", hello(proxies, 0)))
+    writer.write(upgrade_request(STREAM_PATH, "one", hello(proxies, 0)))
     frame = sealed(bytes(1 << 20))
 
     async def flood() -> None:

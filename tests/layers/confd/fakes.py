@@ -9,7 +9,7 @@ from kvraft.client.errors import KeyNotFound, LockLost
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Change, Closed, Listing, MergedChanges
 from kvraft.layers.confd.functions.surroundings import Service
-from kvraft.layers.confd.functions.times import Moment
+from kvraft.layers.confd.functions.times import Time
 from kvraft.layers.confd.resource import Resource
 
 
@@ -81,7 +81,7 @@ class FakeSurroundings:
         self.variables = variables
 
     def now(self):
-        return Moment(1_780_000_000_000_000_000)
+        return Time(1_780_000_000_000_000_000)
 
     def variable(self, name):
         return self.variables.get(name, "")

@@ -13,7 +13,7 @@ from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.each import file_of, matching
 from kvraft.layers.confd.errors import KeySkipped, RunError
 from kvraft.layers.confd.limits import MAX_EACH, RETRY_S
-from kvraft.layers.confd.stagedfile import Stage
+from kvraft.layers.confd.stagedfile import StagedFile
 from kvraft.layers.confd.update import RunSettings, Updater, read
 from kvraft.lib.atomicfile import AtomicFile
 from tests.layers.confd.fakes import FakeStore, resource
@@ -143,7 +143,7 @@ def test_one_bad_key_holds_up_no_other(tmp_path):
 def test_an_interrupted_run_leaves_nothing_that_stays(tmp_path, monkeypatch, moment):
     """It is killed with one of two files in place, or none. Before the next run the keys go."""
     begun = []
-    original = getattr(Stage, moment)
+    original = getattr(StagedFile, moment)
 
     def killed(self, *rest):
         begun.append(self)
@@ -152,7 +152,7 @@ def test_an_interrupted_run_leaves_nothing_that_stays(tmp_path, monkeypatch, mom
         original(self, *rest)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Stage, moment, killed)
+        patch.setattr(StagedFile, moment, killed)
         patch.setattr(AtomicFile, "__exit__", lambda self, *_: self._closed or self.close())
         with pytest.raises(KeyboardInterrupt):
             make(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})

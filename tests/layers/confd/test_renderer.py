@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.functions.surroundings import Service
-from kvraft.layers.confd.renderer import Machine, RenderingError, functions, render, render_jinja
+from kvraft.layers.confd.renderer import LocalHost, RenderingError, functions, render, render_jinja
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.verbs import text_of
 from kvraft.lib.net import services
@@ -136,14 +136,14 @@ def test_answers(table, name, arguments, text):
 def test_variables_and_files_of_this_machine(tmp_path, monkeypatch):
     monkeypatch.setenv("CONFD_T", "va")
     monkeypatch.delenv("CONFD_T_NONE", raising=False)
-    assert Machine().variable("CONFD_T") == "va"
-    assert Machine().variable("CONFD_T_NONE") == ""
-    assert Machine().file_exists(str(tmp_path))
-    assert not Machine().file_exists(str(tmp_path / "nope"))
+    assert LocalHost().variable("CONFD_T") == "va"
+    assert LocalHost().variable("CONFD_T_NONE") == ""
+    assert LocalHost().file_exists(str(tmp_path))
+    assert not LocalHost().file_exists(str(tmp_path / "nope"))
 
 
 def test_the_clock_of_this_machine():
-    earlier, later = Machine().now(), Machine().now()
+    earlier, later = LocalHost().now(), LocalHost().now()
     assert earlier.monotonic_ns <= later.monotonic_ns
     assert text_of(earlier).count(" ") == 4
 
@@ -155,8 +155,8 @@ def test_looking_up_hosts(monkeypatch):
         return [(0, 0, 0, "", ("10.0.0.1", 0)), (0, 0, 0, "", ("::1", 0, 0, 0))]
 
     monkeypatch.setattr(socket, "getaddrinfo", found)
-    assert sorted(Machine().addresses("db")) == ["10.0.0.1", "::1"]
-    assert Machine().addresses("nobody") == []
+    assert sorted(LocalHost().addresses("db")) == ["10.0.0.1", "::1"]
+    assert LocalHost().addresses("nobody") == []
 
 
 def test_looking_up_services(monkeypatch, caplog):
@@ -171,9 +171,9 @@ def test_looking_up_services(monkeypatch, caplog):
 
     monkeypatch.setattr(services, "look_up", look_up)
     found = [Service("host.example.com.", 80, 1, 2)]
-    assert Machine().services("db", "tcp", "example.com") == found
-    assert Machine().services("", "", "plain.example.com") == found
-    assert Machine().services("db", "udp", "example.com") == []
+    assert LocalHost().services("db", "tcp", "example.com") == found
+    assert LocalHost().services("", "", "plain.example.com") == found
+    assert LocalHost().services("db", "udp", "example.com") == []
     assert not caplog.messages
-    assert Machine().services("", "", "other.example.com") == []
+    assert LocalHost().services("", "", "other.example.com") == []
     assert caplog.messages == ["lookup other.example.com: connection refused"]

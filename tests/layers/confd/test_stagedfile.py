@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.layers.confd.stagedfile import Reminder, Stage
+from kvraft.layers.confd.stagedfile import ReloadMarker, StagedFile
 from kvraft.lib.atomicfile import AtomicFile, FileError
 
 
 def put(dest, data, mode=None, keep=False):
-    with Stage(str(dest), keep) as stage:
+    with StagedFile(str(dest), keep) as stage:
         stage.fill(data, mode, None, None)
         differences = stage.differences()
         if differences and not keep:
@@ -46,7 +46,7 @@ def test_an_error_leaves_the_old_file_alone(tmp_path):
     dest.write_bytes(b"old")
 
     def fail():
-        with Stage(str(dest), keep=True) as stage:
+        with StagedFile(str(dest), keep=True) as stage:
             stage.fill(b"new", None, None, None)
             raise KeyboardInterrupt
 
@@ -66,7 +66,7 @@ def test_a_stage_file_is_kept_when_asked_for(tmp_path):
 
 def test_what_a_killed_process_has_left_is_removed(tmp_path):
     dest = tmp_path / "out"
-    with Stage(str(dest)) as running:
+    with StagedFile(str(dest)) as running:
         names = [".out0123", ".out01", ".out123", ".out0x", "out0123", Path(running.path).name]
         for name in names:
             (tmp_path / name).touch()
@@ -78,7 +78,7 @@ def test_what_a_killed_process_has_left_is_removed(tmp_path):
 
 def test_a_guard_protects_closed_files_from_other_processes(tmp_path):
     pattern, dest = str(tmp_path / "pattern"), tmp_path / "out"
-    with AtomicFile(pattern) as guard, Stage(str(dest), guard=guard) as stage:
+    with AtomicFile(pattern) as guard, StagedFile(str(dest), guard=guard) as stage:
         stage.fill(b"new", None, None, None)
         stage.close()
         (tmp_path / ".pattern01-2").touch()  # its guard is gone
@@ -133,7 +133,7 @@ def test_a_stage_file_that_was_refused_is_kept_when_asked_for(tmp_path):
     """That is when its content is interesting."""
 
     def refuse(keep):
-        with Stage(str(tmp_path / "out"), keep) as stage:
+        with StagedFile(str(tmp_path / "out"), keep) as stage:
             stage.fill(b"new", None, None, None)
             raise LookupError
 
@@ -149,30 +149,30 @@ def test_a_reminder_is_made_behind_no_link(tmp_path):
     path = tmp_path / ".out.reload"
     path.symlink_to(elsewhere)
     with pytest.raises(FileError, match=r"^open .*/\.out\.reload: "):
-        Reminder(dest).set()
+        ReloadMarker(dest).set()
     assert not elsewhere.exists()
     elsewhere.touch()
-    assert not Reminder(dest).is_set()
+    assert not ReloadMarker(dest).is_set()
     path.unlink()
     os.mkfifo(path)
     with pytest.raises(FileError, match=r"^open .*/\.out\.reload: "):
-        Reminder(dest).set()
-    assert not Reminder(dest).is_set()
+        ReloadMarker(dest).set()
+    assert not ReloadMarker(dest).is_set()
 
 
 def test_a_reminder_of_another_user_does_not_count(tmp_path, monkeypatch):
     dest = str(tmp_path / "out")
-    Reminder(dest).set()
+    ReloadMarker(dest).set()
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
-    assert not Reminder(dest).is_set()
+    assert not ReloadMarker(dest).is_set()
     with pytest.raises(FileError, match="belongs to somebody else; remove it"):
-        Reminder(dest).set()
+        ReloadMarker(dest).set()
 
 
 def test_a_reminder_outlives_its_process(tmp_path):
     dest = str(tmp_path / "out")
-    Reminder(dest).set()
-    assert Reminder(dest).is_set()
-    Reminder(dest).clear()
-    Reminder(dest).clear()
-    assert not Reminder(dest).is_set()
+    ReloadMarker(dest).set()
+    assert ReloadMarker(dest).is_set()
+    ReloadMarker(dest).clear()
+    ReloadMarker(dest).clear()
+    assert not ReloadMarker(dest).is_set()

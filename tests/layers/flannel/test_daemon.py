@@ -80,8 +80,8 @@ async def test_routes_follow_the_leases(store, kernel, tmp_path, caplog):
         await passes(kernel)
     assert kernel.state == [fourth]  # a restart interrupts nothing
     no_lease = "is no lease and does not count:"
-    strange = [line for line in caplog.messages if no_lease in line]
-    assert strange == [
+    invalid = [line for line in caplog.messages if no_lease in line]
+    assert invalid == [
         f"{SUBNETS}/notes {no_lease} its name is no subnet, such as 10.5.34.0-24",
         f"{SUBNETS}/10.5.3.0-24 {no_lease} its value is no JSON object",
     ]

@@ -12,7 +12,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.flannel import diagnostics, networkconfig, networkstatus, subnetfile
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
-from kvraft.layers.flannel.networkstatus import Facts
+from kvraft.layers.flannel.networkstatus import NetworkState
 from kvraft.layers.flannel.routes import Attachment, Route, wanted
 from kvraft.layers.flannel.subnetfile import SubnetFile
 from tests.layers.flannel.hosts import SUBNETS, given
@@ -36,7 +36,7 @@ def interface(name, address, mtu=1500):
 def facts(*leases):
     """A network in which all is well."""
     network = networkconfig.parse(CONFIG)
-    return Facts(
+    return NetworkState(
         config=network,
         listing=Listing(leases, tuple(lease.subnet for lease in leases), {}),
         here=HERE,
@@ -99,7 +99,7 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
     ],
 )
 def test_each_fault_has_a_remedy(changes, text, remedy):
-    found = changes if isinstance(changes, Facts) else WELL._replace(**changes)
+    found = changes if isinstance(changes, NetworkState) else WELL._replace(**changes)
     (fault,) = networkstatus.faults(found)
     assert text in fault.text
     assert remedy in fault.remedy

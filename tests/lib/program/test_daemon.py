@@ -9,7 +9,7 @@ import pytest
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program import daemon, descriptors, logs
-from kvraft.lib.program.daemon import Supervision
+from kvraft.lib.program.daemon import StatusReporter
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.refusal import StartRefused, refused
 
@@ -60,7 +60,7 @@ async def _until(manager, text):
 @pytest.mark.asyncio
 async def test_ready_when_the_member_can_serve():
     manager, server = Manager(), Server()
-    watched = Supervision(server, manager)
+    watched = StatusReporter(server, manager)
     watched.start()
     await _until(manager, "STATUS=waiting")
     assert manager.heard == ["EXTEND_TIMEOUT_USEC=120000000", "STATUS=waiting"]
@@ -75,7 +75,7 @@ async def test_ready_when_the_member_can_serve():
 @pytest.mark.asyncio
 async def test_without_systemd_the_server_is_not_asked():
     manager = Manager(connected=False)
-    watched = Supervision(Server(), manager)
+    watched = StatusReporter(Server(), manager)
     watched.start()
     await asyncio.sleep(0.01)
     await watched.stop()
@@ -86,7 +86,7 @@ async def test_without_systemd_the_server_is_not_asked():
 async def test_repetitions_are_flushed(monkeypatch):
     flushed = asyncio.Event()
     monkeypatch.setattr(logs, "flush_repeats", flushed.set)
-    watched = Supervision(Server(), Manager(connected=False))
+    watched = StatusReporter(Server(), Manager(connected=False))
     watched.start()
     await asyncio.wait_for(flushed.wait(), 10)
     await watched.stop()
@@ -98,7 +98,7 @@ async def test_many_descriptors_in_use(monkeypatch, caplog, used, warns):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (100, 100))
     monkeypatch.setattr(daemon, "count_descriptors", lambda: used)
     monkeypatch.setattr(daemon, "_DESCRIPTOR_CHECK_S", 0.0)
-    watched = Supervision(Server(), Manager(connected=False))
+    watched = StatusReporter(Server(), Manager(connected=False))
     watched.start()
     await asyncio.sleep(0.05)
     await watched.stop()

@@ -3,11 +3,11 @@
 import logging
 
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import TroubleLog
+from kvraft.lib.program.troublelog import DedupLogger
 
 
 def test_a_trouble_is_logged_when_it_begins(caplog):
-    troubles = TroubleLog(logger("fleet"), logging.ERROR)
+    troubles = DedupLogger(logger("fleet"), logging.ERROR)
     for now in (["a", "b"], ["b", "a", "100 %s"], ["b"], [], ["b", "b"]):
         troubles.update(*now)
     assert caplog.messages == ["a", "b", "100 %s", "b"]

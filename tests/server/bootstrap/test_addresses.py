@@ -9,21 +9,21 @@ import pytest
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.server.bootstrap import addresses
-from kvraft.server.bootstrap.addresses import Group
+from kvraft.server.bootstrap.addresses import ListenGroup
 
 ELSEWHERE = "192.0.2.7"  # an address of the documentation, which no machine has
 
 
 def taken(*groups):
     """For each URL of each group the hosts of its sockets; all are closed again."""
-    found = asyncio.run(addresses.take(*groups))
+    found = asyncio.run(addresses.bind_all(*groups))
     hosts = [[[s.getsockname()[0] for s in bound] for bound in urls.values()] for urls in found]
     addresses.close(*found)
     return hosts
 
 
 def hosts_of(*urls):
-    return taken(Group(urls))[0]
+    return taken(ListenGroup(urls))[0]
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_a_wildcard_leaves_the_other_family_to_a_url_that_names_it(port):
     assert hosts_of(any6, any4) == [["::"], ["0.0.0.0"]]
     assert hosts_of(any6, f"http://127.0.0.1:{port}") == [["::"], ["127.0.0.1"]]
     assert hosts_of(any4, f"https://[::1]:{port}") == [["0.0.0.0"], ["::1"]]
-    assert taken(Group([any6]), Group([any4])) == [[["::"]], [["0.0.0.0"]]]
+    assert taken(ListenGroup([any6]), ListenGroup([any4])) == [[["::"]], [["0.0.0.0"]]]
 
 
 def test_a_repeated_address_counts_once(port, names):
@@ -96,8 +96,8 @@ def test_two_urls_that_cannot_both_be_served(one, other, port):
 def test_two_services_do_not_share_an_address(port):
     url = f"http://127.0.0.1:{port}"
     with pytest.raises(OSError, match="in use"):
-        taken(Group([url]), Group([url]))
-    outcomes = asyncio.run(addresses.attempt(Group([url]), Group([url])))
+        taken(ListenGroup([url]), ListenGroup([url]))
+    outcomes = asyncio.run(addresses.try_bind(ListenGroup([url]), ListenGroup([url])))
     assert isinstance(outcomes[1][url], OSError)
     sockets = outcomes[0][url]
     addresses.close({url: sockets})
@@ -124,7 +124,7 @@ def test_an_address_in_use_is_named(busy, port, names):
 
 def test_port_0_is_one_port_for_all_addresses(names):
     names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
-    (bound,) = asyncio.run(addresses.take(Group(["http://both:0", "http://127.0.0.1:0"])))
+    (bound,) = asyncio.run(addresses.bind_all(ListenGroup(["http://both:0", "http://127.0.0.1:0"])))
     first, second = ([sock.getsockname()[1] for sock in sockets] for sockets in bound.values())
     addresses.close(bound)
     assert len(first) == 3

@@ -252,7 +252,9 @@ async def test_it_waits_for_the_first_member(monkeypatch):
 
 
 async def test_an_unreachable_cluster_is_no_reason_to_give_up():
-    assert "connection refused" in await admission.obstacle(_settings(closed_url()), _no_context)
+    assert "connection refused" in await admission.check_admission(
+        _settings(closed_url()), _no_context
+    )
 
 
 async def test_a_balancer_may_send_every_other_request_to_the_joining_member():

@@ -53,18 +53,18 @@ def _make(directory, *names):
     ],
 )
 def test_the_data_directory_decides(tmp_path, names, mode, word):
-    found, lines = datadirkind.decide(PosixFiles(), _make(tmp_path, *names))
+    found, lines = datadirkind.detect_kind(PosixFiles(), _make(tmp_path, *names))
     assert found is mode
     text = f"the server is already initialized as {word} before, starting as etcd {word}..."
     assert lines == ([LogLine(NOTICE, "etcdmain", text)] if word else [])
 
 
 def test_nothing_is_there(tmp_path):
-    assert datadirkind.decide(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
+    assert datadirkind.detect_kind(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
 
 
 def test_other_names_are_junk(tmp_path):
-    _found, lines = datadirkind.decide(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
+    _found, lines = datadirkind.detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
     texts = [line.text for line in lines if line.level == logging.WARNING]
     assert texts == [
         f"found invalid file/dir {name} under data dir {tmp_path} "
@@ -75,7 +75,7 @@ def test_other_names_are_junk(tmp_path):
 
 def test_both_kinds_are_refused(tmp_path):
     with pytest.raises(StartRefused) as caught:
-        datadirkind.decide(PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
+        datadirkind.detect_kind(PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
     junk, both = caught.value.lines
     assert "junk" in junk.text
     text = "invalid datadir. Both member and proxy directories exist."
@@ -84,7 +84,9 @@ def test_both_kinds_are_refused(tmp_path):
 
 
 def test_a_directory_that_cannot_be_listed(tmp_path):
-    (line,) = _refusal(lambda: datadirkind.decide(Broken("list_dir", errno.EIO), str(tmp_path)))
+    (line,) = _refusal(
+        lambda: datadirkind.detect_kind(Broken("list_dir", errno.EIO), str(tmp_path))
+    )
     assert line.text == f"error listing data dir: {tmp_path}"
 
 

@@ -10,7 +10,7 @@ from kvraft.lib.program.refusal import StartRefused
 from kvraft.server.bootstrap import discovery as client
 from kvraft.server.bootstrap import settings, srv
 from kvraft.server.bootstrap.discoveryerrors import ClusterFull, DiscoveryFailed, SrvFailed
-from kvraft.server.bootstrap.firstmembers import first_peer_urls, with_first_members
+from kvraft.server.bootstrap.firstmembers import initial_peer_urls, with_initial_members
 from kvraft.server.bootstrap.settings import ServerSettings
 
 pytestmark = pytest.mark.asyncio
@@ -42,14 +42,14 @@ class Answer:
 
 async def test_the_flags_say_it_all():
     given = _settings("--initial-cluster", "a=http://a:1,b=http://b:1")
-    assert await with_first_members(given) is given
-    assert await first_peer_urls(given) == ("http://a:1", "http://b:1")
+    assert await with_initial_members(given) is given
+    assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
 
 
 async def test_discovery(monkeypatch):
     answer = Answer("b=http://b:1,a=http://a:1")
     monkeypatch.setattr(client, "join_cluster", answer)
-    found = await with_first_members(_settings("--discovery", URL, "--discovery-proxy", "p:1"))
+    found = await with_initial_members(_settings("--discovery", URL, "--discovery-proxy", "p:1"))
     assert found.initial_cluster == {"a": ("http://a:1",), "b": ("http://b:1",)}
     assert found.initial_cluster_token == URL
     own_id = ids.member_id(("http://a:1",), URL)
@@ -59,20 +59,20 @@ async def test_discovery(monkeypatch):
 async def test_discovery_fails(monkeypatch):
     monkeypatch.setattr(client, "join_cluster", Answer(DiscoveryFailed("x", LINES)))
     with pytest.raises(StartRefused) as caught:
-        await with_first_members(_settings("--discovery", URL))
+        await with_initial_members(_settings("--discovery", URL))
     assert caught.value.lines == LINES
     monkeypatch.setattr(client, "join_cluster", Answer(ClusterFull(URL)))
     with pytest.raises(ClusterFull):
-        await with_first_members(_settings("--discovery", URL))
+        await with_initial_members(_settings("--discovery", URL))
 
 
 async def test_discovery_for_a_proxy(monkeypatch):
     monkeypatch.setattr(client, "get_cluster", Answer("b=http://b:1,c=http://a:1"))
     given = _settings("--discovery", URL, "--proxy", "on")
-    assert await first_peer_urls(given) == ("http://a:1", "http://b:1")
+    assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
     monkeypatch.setattr(client, "get_cluster", Answer(DiscoveryFailed("x", LINES)))
     with pytest.raises(StartRefused):
-        await first_peer_urls(given)
+        await initial_peer_urls(given)
 
 
 @pytest.mark.parametrize("proxy", [False, True])
@@ -81,15 +81,15 @@ async def test_dns(monkeypatch, proxy):
     monkeypatch.setattr(srv, "srv_cluster", answer)
     given = _settings("--discovery-srv", "e.com", "--initial-cluster-token", "t")
     if proxy:
-        assert await first_peer_urls(given) == ("http://a:1", "http://b:1")
+        assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
     else:
-        found = await with_first_members(given)
+        found = await with_initial_members(given)
         assert found.initial_cluster == {"a": ("http://a:1",), "0": ("http://b:1",)}
         assert found.initial_cluster_token == "t"
     assert answer.called == (("e.com", "a", ("http://a:1",)), {"proxy": proxy})
     monkeypatch.setattr(srv, "srv_cluster", Answer(SrvFailed("x", LINES)))
     with pytest.raises(StartRefused) as caught:
-        await with_first_members(given)
+        await with_initial_members(given)
     assert [line.text for line in caught.value.lines] == [
         "why",
         "error setting up initial cluster: x",

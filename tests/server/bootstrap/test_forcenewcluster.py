@@ -23,11 +23,11 @@ from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 from kvraft.server.bootstrap import bootstrap
 from kvraft.server.bootstrap.forcenewcluster import (
-    ForcingRefused,
-    Leading,
-    ask_members,
+    ActiveMember,
+    ClusterNotLost,
     force_new_cluster,
     forced_log,
+    probe_members,
 )
 from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 from tests.core.replica.replicas import infos
@@ -192,8 +192,8 @@ async def test_a_forced_log_is_durable(tmp_path, caplog):
 @pytest.mark.asyncio
 async def test_a_living_cluster_is_not_parted_in_two(tmp_path):
     storage, recovered = founded(tmp_path / "a")
-    probe = answering(Leading(2, "http://two:1", 3))
-    with pytest.raises(ForcingRefused, match=r"2 \(http://two:1\) answered and follow leader 3"):
+    probe = answering(ActiveMember(2, "http://two:1", 3))
+    with pytest.raises(ClusterNotLost, match=r"2 \(http://two:1\) answered and follow leader 3"):
         await force_new_cluster(storage, recovered, Store(), FALLBACK, probe)
     storage.close()
     again, found = Storage.open(PosixFiles(), str(tmp_path / "a"))
@@ -233,4 +233,4 @@ async def ask(cluster, cluster_id=None):
         raise AssertionError("no https here")
 
     number = own.cluster_id if cluster_id is None else cluster_id
-    return await ask_members(number, others, context)
+    return await probe_members(number, others, context)

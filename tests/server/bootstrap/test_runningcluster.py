@@ -204,7 +204,7 @@ def test_peers_that_are_down_cost_nothing():
 
 
 def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
-    monkeypatch.setattr(limits, "MEMBERS_ANSWER_S", 0.05)
+    monkeypatch.setattr(limits, "MEMBERS_RESPONSE_S", 0.05)
 
     async def work(peer, url):
         peer.silent = True

@@ -14,8 +14,8 @@ import pytest
 import kvraft
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait_until
-from kvraft.server.transport.codec import head_of
-from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION, Hello, request_head
+from kvraft.server.transport.codec import record_header
+from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION, Hello, upgrade_request
 from tests.system.integration.test_proxy import initial
 
 KEYS = "/v2/keys"
@@ -246,9 +246,9 @@ def test_a_report_that_makes_no_sense_ends_its_connection(cluster):
     with socket.create_connection((place.hostname, place.port), timeout=60) as connection:
         with urllib.request.urlopen(f"{member.peer_url}/members", timeout=60) as answer:
             hello = Hello(int(answer.headers["X-Etcd-Cluster-Id"], 16), 1, 0)
-        connection.sendall(request_head(OBSERVE_PATH, place.netloc, hello, f"{POSITION}: 0-0"))
+        connection.sendall(upgrade_request(OBSERVE_PATH, place.netloc, hello, f"{POSITION}: 0-0"))
         assert connection.recv(12) == b"HTTP/1.1 101"
-        connection.sendall(head_of(b"{}") + b"{}")
+        connection.sendall(record_header(b"{}") + b"{}")
         with suppress(ConnectionResetError):
             while connection.recv(1 << 16):
                 pass

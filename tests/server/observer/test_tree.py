@@ -24,14 +24,14 @@ from kvraft.server.observer.tree import (
     own_entry,
     report_of,
 )
-from kvraft.server.transport.codec import MalformedFrame, head_of
+from kvraft.server.transport.codec import MalformedFrame, record_header
 
 NOBODY = Tree([], 0)
 URLS = ["http://10.0.0.1:2379"]
 
 
 def sealed(report: bytes) -> bytes:
-    return head_of(report) + report
+    return record_header(report) + report
 
 
 def told(report: bytes, applied: int = 10, now_s: float = 0) -> Branch:
@@ -171,7 +171,7 @@ def test_damaged_and_endless_reports_are_refused(seed: int) -> None:
         with pytest.raises(MalformedFrame):
             Branch().take(bytes(damaged), 1, 0)
     with pytest.raises(MalformedFrame):
-        Branch().take(head_of(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
+        Branch().take(record_header(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
 
 
 def test_numbers_grow_no_longer_on_their_way_up() -> None:

@@ -9,11 +9,11 @@ from typing import Any
 
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.http.listener import Listener, listen
-from kvraft.server.transport.codec import FrameEncoder, head_of
-from kvraft.server.transport.handshake import STREAM_PATH, Hello, request_head
+from kvraft.server.transport.codec import FrameEncoder, record_header
+from kvraft.server.transport.handshake import STREAM_PATH, Hello, upgrade_request
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
 from kvraft.server.transport.peer import Peer
-from kvraft.server.transport.snapshot import confirm, pieces
+from kvraft.server.transport.snapshot import confirm, read_records
 from kvraft.server.transport.tls import ContextSource, Tls
 from tests.support.loops import until
 from tests.support.sockets import sockets_at
@@ -48,7 +48,7 @@ class FakeMember:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         try:
-            async for piece in pieces(reader):
+            async for piece in read_records(reader):
                 self.snapshot.append(piece)
         except Exception as error:  # the test looks at it
             self.snapshot_error = error
@@ -159,7 +159,7 @@ def encode(*frames: Any) -> bytes:
 
 def sealed(body: bytes) -> bytes:
     """One piece as it travels."""
-    return head_of(body) + body
+    return record_header(body) + body
 
 
 class Caller:
@@ -183,7 +183,7 @@ class Caller:
             return b""
 
     async def upgrade(self, path: str = STREAM_PATH, hello: Hello = HELLO) -> None:
-        self.send(request_head(path, "127.0.0.1", hello))
+        self.send(upgrade_request(path, "127.0.0.1", hello))
         assert (await self.head()).startswith("HTTP/1.1 101 ")
 
 

@@ -11,7 +11,7 @@ import pytest_asyncio
 from kvraft.core.raft.message import Heartbeat
 from kvraft.lib import limits as shared_limits
 from kvraft.server.transport import limits as transport_limits
-from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH, Hello, request_head
+from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH, Hello, upgrade_request
 from tests.server.transport.members import (
     CLUSTER,
     HELLO,
@@ -40,7 +40,7 @@ async def port() -> AsyncIterator[Port]:
 async def refused(port: Port, path: str, hello: Hello) -> tuple[int, str]:
     """Status and text of the answer to a greeting; the connection must have been closed."""
     async with calling(port) as caller:
-        caller.send(request_head(path, "127.0.0.1", hello))
+        caller.send(upgrade_request(path, "127.0.0.1", hello))
         head = await caller.head()
         body = await caller.rest()
     return int(head.split()[1]), body.decode()
@@ -64,7 +64,7 @@ async def test_callers_are_refused_with_a_reason(port: Port, path: str) -> None:
 
 async def test_a_greeting_without_names_is_refused(port: Port) -> None:
     async with calling(port) as caller:
-        head = request_head(STREAM_PATH, "127.0.0.1", HELLO)
+        head = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
         caller.send(head.replace(b"X-Raft-To", b"X-Raft-Two"))
         assert (await caller.head()).startswith("HTTP/1.1 400 ")
         assert await caller.rest()
@@ -95,7 +95,7 @@ async def test_frames_arrive_in_order_and_together(port: Port) -> None:
 
 async def test_frames_may_follow_the_greeting_at_once(port: Port) -> None:
     async with calling(port) as caller:
-        caller.send(request_head(STREAM_PATH, "127.0.0.1", HELLO) + encode(BEAT))
+        caller.send(upgrade_request(STREAM_PATH, "127.0.0.1", HELLO) + encode(BEAT))
         await port.member.arrived.wait()
     assert port.member.frames == [BEAT]
 
@@ -250,7 +250,7 @@ async def test_connections_are_bounded(port: Port, monkeypatch: pytest.MonkeyPat
     async with calling(port) as first:
         await first.upgrade()
         async with calling(port) as second:
-            second.send(request_head(STREAM_PATH, "127.0.0.1", HELLO))
+            second.send(upgrade_request(STREAM_PATH, "127.0.0.1", HELLO))
             assert await second.rest() == b""
         first.send(encode(BEAT))
         await port.member.arrived.wait()
@@ -296,7 +296,7 @@ async def test_connections_that_end_are_forgotten(port: Port) -> None:
 
 async def test_a_snapshot_connection_hands_over_what_came_with_the_greeting(port: Port) -> None:
     async with calling(port) as caller:
-        greeting = request_head(SNAPSHOT_PATH, "127.0.0.1", HELLO)
+        greeting = upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)
         caller.send(greeting + sealed(b"abc") + sealed(b""))
         await caller.head()
         assert await caller.reader.readexactly(1) == b"\x01"

@@ -106,12 +106,12 @@ async def test_a_removed_member_is_told_when_it_sends() -> None:
 
 async def test_a_removed_member_that_sends_nothing_is_turned_away() -> None:
     network, (one, two) = await members()
-    network.turn_away(one.member_id, [2, 3])
+    network.notify_removed(one.member_id, [2, 3])
     assert two.told_by == []
     await asyncio.sleep(0)
     assert two.told_by == [1]
     network.block(1, 2)
-    network.turn_away(one.member_id, [2])
+    network.notify_removed(one.member_id, [2])
     await asyncio.sleep(0)
     assert two.told_by == [1]
 

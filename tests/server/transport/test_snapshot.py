@@ -16,7 +16,7 @@ from kvraft.server.frames import frame_from_wire
 from kvraft.server.transport import snapshot
 from kvraft.server.transport.codec import MalformedFrame, frame_of
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, HandshakeError, Hello
-from kvraft.server.transport.snapshot import pieces, send_snapshot
+from kvraft.server.transport.snapshot import read_records, send_snapshot
 from tests.server.transport.members import (
     HELLO,
     PEER,
@@ -182,7 +182,7 @@ async def received(data: bytes) -> list[bytes]:
     reader = asyncio.StreamReader()
     reader.feed_data(data)
     reader.feed_eof()
-    return [piece async for piece in pieces(reader)]
+    return [piece async for piece in read_records(reader)]
 
 
 async def test_two_snapshots_at_once_do_not_mix() -> None:

@@ -29,7 +29,7 @@ from kvraft.server import backup
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initialstate import open_member
-from kvraft.server.bootstrap.replay import census_of
+from kvraft.server.bootstrap.replay import summarize_store
 from kvraft.tools.admin import commands as tools
 from kvraft.tools.admin import newcluster
 from tests.cli.conftest import closed_url
@@ -133,7 +133,9 @@ def test_verify_shows_a_directory_and_leaves_it_alone(run, tmp_path):
     digest = rows["digest"]
     found = backup.open_directory(PosixFiles(), str(tmp_path / "d"), None)
     assert (
-        digest == found.replica.store.digest().hex() == census_of(found.replica.store).digest.hex()
+        digest
+        == found.replica.store.digest().hex()
+        == summarize_store(found.replica.store).digest.hex()
     )
     assert directories.contents(tmp_path) == before
 
@@ -197,7 +199,7 @@ def test_uncertain_entries_are_left_out_of_a_backup(run, tmp_path):
     directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
     saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
     assert "left out the last 6" in saved.out
-    assert newcluster.prove(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
+    assert newcluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
 
 
 def test_a_backup_directory_has_other_ids_and_the_same_data(run, tmp_path):
@@ -375,7 +377,7 @@ def test_a_damaged_backup_does_not_clear_the_mark_of_an_interrupted_restore(
 ):
     words = restore_words(saved, "a", tmp_path / "r")
     with monkeypatch.context() as patch:
-        patch.setattr(newcluster, "prove", lambda *_: signal.default_int_handler(2, None))
+        patch.setattr(newcluster, "verify_backup", lambda *_: signal.default_int_handler(2, None))
         assert run(*words).err == "kvraft: interrupted\n"
     saved.write_bytes(flipped(saved.read_bytes(), 500))
     assert run(*words).code == 1
@@ -418,8 +420,8 @@ async def test_a_backup_of_a_running_member(tmp_path, capsys):
         assert await saving == 0
         shown, err = capsys.readouterr()
         assert err == ""  # no progress without a terminal
-        proved = newcluster.prove(PosixFiles(), str(out))
-        assert proved.census.keys in (3000, 3001)
+        proved = newcluster.verify_backup(PosixFiles(), str(out))
+        assert proved.summary.keys in (3000, 3001)
         assert index <= proved.etcd_index <= index + late
         assert f"etcd index {proved.etcd_index}" in shown
         assert proved.info.cluster_id == member.member.cluster_id
@@ -520,7 +522,7 @@ def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, serve
     done = subprocess.run(words, capture_output=True, check=True, cwd=tmp_path)
     assert done.stderr.startswith(b"saved -: etcd index")
     (tmp_path / "piped").write_bytes(done.stdout)
-    assert newcluster.prove(PosixFiles(), str(tmp_path / "piped")).census.keys == 31
+    assert newcluster.verify_backup(PosixFiles(), str(tmp_path / "piped")).summary.keys == 31
     with open("/dev/full", "wb") as full:
         done = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, check=False)
     assert done.returncode == 1

@@ -95,12 +95,12 @@ class Documents:
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
         # Looks at the files now and then, since mounts of containers send no events.
-        known = self._marks()
+        known = self._fingerprints()
 
         def next_change(timeout_s: float | None) -> Change | None:
             nonlocal known
             deadline_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
-            while (present := self._marks()) == known:
+            while (present := self._fingerprints()) == known:
                 left_s = deadline_s - time.monotonic()
                 if left_s <= 0:
                     return None
@@ -127,6 +127,6 @@ class Documents:
             )
         return found
 
-    def _marks(self) -> list[object]:
+    def _fingerprints(self) -> list[object]:
         files = PosixFiles()
         return [(path, files.fingerprint(path)) for path in self._files()]

@@ -23,7 +23,7 @@ class Environment:
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._environ = environ
-        self._news = MergedChanges()
+        self._changes = MergedChanges()
 
     def read(self, wanted: Sequence[str]) -> Listing:
         return Listing(select(self._environ, wanted))
@@ -33,7 +33,7 @@ class Environment:
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
-        yield self._news.wait
+        yield self._changes.wait
 
     def close(self) -> None:
-        self._news.fail(Closed())
+        self._changes.fail(Closed())

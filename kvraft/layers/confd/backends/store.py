@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from kvraft.client.syncrecipes import SyncLock
 
 
-class _Connected:
+class _ClientThread:
     """A client in a thread of its own."""
 
     def __init__(self, client: Client) -> None:
@@ -70,7 +70,7 @@ class Store:
         self._connect = connect
         self._plain = plain
         self._lock = threading.Lock()
-        self._connected: _Connected | None = None
+        self._connected: _ClientThread | None = None
         self._closed = False
 
     def read(self, wanted: Sequence[str]) -> Listing:
@@ -127,7 +127,7 @@ class Store:
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
-        connected, news = self._open(), MergedChanges()
+        connected, changes = self._open(), MergedChanges()
 
         async def listen(key: str) -> None:
             watch = connected.client.watch(key, recursive=True, after_index=index)
@@ -135,16 +135,16 @@ class Store:
             try:
                 async with watch:
                     async for event in watch:
-                        news.put(Change(event.index, is_resync=isinstance(event, Resync)))
+                        changes.put(Change(event.index, is_resync=isinstance(event, Resync)))
             except ClientError as error:
                 end = error
             finally:
-                news.fail(end)
+                changes.fail(end)
 
         with ExitStack() as stack:
             for key in outermost(wanted):
                 stack.callback(connected.portal.submit(listen, key).cancel)
-            yield news.wait
+            yield changes.wait
 
     def lock(self, key: str, ttl: int) -> AbstractContextManager[SyncLock]:
         """Hold this key while the block runs; waits until it is free."""
@@ -158,19 +158,19 @@ class Store:
         if connected is not None:
             connected.portal.close()
 
-    def _open(self) -> _Connected:
+    def _open(self) -> _ClientThread:
         with self._lock:
             if self._closed:
                 raise Closed
             if self._connected is None:
-                self._connected = _Connected(self._connect())
+                self._connected = _ClientThread(self._connect())
             return self._connected
 
     def _read(self, key: str) -> Result:
         """A linearizable read. Raises ClientError."""
         if self._connected is None and self._plain:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
-            answer = ask_once(self._node, target)
+            answer = get_once(self._node, target)
             if answer and answers.classify(answer.status, answer.body)[0] is Disposition.FINAL:
                 with answers.parsing(answer):
                     return answers.result_of(answer)
@@ -191,7 +191,7 @@ def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
     return Listing(values, index)
 
 
-def ask_once(url: str, target: str) -> ApiResponse | None:
+def get_once(url: str, target: str) -> ApiResponse | None:
     """The answer of the member at `url`; None without one, and then the client finds out why."""
     if not url.startswith("http://") or "@" in url or "/" in url[7:].rstrip("/"):
         return None
@@ -209,11 +209,11 @@ def outermost(keys: Sequence[str]) -> list[str]:
     return [
         key
         for key in dict.fromkeys(keys)
-        if not any(_shows(other, key) for other in keys if other != key)
+        if not any(_covers(other, key) for other in keys if other != key)
     ]
 
 
-def _shows(above: str, key: str) -> bool:
+def _covers(above: str, key: str) -> bool:
     """Whether a recursive watch of `above` shows this key; it does not show hidden ones."""
     start = above.rstrip("/") + "/"
     return key.startswith(start) and "/_" not in f"/{key[len(start) :]}"

@@ -82,13 +82,15 @@ def _float(digits: str) -> float:
     return number
 
 
-def _refuse(name: str) -> object:
+def _reject_constant(name: str) -> object:
     """Python would take `NaN` and `Infinity`."""
     raise ValueError(name)
 
 
-_AS_IN_GO: Final = json.JSONDecoder(parse_float=_float, parse_int=_float, parse_constant=_refuse)
-_AS_WRITTEN: Final = json.JSONDecoder(parse_float=_float, parse_constant=_refuse)
+_AS_IN_GO: Final = json.JSONDecoder(
+    parse_float=_float, parse_int=_float, parse_constant=_reject_constant
+)
+_AS_WRITTEN: Final = json.JSONDecoder(parse_float=_float, parse_constant=_reject_constant)
 
 
 @function("(string) (map[string]interface {}, error)")

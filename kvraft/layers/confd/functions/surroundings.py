@@ -1,6 +1,6 @@
 """Functions that ask the machine: for its time, variables and files, for hosts and services.
 
-They ask `Surroundings`; `confd.renderer.Machine` is the real one.
+They ask `Host`; `confd.renderer.Machine` is the real one.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kvraft.layers.confd.functions.times import Moment
+from kvraft.layers.confd.functions.times import Time
 from kvraft.lib.go.template.signatures import Function, function
 from kvraft.lib.go.template.values import STRINGS, Integer, Slice, Struct
 
@@ -34,10 +34,10 @@ class Service(Struct):
         }
 
 
-class Surroundings(Protocol):
+class Host(Protocol):
     """The machine that renders a template. For names that it cannot look up it finds nothing."""
 
-    def now(self) -> Moment: ...
+    def now(self) -> Time: ...
 
     def variable(self, name: str) -> str:
         """A variable of the environment; empty if it is not set."""
@@ -52,7 +52,7 @@ class Surroundings(Protocol):
         """The records `_service._protocol.name`."""
 
 
-def functions(surroundings: Surroundings) -> dict[str, Function]:
+def functions(surroundings: Host) -> dict[str, Function]:
 
     @function("(string, ...string) string")
     def getenv(name: str, *defaults: str) -> str:

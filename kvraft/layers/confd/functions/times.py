@@ -27,7 +27,7 @@ _PARTS: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Moment(Struct):
+class Time(Struct):
     """A time.Time: nanoseconds since 1970, and the time zone in which it is shown.
 
     As in Go, the reading of a clock that never jumps is shown as well.
@@ -55,7 +55,7 @@ class Moment(Struct):
             "Nanosecond": _getter("int", nanosecond),
             "Second": _getter("int", here.second),
             "String": function("() string")(self.text),
-            "UTC": function("() time.Time")(lambda: Moment(self.time_ns)),
+            "UTC": function("() time.Time")(lambda: Time(self.time_ns)),
             "Unix": _getter("int64", seconds),
             "UnixMicro": _getter("int64", self.time_ns // 1000),
             "UnixMilli": _getter("int64", self.time_ns // 1_000_000),

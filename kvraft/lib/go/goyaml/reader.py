@@ -191,7 +191,7 @@ class _Builder:
 
     def _scalar(self, event: Any, line: int) -> None:
         text, tag, is_plain = event.value, event.tag, event.implicit[0]
-        size = 1 + len(text) // limits.CHARS_A_VALUE
+        size = 1 + len(text) // limits.CHARS_PER_VALUE
         self._count(size, 0, line)
         if text == _MERGE and (is_plain or tag == f"{TAG}merge") and self._open:
             self._open[-1].merges.add(len(self._open[-1].items))

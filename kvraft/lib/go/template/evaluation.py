@@ -102,7 +102,7 @@ class Evaluation:
         """
         arguments = command.arguments if command else ()
         if isinstance(operand, Pipeline):
-            _refuse_arguments(operand, arguments, piped)
+            _reject_arguments(operand, arguments, piped)
             return self.pipeline(operand)
         self.at = operand
         match operand:
@@ -121,9 +121,9 @@ class Evaluation:
             case Dot():
                 value = self._dot
             case Nil():
-                _refuse_arguments(operand, arguments, piped)
+                _reject_arguments(operand, arguments, piped)
                 raise ExecutionError("nil is not a command")
-        _refuse_arguments(operand, arguments, piped)
+        _reject_arguments(operand, arguments, piped)
         return value
 
     def _fields(
@@ -200,6 +200,6 @@ class Evaluation:
         return accept(self._value(operand), wanted)
 
 
-def _refuse_arguments(operand: Operand, arguments: tuple[Operand, ...], piped: object) -> None:
+def _reject_arguments(operand: Operand, arguments: tuple[Operand, ...], piped: object) -> None:
     if arguments or piped is not _NOTHING:
         raise ExecutionError(f"can't give argument to non-function {operand}")

@@ -10,7 +10,7 @@ from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.layers.confd.backends.listing import BackendError, Closed
-from kvraft.layers.confd.backends.store import Store, ask_once, outermost
+from kvraft.layers.confd.backends.store import Store, get_once, outermost
 from kvraft.layers.confd.update import read
 from tests.layers.confd.fakes import resource
 from tests.support.scripted import Stub, breaks
@@ -145,9 +145,9 @@ def test_what_is_watched(keys, watched):
 def test_half_an_answer_is_none(said):
     with Stub(lambda _: None) as server:
         server.act = breaks(said)
-        assert ask_once(server.url, "/v2/keys/") is None
+        assert get_once(server.url, "/v2/keys/") is None
 
 
 @pytest.mark.parametrize("url", ["https://127.0.0.1:1", "http://127.0.0.1:1/p", "http://a:b@h:1"])
 def test_other_endpoints_are_not_tried(url):
-    assert ask_once(url, "/v2/keys/") is None
+    assert get_once(url, "/v2/keys/") is None

@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 
 from kvraft.layers.confd.functions.surroundings import functions
-from kvraft.layers.confd.functions.times import Moment
+from kvraft.layers.confd.functions.times import Time
 from kvraft.lib.go.template.printf import fill
 from kvraft.lib.go.template.verbs import text_of
 from tests.layers.confd.fakes import FakeSurroundings
 
 # 2026-11-20 18:17:24.878394864 UTC, a Friday
-NOW = Moment(1795198644_878394864, monotonic_ns=5462659)
-EVENING = Moment(1795198644_870000000, -(3 * 3600 + 30 * 60), "NST")
-NEW_YEAR = Moment(1767225600_000000000)
+NOW = Time(1795198644_878394864, monotonic_ns=5462659)
+EVENING = Time(1795198644_870000000, -(3 * 3600 + 30 * 60), "NST")
+NEW_YEAR = Time(1767225600_000000000)
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_parts_of_a_moment():
     assert method(NOW, "UnixMilli") == 1795198644_878
     assert method(NOW, "UnixMicro") == 1795198644_878394
     assert method(NOW, "UnixNano") == NOW.time_ns
-    assert method(EVENING, "UTC") == Moment(EVENING.time_ns)
+    assert method(EVENING, "UTC") == Time(EVENING.time_ns)
     month = method(NOW, "Month")
     assert fill("%v %d %T %s", [month] * 4) == "November 11 time.Month November"
 

@@ -88,7 +88,7 @@ def test_values_are_counted_while_they_are_read():
     bomb = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     bomb += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]
     assert refusal("\n".join(bomb)) == f"line 3: the document has more than {MAX} values"
-    text = f"a: &a {'x' * 100 * limits.CHARS_A_VALUE}\nb: [{'*a, ' * 50}]"
+    text = f"a: &a {'x' * 100 * limits.CHARS_PER_VALUE}\nb: [{'*a, ' * 50}]"
     assert refusal(text) == f"line 2: the document has more than {MAX} values"
     deep = f"line 1: nested more than {limits.MAX_DEPTH} levels deep"
     assert refusal("[" * 1_000_000) == deep
