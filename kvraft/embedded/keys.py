@@ -144,7 +144,7 @@ class _Waiting:
     def resume(self) -> None:
         settle(self.done, None)
 
-    def refuse(self, code: ErrorCode, cause: bytes, index: int) -> None:
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         if not self.done.done():
             self.done.set_exception(self._kind(text(cause)))
 
@@ -160,7 +160,7 @@ class _Reply:
         self._member = member
         self._unavailable = unavailable
 
-    def wrote(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write(self, result: Event | StoreError | Unavailable) -> None:
         if self.result.done():
             return  # the caller has given up
         if isinstance(result, StoreError):
@@ -182,9 +182,9 @@ class _Reply:
                 )
             )
 
-    wrote_briefly = wrote
+    on_write_no_value = wrote
 
-    def refuse(self, code: ErrorCode, cause: bytes, index: int) -> None:
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         if self.result.done():
             return
         if code is RAFT_INTERNAL:
@@ -192,10 +192,10 @@ class _Reply:
         else:
             self.result.set_exception(_client_error(code, cause, index))
 
-    def document(self, *_answer: object) -> None:
+    def on_read(self, *_answer: object) -> None:
         raise AssertionError("a change has no such answer")
 
-    listing = watching = document
+    on_listing = watching = document
 
 
 def _store_error(error: StoreError) -> EtcdError:

@@ -41,7 +41,7 @@ from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.memory import MemoryNetwork
-from kvraft.server.webui.routes import add_page
+from kvraft.server.webui.routes import add_web_ui
 
 if TYPE_CHECKING:
     import ssl
@@ -116,7 +116,7 @@ class Life:
         if sockets.client_url is not None:
             hosts.add(address(sockets.client_url).host)
         self.http = ClientPort(member, asyncio.get_running_loop(), Guards(hosts))
-        add_page(self.http, ui)
+        add_web_ui(self.http, ui)
         self._listener: Listener | None = None
         self.paused = False
         self.observed_url = ""

@@ -37,7 +37,7 @@ from kvraft.server.collector import Collector
 from kvraft.server.diskqueue import PromptDisk
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
-from kvraft.server.webui.routes import add_page
+from kvraft.server.webui.routes import add_web_ui
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
@@ -106,7 +106,7 @@ class MemberServer(Server):
             from kvraft.server.api.profiling import add_profiling_routes
 
             add_profiling_routes(self._port.router)
-        add_page(self._port, settings.ui)
+        add_web_ui(self._port, settings.ui)
         if settings.corrupt_check_interval_s:
             self.member.corruption.start(settings.corrupt_check_interval_s)
         loop = asyncio.get_running_loop()

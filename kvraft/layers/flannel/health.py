@@ -8,18 +8,18 @@ from typing import Final
 from aiohttp import web
 
 from kvraft.errors import CallerError
-from kvraft.lib.http.aiohttp_guard import ApplicationFront
-from kvraft.lib.http.guards import Guards, Refusals
+from kvraft.lib.http.aiohttp_guard import GuardedApplication
+from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.program.logs import logger
 
-REFUSALS: Final = Refusals(
+REFUSALS: Final = RejectionTexts(
     host=b"The host name %b is not one of this machine's; use the machine's IP address\n",
     origin=b"There is nothing to change here\n",
 )
 _log = logger("flannel")
 
 
-async def serve(host: str, port: int) -> ApplicationFront:
+async def serve(host: str, port: int) -> GuardedApplication:
     """Serve until `cleanup` of the result. Raises CallerError."""
 
     async def healthy(_request: web.Request) -> web.Response:
@@ -29,7 +29,7 @@ async def serve(host: str, port: int) -> ApplicationFront:
     application.router.add_get("/healthz", healthy)
     runner = web.AppRunner(application)
     await runner.setup()
-    front = ApplicationFront(runner, Guards({socket.gethostname()}, refusals=REFUSALS), _log)
+    front = GuardedApplication(runner, Guards({socket.gethostname()}, texts=REFUSALS), _log)
     try:
         await front.open(host=host, port=port)
     except OSError as error:

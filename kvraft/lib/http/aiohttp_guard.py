@@ -73,12 +73,12 @@ class Connection(web.RequestHandler):
     async def serve(
         self,
         request: web.BaseRequest,
-        answer: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
+        respond: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
     ) -> web.StreamResponse:
         """Have a request answered whose head is complete."""
         self._served = request
         try:
-            return await answer(request)
+            return await respond(request)
         finally:
             self._served = None
             self._begun, self._since_s = False, self._slots.loop.time()
@@ -86,24 +86,24 @@ class Connection(web.RequestHandler):
     # --- for its slots ------------------------------------------------------------------
 
     def check_deadline(self, now_s: float) -> None:
-        patience = self._slots.patience
+        timeouts = self._slots.timeouts
         unsent = 0 if self._client is None else self._client.get_write_buffer_size()
         if unsent != self._unsent:
             self._unsent, self._since_s = unsent, now_s
         if unsent:
-            limit_s = patience.stall_s
+            limit_s = timeouts.stall_s
         elif self._served is not None:
             if self._served.content.is_eof():
                 return  # it is the server that takes its time
-            limit_s = patience.request_s
+            limit_s = timeouts.request_s
         else:
-            limit_s = patience.head_s if self._begun else patience.idle_s
+            limit_s = timeouts.head_s if self._begun else timeouts.idle_s
         if now_s - self._since_s > limit_s:
             self.abort()
-        elif patience.gives_way and self.is_dispensable():
-            self._slots.dispensable.append(self)
+        elif timeouts.evicts_idle and self.is_evictable():
+            self._slots.evictable.append(self)
 
-    def is_dispensable(self) -> bool:
+    def is_evictable(self) -> bool:
         return not self._unsent and (self._served is None or not self._served.content.is_eof())
 
     def abort(self) -> None:
@@ -111,7 +111,7 @@ class Connection(web.RequestHandler):
             self._client.abort()
 
 
-class Front:
+class GuardedServer:
     """The listeners of one server, and all their connections."""
 
     connection: type[Connection] = Connection
@@ -159,18 +159,18 @@ class Front:
     def _accept(self) -> asyncio.Protocol:
         slots = self.slots
         if len(slots.connections) >= slots.max_connections and not slots.make_room():
-            return _TurnedAway()
+            return _RejectedConnection()
         return self.connection(self._server, slots)
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = request.protocol
         assert isinstance(connection, Connection)
-        return await connection.serve(request, self.answer)
+        return await connection.serve(request, self.respond)
 
-    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request whose head is complete."""
-        if refusal := self._refusal(request):
-            return web.Response(status=HTTPStatus.FORBIDDEN, text=refusal.decode("latin-1"))
+        if rejection := self._rejection(request):
+            return web.Response(status=HTTPStatus.FORBIDDEN, text=rejection.decode("latin-1"))
         try:
             return await self._handler(request)
         except (ConnectionError, web.HTTPException):
@@ -179,19 +179,19 @@ class Front:
             self._log.exception("a request could not be served")
             return web.Response(status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
-    def _refusal(self, request: web.BaseRequest) -> bytes:
+    def _rejection(self, request: web.BaseRequest) -> bytes:
         """Why a request does not pass; empty if it does."""
         if cast(Connection, request.protocol).is_unix:
             return b""
         host = request.headers.get(hdrs.HOST, "").encode("utf-8", "surrogateescape")
         origin = request.headers.get(hdrs.ORIGIN)
         guards, method = self._guards, request.method.encode()
-        return guards.refuses_host(host, request.raw_headers) or guards.refuses_origin(
+        return guards.check_host(host, request.raw_headers) or guards.check_origin(
             method, None if origin is None else origin.encode("utf-8", "surrogateescape"), host
         )
 
 
-class ApplicationFront(Front):
+class GuardedApplication(GuardedServer):
     """The front of an application whose runner has been set up, and ends with it."""
 
     def __init__(
@@ -211,7 +211,7 @@ class ApplicationFront(Front):
         await self._runner.cleanup()
 
 
-class _TurnedAway(asyncio.Protocol):
+class _RejectedConnection(asyncio.Protocol):
     """A connection beyond the bound: told so, and closed."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

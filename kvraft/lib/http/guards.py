@@ -23,11 +23,11 @@ FOREIGN_HOST: Final = (
     b"start it with --host-whitelist to allow further names\n"
 )
 FOREIGN_ORIGIN: Final = b"Requests that change data are not accepted from other origins\n"
-CHANGING: Final = frozenset((b"PUT", b"POST", b"PATCH", b"DELETE"))
+UNSAFE_METHODS: Final = frozenset((b"PUT", b"POST", b"PATCH", b"DELETE"))
 READS_ONLY: Final = (
     b"This member's web page may only read; start the member with --ui=edit to let it change data\n"
 )
-PAGE: Final = b"/ui/"
+WEB_UI_PATH: Final = b"/ui/"
 """Where the web page of a member lies. It calls from there, also if it was opened at `/`."""
 
 
@@ -66,7 +66,7 @@ def from_browser(fields: Iterable[tuple[bytes, bytes]]) -> bool:
     return False
 
 
-class Refusals(NamedTuple):
+class RejectionTexts(NamedTuple):
     """Advice for users who are refused though they mean no harm."""
 
     host: bytes
@@ -74,7 +74,7 @@ class Refusals(NamedTuple):
     origin: bytes
 
 
-MEMBER: Final = Refusals(FOREIGN_HOST, FOREIGN_ORIGIN)
+MEMBER: Final = RejectionTexts(FOREIGN_HOST, FOREIGN_ORIGIN)
 
 
 class Guards:
@@ -83,10 +83,10 @@ class Guards:
     __slots__ = (
         "_hosts",
         "_origins",
-        "_refusals",
+        "_texts",
         "known_hosts",
         "needs_origin",
-        "page_reads_only",
+        "web_ui_read_only",
         "strict",
     )
 
@@ -96,20 +96,20 @@ class Guards:
         cors_origins: Iterable[str] = (),
         *,
         strict: bool = False,
-        refusals: Refusals = MEMBER,
+        texts: RejectionTexts = MEMBER,
     ) -> None:
         """`hosts`: names that pass beside addresses and localhost; None or `*`: any name.
 
         `strict`: other names are refused to all clients, not to browsers only.
         """
         self.strict = strict
-        self._refusals = refusals
+        self._texts = texts
         names = None if hosts is None else frozenset(name.lower().encode() for name in hosts)
         self._hosts = None if names is None or b"*" in names else names | {b"localhost", b""}
         self._origins = frozenset(origin.encode() for origin in cors_origins)
         self.needs_origin = bool(self._origins)
         self.known_hosts: set[bytes] = set()
-        self.page_reads_only = False  # see `accepts_page`
+        self.web_ui_read_only = False  # see `accepts_referer`
 
     def is_well_formed(self, host: bytes) -> bool:
         """Whether Go would take this for a Host header at all."""
@@ -129,17 +129,17 @@ class Guards:
             self.known_hosts.add(host)
         return True
 
-    def refuses_host(self, host: bytes, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
+    def check_host(self, host: bytes, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
         """The answer to a request that calls the server by a foreign name; empty if it may."""
         if self.accepts_host(host) or not (self.strict or from_browser(fields)):
             return b""
-        return self._refusals.host % host
+        return self._texts.host % host
 
-    def refuses_origin(self, method: bytes, origin: bytes | None, host: bytes) -> bytes:
+    def check_origin(self, method: bytes, origin: bytes | None, host: bytes) -> bytes:
         """The answer to a foreign page that would change something; empty if it may."""
-        if origin is None or method not in CHANGING or self.accepts_origin(origin, host):
+        if origin is None or method not in UNSAFE_METHODS or self.accepts_origin(origin, host):
             return b""
-        return self._refusals.origin
+        return self._texts.origin
 
     def accepts_origin(self, origin: bytes, host: bytes) -> bool:
         """Whether a page of this origin may change data here."""
@@ -147,10 +147,10 @@ class Guards:
             return True
         return origin.partition(b"://")[2] == host
 
-    def accepts_page(self, referer: bytes | None) -> bool:
+    def accepts_referer(self, referer: bytes | None) -> bool:
         """False for a change that the member's own web page sends while it may only read."""
         path = (referer or b"").partition(b"://")[2].partition(b"/")[2]
-        return not (self.page_reads_only and path.startswith(PAGE[1:]))
+        return not (self.web_ui_read_only and path.startswith(WEB_UI_PATH[1:]))
 
     def cors_headers(self, origin: bytes | None) -> bytes:
         """The headers of the answer to a request from this origin.

@@ -12,11 +12,13 @@ HEAD_TIMEOUT_S: Final = 30  # from the first byte to a complete head: defeats sl
 REQUEST_TIMEOUT_S: Final = 300  # from the first byte to a complete request; etcd's 5 minutes
 IDLE_TIMEOUT_S: Final = 300  # a kept connection without a request; etcd's 5 minutes
 STALL_TIMEOUT_S: Final = 300  # a client that does not take what it was sent
-PRESSED_HEAD_TIMEOUT_S: Final = 5  # the same four while there is hardly room for others:
-PRESSED_REQUEST_TIMEOUT_S: Final = 30  # no client may hold for minutes what others need,
-PRESSED_IDLE_TIMEOUT_S: Final = 5  # and kept connections are opened again
-PRESSED_STALL_TIMEOUT_S: Final = 10  # at no cost but a millisecond
-PRESSED_SHARE: Final = 0.8  # of connections or bytes in use; where etcd 2.3 warns of descriptors
+PRESSURE_HEAD_TIMEOUT_S: Final = 5  # the same four while there is hardly room for others:
+PRESSURE_REQUEST_TIMEOUT_S: Final = 30  # no client may hold for minutes what others need,
+PRESSURE_IDLE_TIMEOUT_S: Final = 5  # and kept connections are opened again
+PRESSURE_STALL_TIMEOUT_S: Final = 10  # at no cost but a millisecond
+PRESSURE_THRESHOLD: Final = (
+    0.8  # of connections or bytes in use; where etcd 2.3 warns of descriptors
+)
 SWEEP_SLICE: Final = 2000  # connections looked at in one turn of the loop: about 0.5 ms
 
 # --- clients -----------------------------------------------------------------------------

@@ -23,11 +23,11 @@ from kvraft.lib.http import limits
 from kvraft.lib.http.limits import (
     HEAD_TIMEOUT_S,
     IDLE_TIMEOUT_S,
-    PRESSED_HEAD_TIMEOUT_S,
-    PRESSED_IDLE_TIMEOUT_S,
-    PRESSED_REQUEST_TIMEOUT_S,
-    PRESSED_SHARE,
-    PRESSED_STALL_TIMEOUT_S,
+    PRESSURE_HEAD_TIMEOUT_S,
+    PRESSURE_IDLE_TIMEOUT_S,
+    PRESSURE_REQUEST_TIMEOUT_S,
+    PRESSURE_STALL_TIMEOUT_S,
+    PRESSURE_THRESHOLD,
     REQUEST_TIMEOUT_S,
     STALL_TIMEOUT_S,
     SWEEP_SLICE,
@@ -35,22 +35,24 @@ from kvraft.lib.http.limits import (
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 
 
-class Patience(NamedTuple):
+class Timeouts(NamedTuple):
     """The patience with clients, in seconds."""
 
     head_s: int
     request_s: int
     idle_s: int
     stall_s: int
-    gives_way: bool  # an idle connection may be closed for a new one
+    evicts_idle: bool  # an idle connection may be closed for a new one
 
 
-PATIENT: Final = Patience(HEAD_TIMEOUT_S, REQUEST_TIMEOUT_S, IDLE_TIMEOUT_S, STALL_TIMEOUT_S, False)
-PRESSED: Final = Patience(
-    PRESSED_HEAD_TIMEOUT_S,
-    PRESSED_REQUEST_TIMEOUT_S,
-    PRESSED_IDLE_TIMEOUT_S,
-    PRESSED_STALL_TIMEOUT_S,
+NORMAL_TIMEOUTS: Final = Timeouts(
+    HEAD_TIMEOUT_S, REQUEST_TIMEOUT_S, IDLE_TIMEOUT_S, STALL_TIMEOUT_S, False
+)
+PRESSURE_TIMEOUTS: Final = Timeouts(
+    PRESSURE_HEAD_TIMEOUT_S,
+    PRESSURE_REQUEST_TIMEOUT_S,
+    PRESSURE_IDLE_TIMEOUT_S,
+    PRESSURE_STALL_TIMEOUT_S,
     True,
 )
 
@@ -85,9 +87,9 @@ class Connection(Protocol):
     """A client's connection, as far as its place is concerned."""
 
     def check_deadline(self, now_s: float) -> None:
-        """Called about once a second: end it, or note in `dispensable` that it may go."""
+        """Called about once a second: end it, or note in `evictable` that it may go."""
 
-    def is_dispensable(self) -> bool:
+    def is_evictable(self) -> bool:
         """Whether no request is being answered, so that a newcomer may have the place."""
 
     def abort(self) -> None:
@@ -104,8 +106,8 @@ class ConnectionSlots(Generic[C]):
         self.loop = loop
         self.connections: set[C] = set()
         self.max_connections = max_connections
-        self.patience = PATIENT
-        self.dispensable: list[C] = []  # as the last sweep has found them
+        self.timeouts = NORMAL_TIMEOUTS
+        self.evictable: list[C] = []  # as the last sweep has found them
         self.now_s = loop.time()
         self._log = log
         self._timer: asyncio.TimerHandle | None = None
@@ -116,9 +118,9 @@ class ConnectionSlots(Generic[C]):
 
         So silent connections in all places keep newcomers out for a moment only.
         """
-        while self.dispensable:
-            connection = self.dispensable.pop()
-            if connection in self.connections and connection.is_dispensable():
+        while self.evictable:
+            connection = self.evictable.pop()
+            if connection in self.connections and connection.is_evictable():
                 connection.abort()
                 return True
         return False
@@ -133,7 +135,7 @@ class ConnectionSlots(Generic[C]):
 
     def _tick(self) -> None:
         self._refresh()
-        self._choose_patience()
+        self._choose_timeouts()
         self.sweep()
         self._timer = self.loop.call_later(1.0, self._tick)
 
@@ -141,26 +143,26 @@ class ConnectionSlots(Generic[C]):
         """Make anew what changes once a second at most."""
         self.now_s = self.loop.time()
 
-    def _is_pressed(self) -> bool:
+    def _is_under_pressure(self) -> bool:
         """Whether there is hardly room for others."""
-        return len(self.connections) > PRESSED_SHARE * self.max_connections
+        return len(self.connections) > PRESSURE_THRESHOLD * self.max_connections
 
     def _load(self) -> str:
         """A text for the log."""
         return f"{len(self.connections)} of at most {self.max_connections} client connections"
 
-    def _choose_patience(self) -> None:
+    def _choose_timeouts(self) -> None:
         """Give slow and idle clients their usual time only while there is room for others."""
-        pressed = self._is_pressed()
-        if pressed and self.patience is PATIENT:
+        pressed = self._is_under_pressure()
+        if pressed and self.timeouts is NORMAL_TIMEOUTS:
             self._log.warning("%s: slow and idle clients are cut off sooner", self._load())
-        self.patience = PRESSED if pressed else PATIENT
+        self.timeouts = PRESSURE_TIMEOUTS if pressed else NORMAL_TIMEOUTS
 
     def sweep(self) -> None:
         """End the connections that have exceeded a deadline, some in each turn of the loop."""
         if not self._sweeping:
             self._sweeping = True
-            self.dispensable.clear()
+            self.evictable.clear()
             self._sweep_slice(iter(list(self.connections)))
 
     def _sweep_slice(self, rest: Iterator[C]) -> None:

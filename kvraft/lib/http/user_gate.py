@@ -27,15 +27,17 @@ _BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY: the type of both the question and
 _REQUEST: Final = 1  # NLM_F_REQUEST
 # Length, type, flags, number and sender; family, protocol, what else to tell, states. Then come the
 # ports and addresses as they stand in packets, the interface, and a cookie that fits any socket.
-_QUESTION: Final = struct.Struct("=IHHII BBBxI 2s2s 16s16s I8s")
-_ANSWER: Final = struct.Struct("=IHHII xBxx 48x 12x II")  # what of it counts: state, user, inode
+_DIAG_REQUEST: Final = struct.Struct("=IHHII BBBxI 2s2s 16s16s I8s")
+_DIAG_RESPONSE: Final = struct.Struct(
+    "=IHHII xBxx 48x 12x II"
+)  # what of it counts: state, user, inode
 _ANY_COOKIE: Final = b"\xff" * 8
 # States of a socket, see tcp_states.h.
 _OPEN: Final = frozenset((1, 4, 5))  # the client's end: it may have shut down its sending
 _STILL_HERE: Final = frozenset((1, 8))  # our end: the client may have done that
 
 
-class NoUsersKnown(CallerError):
+class PeerUserUnavailable(CallerError):
     """This system does not tell which user a connection belongs to."""
 
 
@@ -44,17 +46,19 @@ def open_netlink() -> socket.socket:
 
     Raises NoUsersKnown.
     """
-    refusal = NoUsersKnown("nobody knows whose a connection is here: it takes Linux with INET_DIAG")
+    rejection = PeerUserUnavailable(
+        "nobody knows whose a connection is here: it takes Linux with INET_DIAG"
+    )
     try:
         netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG)
     except OSError:
-        raise refusal from None
+        raise rejection from None
     with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as client:
         client.connect(listening.getsockname())
         with listening.accept()[0] as accepted:
             if UserGate(_ROOT, netlink).user_of(accepted) is None:
                 netlink.close()
-                raise refusal
+                raise rejection
     return netlink
 
 
@@ -82,28 +86,28 @@ class UserGate:
         A socket that was closed has no inode any more, and its user seems to be root.
         """
         peer, own = connection.getpeername(), connection.getsockname()
-        header = (_QUESTION.size, _BY_FAMILY, _REQUEST, 0, 0)
+        header = (_DIAG_REQUEST.size, _BY_FAMILY, _REQUEST, 0, 0)
         ports = [address[1].to_bytes(2, "big") for address in (peer, own)]
         hosts = [socket.inet_aton(address[0]) for address in (peer, own)]
-        asked = (socket.AF_INET, socket.IPPROTO_TCP, 0, 0, *ports, *hosts, 0, _ANY_COOKIE)
-        self._netlink.send(_QUESTION.pack(*header, *asked))
+        query = (socket.AF_INET, socket.IPPROTO_TCP, 0, 0, *ports, *hosts, 0, _ANY_COOKIE)
+        self._netlink.send(_DIAG_REQUEST.pack(*header, *query))
         # That it knows no such connection is said by an answer of another kind, which is longer.
-        _, kind, _, _, _, state, user, inode = _ANSWER.unpack_from(self._netlink.recv(4096))
+        _, kind, _, _, _, state, user, inode = _DIAG_RESPONSE.unpack_from(self._netlink.recv(4096))
         return user if kind == _BY_FAMILY and state in _OPEN and inode else None
 
 
 def gated(factory: ProtocolFactory) -> ProtocolFactory:
     """`factory`, behind a gate if `ONLY_USER` is set."""
     user = os.environ.get(ONLY_USER)
-    return factory if user is None else behind(UserGate(int(user), open_netlink()), factory)
+    return factory if user is None else with_gate(UserGate(int(user), open_netlink()), factory)
 
 
-def behind(gate: UserGate, factory: ProtocolFactory) -> ProtocolFactory:
+def with_gate(gate: UserGate, factory: ProtocolFactory) -> ProtocolFactory:
     """A factory whose protocols see only the connections that the gate lets in."""
-    return partial(_Entrance, gate, factory)
+    return partial(_GateProtocol, gate, factory)
 
 
-class _Entrance(asyncio.Protocol):
+class _GateProtocol(asyncio.Protocol):
     """Stands before a protocol, which sees no connection but those that are let in."""
 
     def __init__(self, gate: UserGate, factory: ProtocolFactory) -> None:

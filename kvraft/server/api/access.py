@@ -80,20 +80,20 @@ class NeededPermission(NamedTuple):
     """It is a change that may remove what is below the path, too."""
 
 
-class _Refusals(NamedTuple):
+class _Rejections(NamedTuple):
     """Answers to a request that must not be carried out, in the style of its route."""
 
     credentials: Callable[[], None]
     busy: Callable[[], None]
 
 
-class _MessageReply:
+class _MessageErrorHandler:
     """Takes the refusal of an operation for a route whose errors are plain messages."""
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
 
-    def refuse(self, _code: ErrorCode, _cause: bytes, _index: int) -> None:
+    def on_error(self, _code: ErrorCode, _cause: bytes, _index: int) -> None:
         """The member does not know enough to decide, and has not come to know it in time."""
         self._exchange.respond_message(500, "Internal Server Error")
 
@@ -117,13 +117,13 @@ class AccessControl:
 
     def permission_for(self, request: Request, recursive: bool) -> NeededPermission:
         """The permission that a change needs; `recursive`: see `admit_change`."""
-        return NeededPermission(request.path, True, recursive, self._takes_tree(request))
+        return NeededPermission(request.path, True, recursive, self._removes_subtree(request))
 
-    def passes_guest_change(self, request: Request) -> bool:
-        """As `passes_guest`, for a change that may reach further than its path."""
-        return not self._takes_tree(request) and self.passes_guest(request.path, write=True)
+    def allows_guest_write(self, request: Request) -> bool:
+        """As `allows_guest`, for a change that may reach further than its path."""
+        return not self._removes_subtree(request) and self.allows_guest(request.path, write=True)
 
-    def passes_guest(self, path: bytes, write: bool) -> bool:
+    def allows_guest(self, path: bytes, write: bool) -> bool:
         """Whether a plain request without credentials may go on at once.
 
         If not, it has to go through `admit`, which knows why.
@@ -139,7 +139,7 @@ class AccessControl:
         self._count(verdict)
         return True
 
-    def passes_user(self, header: bytes, needed: NeededPermission) -> int:
+    def authorize_cached_user(self, header: bytes, needed: NeededPermission) -> int:
         """The authority that lets a plain request go on at once: a password that was proven before.
 
         If that is nothing, the request has to go through `admit`, which knows why.
@@ -151,7 +151,7 @@ class AccessControl:
             return BY_SWITCH
         name, password = credentials
         user = self.auth.user(name) if name else None
-        if user is None or not self.passwords.recall(name, user.password, password):
+        if user is None or not self.passwords.cached_result(name, user.password, password):
             return 0
         verdict = decide_user(user.roles or (), self.auth.rules, *needed[:3])
         if not verdict.allowed:
@@ -192,13 +192,13 @@ class AccessControl:
             else:
                 shown = excerpt(user.name), excerpt(needed.path)
                 _log.warning("auth: invalid access for user %s on key %s.", *shown)
-                _refuse(exchange)
+                _reject(exchange)
 
-        refusals = _Refusals(
-            lambda: _refuse(exchange),
-            lambda: exchange.refuse(TOO_MANY_LOGINS, BUSY.encode(), 0),
+        rejections = _Rejections(
+            lambda: _reject(exchange),
+            lambda: exchange.on_error(TOO_MANY_LOGINS, BUSY.encode(), 0),
         )
-        self._authenticate(exchange, header, judge, refusals)
+        self._authenticate(exchange, header, judge, rejections)
 
     def admit_change(
         self, exchange: Exchange, request: Request, recursive: bool, run: Callable[[], None]
@@ -221,7 +221,7 @@ class AccessControl:
             return kind is Directory
         return (request.directory or request.recursive) and kind is not File
 
-    def _takes_tree(self, request: Request) -> bool:
+    def _removes_subtree(self, request: Request) -> bool:
         """Whether a change may take away a tree, now or when its time has come."""
         if request.op == Op.DELETE:
             return request.recursive
@@ -274,7 +274,7 @@ class AccessControl:
         else:
             shown = excerpt(needed.path)
             _log.warning("auth: invalid access for unauthenticated user on resource %s.", shown)
-            _refuse(exchange)
+            _reject(exchange)
 
     def _note_guest(self) -> None:
         """Log that there are requests without credentials, at most once a second."""
@@ -291,33 +291,37 @@ class AccessControl:
 
     # --- everything else ----------------------------------------------------------------
 
-    def when_known(self, exchange: Exchange, run: Callable[[], None]) -> None:
+    def when_ready(self, exchange: Exchange, run: Callable[[], None]) -> None:
         """Go on once this member knows everything that was committed before its start."""
         if self._service.accepting():
             run()
         else:
-            self._startup.hold(run, _MessageReply(exchange))
+            self._startup.hold(run, _MessageErrorHandler(exchange))
 
     def require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
         """Go on if auth is off or the client is an administrator, or answer 401."""
         if self.auth.guarded:
-            self.when_known(exchange, lambda: self._require_root(exchange, run))
+            self.when_ready(exchange, lambda: self._require_root(exchange, run))
         else:
             exchange.judged_by = BY_SWITCH
             run()
 
-    def recognise_root(self, exchange: Exchange, told: Callable[[bool], None]) -> None:
+    def identify_root(self, exchange: Exchange, callback: Callable[[bool], None]) -> None:
         """Tell whether this is an administrator, also while auth is off."""
-        self.recognise(exchange, lambda user: told(user is not None and ROOT in (user.roles or ())))
+        self.identify(
+            exchange, lambda user: callback(user is not None and ROOT in (user.roles or ()))
+        )
 
-    def recognise(self, exchange: Exchange, told: Callable[[User | None], None]) -> None:
+    def identify(self, exchange: Exchange, callback: Callable[[User | None], None]) -> None:
         """Tell which user this is; None without a name, or with a wrong password."""
         header = authorization(exchange)
         if not header:
-            told(None)
+            callback(None)
             return
-        refusals = _Refusals(lambda: told(None), lambda: exchange.respond_message(503, BUSY))
-        self._authenticate(exchange, header, told, refusals)
+        rejections = _Rejections(
+            lambda: callback(None), lambda: exchange.respond_message(503, BUSY)
+        )
+        self._authenticate(exchange, header, callback, rejections)
 
     def _require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
         if not self.auth.enabled:
@@ -344,8 +348,8 @@ class AccessControl:
         if not header:
             insufficient()
             return
-        refusals = _Refusals(insufficient, lambda: exchange.respond_message(503, BUSY))
-        self._authenticate(exchange, header, judge, refusals)
+        rejections = _Rejections(insufficient, lambda: exchange.respond_message(503, BUSY))
+        self._authenticate(exchange, header, judge, rejections)
 
     # --- credentials --------------------------------------------------------------------
 
@@ -354,12 +358,12 @@ class AccessControl:
         exchange: Exchange,
         header: bytes,
         accepted: Callable[[User], None],
-        refusals: _Refusals,
+        rejections: _Rejections,
     ) -> None:
         credentials = parse_basic(header)
         if credentials is None:
             _log.warning("auth: malformed basic auth encoding")
-            refusals.credentials()
+            rejections.credentials()
             return
         name, password = credentials
         user = self.auth.user(name) if name else None
@@ -374,20 +378,20 @@ class AccessControl:
         def known(matches: bool | None) -> None:
             present = self.auth.user(name) if name else None
             if matches is None:
-                refusals.busy()
+                rejections.busy()
             elif (None if present is None else present.password) != expected:
                 # Changed while it was checked.
-                self._authenticate(exchange, header, accepted, refusals)
+                self._authenticate(exchange, header, accepted, rejections)
             elif present is None:
                 _log.warning("auth: no such user: %s.", excerpt(name))
-                refusals.credentials()
+                rejections.credentials()
             elif not matches:
                 _log.warning("auth: incorrect password for user: %s.", excerpt(name))
-                refusals.credentials()
+                rejections.credentials()
             else:
                 accepted(present)
 
-        matches = self.passwords.recall(name, expected, password)
+        matches = self.passwords.cached_result(name, expected, password)
         if matches is None:
             self.passwords.check(name, expected, password, _address(exchange), known)
         else:
@@ -412,5 +416,5 @@ def _address(exchange: Exchange) -> str:
     return str(peer[0]) if peer else ""
 
 
-def _refuse(exchange: Exchange) -> None:
-    exchange.refuse(UNAUTHORIZED, INSUFFICIENT.encode(), 0)
+def _reject(exchange: Exchange) -> None:
+    exchange.on_error(UNAUTHORIZED, INSUFFICIENT.encode(), 0)

@@ -22,7 +22,7 @@ from kvraft.server.api.limits import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
 from kvraft.server.api.service import Service
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import JSON
-from kvraft.server.http.router import Router, refuse_method
+from kvraft.server.http.router import Router, reject_method
 
 PATH: Final = b"/v2/auth"
 NOT_CAPABLE: Final = "Not capable of accessing auth feature during rolling upgrades."
@@ -60,17 +60,17 @@ class AuthRoutes:
                 serve(exchange)
 
         if self._service.cluster_version is None:
-            self._access.when_known(exchange, known)
+            self._access.when_ready(exchange, known)
         else:
             serve(exchange)
 
-    def switch(self, exchange: Exchange) -> None:
+    def enable(self, exchange: Exchange) -> None:
         """Serve `/v2/auth/enable`."""
         method = exchange.method
         if method not in _ITEM_METHODS:
-            refuse_method(exchange, _ITEM_METHODS)
+            reject_method(exchange, _ITEM_METHODS)
         elif method == b"GET":
-            self._access.when_known(exchange, lambda: self._show_switch(exchange))
+            self._access.when_ready(exchange, lambda: self._show_enabled(exchange))
         else:
             change = self._auth.enable if method == b"PUT" else self._auth.disable
             done = partial(self._changed, exchange)
@@ -102,7 +102,7 @@ class AuthRoutes:
         methods = _ITEM_METHODS if path else _LIST_METHODS
         method = exchange.method
         if method not in methods:
-            refuse_method(exchange, methods)
+            reject_method(exchange, methods)
             return
         name = path.decode("utf-8", "surrogateescape")
         if not name:
@@ -115,9 +115,9 @@ class AuthRoutes:
 
     # --- reading ------------------------------------------------------------------------
 
-    def _show_switch(self, exchange: Exchange) -> None:
+    def _show_enabled(self, exchange: Exchange) -> None:
         document = b'{"enabled":true}\n' if self._auth.enabled else b'{"enabled":false}\n'
-        self._answer(exchange, 200, document)
+        self._respond(exchange, 200, document)
 
     def _list_users(self, exchange: Exchange) -> None:
         self._show_list(exchange, model.users_document)
@@ -130,30 +130,30 @@ class AuthRoutes:
     ) -> None:
         records = self._auth.records()
         if len(records) <= AUTH_INLINE_RECORDS:
-            self._answer(exchange, 200, document(records) + b"\n")
+            self._respond(exchange, 200, document(records) + b"\n")
             return
         made = self._loop.run_in_executor(None, document, records)
-        made.add_done_callback(lambda made: self._answer(exchange, 200, made.result() + b"\n"))
+        made.add_done_callback(lambda made: self._respond(exchange, 200, made.result() + b"\n"))
 
     def _get_user(self, exchange: Exchange, name: str) -> None:
         user = self._auth.user(name)
         if user is None:
-            self._refuse(exchange, 404, f"auth: User {name} does not exist.")
+            self._reject(exchange, 404, f"auth: User {name} does not exist.")
             return
         try:
             roles = [self._existing_role(role) for role in user.roles or ()]
         except AuthError as error:
-            self._refuse(exchange, error.status, error.text)
+            self._reject(exchange, error.status, error.text)
         else:
-            self._answer(exchange, 200, model.user_json(user, roles) + b"\n")
+            self._respond(exchange, 200, model.user_json(user, roles) + b"\n")
 
     def _get_role(self, exchange: Exchange, name: str) -> None:
         try:
             role = self._existing_role(name)
         except AuthError as error:
-            self._refuse(exchange, error.status, error.text)
+            self._reject(exchange, error.status, error.text)
         else:
-            self._answer(exchange, 200, model.role_json(role) + b"\n")
+            self._respond(exchange, 200, model.role_json(role) + b"\n")
 
     def _existing_role(self, name: str) -> Role:
         role = self._auth.role(name)
@@ -170,7 +170,7 @@ class AuthRoutes:
                 return
             # As in etcd, a new user that was given its roles is no 201.
             status = 201 if created and not request.roles else 200
-            self._answer(exchange, status, model.changed_user_json(user) + b"\n")
+            self._respond(exchange, status, model.changed_user_json(user) + b"\n")
 
         try:
             request = model.requested_user(_body(exchange), name)
@@ -185,7 +185,7 @@ class AuthRoutes:
             if role is None:
                 self._failed(exchange, problem)
             else:
-                self._answer(exchange, 201 if created else 200, model.role_json(role) + b"\n")
+                self._respond(exchange, 201 if created else 200, model.role_json(role) + b"\n")
 
         try:
             request = model.requested_role(_body(exchange), name)
@@ -204,24 +204,24 @@ class AuthRoutes:
 
     def _changed(self, exchange: Exchange, problem: Problem) -> None:
         if problem is None:
-            self._answer(exchange, 200, b"")
+            self._respond(exchange, 200, b"")
         else:
             self._failed(exchange, problem)
 
     def _failed(self, exchange: Exchange, problem: Problem) -> None:
         if isinstance(problem, AuthError):
-            self._refuse(exchange, problem.status, problem.text)
+            self._reject(exchange, problem.status, problem.text)
         elif isinstance(problem, Busy):
-            self._refuse(exchange, 503, BUSY)
+            self._reject(exchange, 503, BUSY)
         else:
             assert isinstance(problem, Unavailable)
             _log.error("%s", problem.cause)
-            self._refuse(exchange, 500, failure_text(problem))
+            self._reject(exchange, 500, failure_text(problem))
 
-    def _refuse(self, exchange: Exchange, status: int, text: str) -> None:
+    def _reject(self, exchange: Exchange, status: int, text: str) -> None:
         exchange.respond_message(status, text, exchange.member.cluster_header)
 
-    def _answer(self, exchange: Exchange, status: int, body: bytes) -> None:
+    def _respond(self, exchange: Exchange, status: int, body: bytes) -> None:
         exchange.respond(status, JSON + exchange.member.cluster_header, body)
 
 
@@ -247,7 +247,7 @@ def add_auth_routes(
 ) -> None:
     routes = AuthRoutes(service, access, loop)
     enable, users, roles = (
-        partial(routes.when_capable, serve) for serve in (routes.switch, routes.users, routes.roles)
+        partial(routes.when_capable, serve) for serve in (routes.enable, routes.users, routes.roles)
     )
     router.add(PATH + b"/enable", (), enable)
     for collection, serve in ((b"/users", users), (b"/roles", roles)):

@@ -42,7 +42,7 @@ class BackupResponse:
     """Sends one backup; at most one part of it is being made or waits for the client."""
 
     __slots__ = ("_backup", "_ended", "_exchange", "_loop", "_parts", "_working")
-    is_watch = False
+    is_open_ended = False
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class BackupResponse:
             self._working = True
             self._loop.call_soon(self._step)
 
-    def wind_up(self) -> None:
+    def shut_down(self) -> None:
         """A part of a backup is of no use, so it is written to the end while there is time."""
 
     def abandon(self) -> None:
@@ -82,7 +82,7 @@ class BackupResponse:
             part = next(self._parts, None)
         except MachineNotSaved:  # the member's log tells which method is to blame
             self.abandon()
-            self._exchange.break_off()
+            self._exchange.abort_response()
             return
         if part is None:
             self.abandon()
@@ -120,12 +120,12 @@ class BackupRoute:
         try:
             params = get_params(exchange.query)
         except BadParameters as bad:
-            exchange.refuse(bad.code, bad.cause, 0)
+            exchange.on_error(bad.code, bad.cause, 0)
             return
 
         def fresh(outcome: Unavailable | None) -> None:
             if outcome is not None:
-                self._refuse(exchange, outcome.cause)
+                self._reject(exchange, outcome.cause)
             else:  # the newest state is for those who may see it now
                 require_root(exchange, lambda: self._check_passwords(exchange))
 
@@ -138,18 +138,18 @@ class BackupRoute:
         """Find out whether the hashes of passwords may be in it, if there are any."""
         if any(name.startswith(USERS) for name in self._service.store.records()):
             access = exchange.member.access
-            access.recognise_root(exchange, lambda is_root: self._begin(exchange, is_root))
+            access.identify_root(exchange, lambda is_root: self._begin(exchange, is_root))
         else:
             self._begin(exchange, True)
 
     def _begin(self, exchange: Exchange, passwords: bool) -> None:
         if self._running >= MAX_BACKUPS:
-            self._refuse(exchange, _BUSY)
+            self._reject(exchange, _BUSY)
             return
         try:
             backup = self._service.begin_backup(passwords=passwords)
         except MachineNotSaved as error:
-            self._refuse(exchange, str(error))
+            self._reject(exchange, str(error))
             return
         self._running += 1
         headers = (
@@ -165,12 +165,14 @@ class BackupRoute:
         )
         if not passwords:
             headers += _WITHOUT_PASSWORDS
-        exchange.streaming(headers, BackupResponse(exchange, backup, self._loop, self._end))
+        exchange.respond_with_stream(
+            headers, BackupResponse(exchange, backup, self._loop, self._end)
+        )
 
     def _end(self) -> None:
         self._running -= 1
 
-    def _refuse(self, exchange: Exchange, reason: str) -> None:
+    def _reject(self, exchange: Exchange, reason: str) -> None:
         headers = b"Content-Type: application/json\r\nRetry-After: 5\r\n"
         exchange.respond(503, headers + exchange.member.cluster_header, message(reason))
 

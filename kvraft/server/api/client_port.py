@@ -26,7 +26,7 @@ from typing import Final
 
 from kvraft.lib.clock import http_date
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.limits import PRESSED_SHARE
+from kvraft.lib.http.limits import PRESSURE_THRESHOLD
 from kvraft.lib.http.slots import ConnectionSlots, connection_cap
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.auth import add_auth_routes
@@ -36,10 +36,10 @@ from kvraft.server.api.keys_route import METHODS, PREFIX, KeysRoute
 from kvraft.server.api.limits import (
     LAST_REQUEST_S,
     MAX_BUFFERED_BODY_BYTES,
+    MAX_CACHED_HEADER_BYTES,
+    MAX_CACHED_HEADERS,
     MAX_FORM_BYTES,
     MAX_UNSENT_BYTES,
-    MAX_USUAL_HEADS,
-    USUAL_HEAD_BYTES,
 )
 from kvraft.server.api.members import add_member_routes
 from kvraft.server.api.request_metrics import HttpMetrics, SlowRequests
@@ -47,7 +47,7 @@ from kvraft.server.api.service import Service, Upstream
 from kvraft.server.api.status_routes import add_status_routes
 from kvraft.server.http.connection import HttpConnection
 from kvraft.server.http.exchange import Exchange
-from kvraft.server.http.paused import HeldConnection
+from kvraft.server.http.paused import PausedConnection
 from kvraft.server.http.response import JSON, METRICS, status_line
 from kvraft.server.http.router import Router
 from kvraft.server.http.scheduling import LoopBudget, Outbox
@@ -62,7 +62,7 @@ class Port(ConnectionSlots[HttpConnection]):
 
     `serve` gets each request whose origin has been checked, and answers it through the exchange.
     `forward`, if given, gets plain requests on keys without a longer look at them, apart from reads
-    while `answers_reads`.
+    while `serves_reads`.
     """
 
     def __init__(
@@ -79,42 +79,42 @@ class Port(ConnectionSlots[HttpConnection]):
         self.guards = guards
         self.serve = serve
         self.forward = forward
-        self.answers_reads = forward is None
+        self.serves_reads = forward is None
         self.max_body_bytes = max_body_bytes
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
         self.buffered_bytes = 0  # of requests that are still incomplete, or wait
         self.unsent_bytes = 0  # of answers to clients that do not keep up
-        self.usual_heads: dict[bytes, int] = {}
+        self.header_cache: dict[bytes, int] = {}
         """What followed the target of plain requests that were served, and the size of the body."""
         self.draining = False
         self._last_gone = asyncio.Event()  # set when a draining port has lost its last connection
-        self._held: list[HeldConnection] | None = None  # while paused
+        self._held: list[PausedConnection] | None = None  # while paused
         self._refresh()
 
-    def connection(self) -> HttpConnection | HeldConnection:
+    def connection(self) -> HttpConnection | PausedConnection:
         """Make the protocol of a new connection: the factory for `loop.create_server`."""
         connection = self._new_connection()
         if self._held is None:
             return connection
-        held = HeldConnection(connection)
+        held = PausedConnection(connection)
         self._held.append(held)
         return held
 
     def _new_connection(self) -> HttpConnection:
         return HttpConnection(self)
 
-    def remember_head(self, fields: list[tuple[bytes, bytes]], body_bytes: int) -> None:
+    def cache_headers(self, fields: list[tuple[bytes, bytes]], body_bytes: int) -> None:
         """A plain read or write had these headers; what is spelled like this is one, too."""
-        forwards = self.forward is not None and (body_bytes or not self.answers_reads)
+        forwards = self.forward is not None and (body_bytes or not self.serves_reads)
         if forwards or any(name.lower() in _ABOUT_BODY for name, _ in fields):
             return
         lines = [b"%b: %b\r\n" % field for field in fields]
         head = b" HTTP/1.1\r\n%b\r\n" % b"".join(lines)
-        if len(head) <= USUAL_HEAD_BYTES:
-            if len(self.usual_heads) >= MAX_USUAL_HEADS:
-                self.usual_heads.clear()
-            self.usual_heads[head] = body_bytes
+        if len(head) <= MAX_CACHED_HEADER_BYTES:
+            if len(self.header_cache) >= MAX_CACHED_HEADERS:
+                self.header_cache.clear()
+            self.header_cache[head] = body_bytes
 
     def gone(self, connection: HttpConnection) -> None:
         self.connections.discard(connection)
@@ -127,17 +127,17 @@ class Port(ConnectionSlots[HttpConnection]):
         super()._refresh()
         self.date_line = b"Date: %b\r\n" % http_date().encode()
 
-    def _is_pressed(self) -> bool:
+    def _is_under_pressure(self) -> bool:
         return (
-            super()._is_pressed()
-            or self.buffered_bytes > PRESSED_SHARE * MAX_BUFFERED_BODY_BYTES
-            or self.unsent_bytes > PRESSED_SHARE * MAX_UNSENT_BYTES
+            super()._is_under_pressure()
+            or self.buffered_bytes > PRESSURE_THRESHOLD * MAX_BUFFERED_BODY_BYTES
+            or self.unsent_bytes > PRESSURE_THRESHOLD * MAX_UNSENT_BYTES
         )
 
     def _load(self) -> str:
-        requests, answers = self.buffered_bytes >> 20, self.unsent_bytes >> 20
+        requests, responses = self.buffered_bytes >> 20, self.unsent_bytes >> 20
         return (
-            f"{super()._load()}, {requests} MiB of unfinished requests and {answers} MiB of "
+            f"{super()._load()}, {requests} MiB of unfinished requests and {responses} MiB of "
             "answers that nobody takes"
         )
 
@@ -148,7 +148,7 @@ class Port(ConnectionSlots[HttpConnection]):
         if self._held is None:
             self._held = []
             for connection in self.connections:
-                held = HeldConnection(connection)
+                held = PausedConnection(connection)
                 held.take(connection.transport)
                 self._held.append(held)
             if self._timer is not None:
@@ -175,9 +175,9 @@ class Port(ConnectionSlots[HttpConnection]):
         """
         self.draining = True
         self._release_held()
-        self.usual_heads.clear()
+        self.header_cache.clear()
         for connection in self.connections:
-            connection.end_soon()
+            connection.announce_close()
         await self._all_gone(LAST_REQUEST_S)
         for connection in list(self.connections):
             connection.drain()
@@ -268,12 +268,12 @@ class ClientPort(Port):
         # Clients take a placeholder for another cluster, but tolerate a missing header.
         self.cluster_header = b"X-Etcd-Cluster-Id: %b\r\n" % cluster_id if cluster_id else b""
         if self._upstream is not None:
-            self.answers_reads = self._upstream.is_current()
+            self.serves_reads = self._upstream.is_current()
             self.cluster_header += self._upstream.age_header()
         self.error_start = b"%b%bX-Etcd-Index: " % (JSON, self.cluster_header)
         rest = (
             b"%bX-Etcd-Index: %%d\r\nX-Raft-Index: %%d\r\nX-Raft-Term: %%d\r\n"
             b"%bContent-Length: %%d\r\n\r\n%%b"
         ) % (JSON + self.cluster_header, self.date_line)
-        self.ok_answer = status_line(200, False) + rest
-        self.created_answer = status_line(201, False) + rest
+        self.ok_template = status_line(200, False) + rest
+        self.created_template = status_line(201, False) + rest

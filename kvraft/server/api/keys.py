@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 TIMED_OUT: Final = b"etcdserver: request timed out"
 
 
-class Refusable(Protocol):
+class ErrorHandler(Protocol):
     """Takes the refusal of a request."""
 
-    def refuse(self, code: ErrorCode, cause: bytes, index: int) -> None:
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         """Nothing was done."""
 
 
@@ -45,15 +45,15 @@ class StartupQueue:
     def __init__(self, service: Service, loop: AbstractEventLoop) -> None:
         self._service = service
         self._loop = loop
-        self._waiting: deque[tuple[float, Callable[[], None], Refusable]] = deque()
+        self._waiting: deque[tuple[float, Callable[[], None], ErrorHandler]] = deque()
         self._timer: TimerHandle | None = None
 
-    def hold(self, resume: Callable[[], None], reply: Refusable) -> None:
+    def hold(self, resume: Callable[[], None], handler: ErrorHandler) -> None:
         """Call `resume` as soon as the member accepts requests, or refuse in the end."""
         if len(self._waiting) >= MAX_WAITING_FOR_START:
-            reply.refuse(RAFT_INTERNAL, TIMED_OUT, 0)
+            handler.on_error(RAFT_INTERNAL, TIMED_OUT, 0)
             return
-        self._waiting.append((self._loop.time() + START_WAIT_S, resume, reply))
+        self._waiting.append((self._loop.time() + START_WAIT_S, resume, handler))
         self._poll_later()
 
     def _poll_later(self) -> None:
@@ -66,7 +66,7 @@ class StartupQueue:
             self._timer.cancel()
             self._timer = None
         while self._waiting:
-            self._waiting.popleft()[2].refuse(RAFT_INTERNAL, TIMED_OUT, 0)
+            self._waiting.popleft()[2].on_error(RAFT_INTERNAL, TIMED_OUT, 0)
 
     def _poll(self) -> None:
         self._timer = None
@@ -78,7 +78,7 @@ class StartupQueue:
             return
         now = self._loop.time()
         while waiting and waiting[0][0] <= now:
-            waiting.popleft()[2].refuse(RAFT_INTERNAL, TIMED_OUT, 0)
+            waiting.popleft()[2].on_error(RAFT_INTERNAL, TIMED_OUT, 0)
         if waiting:
             self._poll_later()
 
@@ -87,29 +87,29 @@ _new_tuple = tuple.__new__
 _SET: Final = int(Op.SET)
 
 
-class Reply(Protocol):
+class ResultHandler(Protocol):
     """Takes the outcome of one operation; exactly one of its methods is called, once."""
 
     @property
     def judge(self) -> ClientJudge | None:
         """The judge that has allowed the operation; None if no permission was needed."""
 
-    def document(self, index: int, body: bytes) -> None:
+    def on_read(self, index: int, body: bytes) -> None:
         """A read: the document and the store index it belongs to."""
 
-    def listing(self, index: int, view: View) -> None:
+    def on_listing(self, index: int, view: View) -> None:
         """A read whose document is too long to be made at once."""
 
-    def wrote(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write(self, result: Event | StoreError | Unavailable) -> None:
         """A write: its event, or why there is none."""
 
-    def wrote_briefly(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         """Take the outcome of a write whose client does not want to be told the value."""
 
-    def watching(self, index: int, watcher: Watcher) -> None:
+    def on_watch(self, index: int, watcher: Watcher) -> None:
         """A watch: the reply becomes responsible for the watcher."""
 
-    def refuse(self, code: ErrorCode, cause: bytes, index: int) -> None:
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         """Nothing was done."""
 
 
@@ -124,82 +124,82 @@ class Keys:
         self._startup = startup
         self._budget = budget
 
-    def get(self, path: bytes, params: Params, reply: Reply) -> None:
+    def get(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """Read, locally or linearizably, or watch."""
         service = self._service
         if not service.accepting():
-            self._startup.hold(lambda: self.get(path, params, reply), reply)
+            self._startup.hold(lambda: self.get(path, params, handler), handler)
             return
         service.store.count_auth_lookup()
         if params.quorum:
-            self._read_fresh(path, params, reply)
+            self._read_fresh(path, params, handler)
         elif params.wait:
-            self._watch(path, params, reply)
+            self._watch(path, params, handler)
         else:
-            self._read(path, params, reply)
+            self._read(path, params, handler)
 
-    def head(self, path: bytes, params: Params, reply: Reply) -> None:
+    def head(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """Read locally; the parameters do not count."""
         service = self._service
         if not service.accepting():
-            self._startup.hold(lambda: self.head(path, params, reply), reply)
+            self._startup.hold(lambda: self.head(path, params, handler), handler)
             return
         service.store.count_auth_lookup()
-        self._read(path, params, reply)
+        self._read(path, params, handler)
 
-    def get_plain(self, path: bytes, reply: Reply) -> None:
+    def get_plain(self, path: bytes, handler: ResultHandler) -> None:
         """Read locally without any parameters: what most requests are."""
         service = self._service
         if not service.accepting():
-            self._startup.hold(lambda: self.get_plain(path, reply), reply)
+            self._startup.hold(lambda: self.get_plain(path, handler), handler)
             return
         store = service.store
         store.count_auth_lookup()
         try:
             body = store.get_body(path, False, False, service.now_ns() if store.has_ttls() else 0)
         except StoreError as error:
-            reply.refuse(STORE_ERRORS[error.kind], error.cause, error.index)
+            handler.on_error(STORE_ERRORS[error.kind], error.cause, error.index)
             return
         if isinstance(body, bytes):
-            reply.document(store.index, body)
+            handler.on_read(store.index, body)
         else:
-            reply.listing(store.index, body)
+            handler.on_listing(store.index, body)
 
-    def put(self, path: bytes, params: Params, reply: Reply) -> None:
+    def put(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """Set, create, update or compare-and-swap."""
-        self._propose(put_request(path, params), params.no_value, reply)
+        self._propose(put_request(path, params), params.no_value, handler)
 
-    def set_plain(self, path: bytes, value: bytes, reply: Reply) -> None:
+    def set_plain(self, path: bytes, value: bytes, handler: ResultHandler) -> None:
         """Set a value without any other parameter: what most writes are."""
         service = self._service
         if not service.accepting():
-            self._startup.hold(lambda: self.set_plain(path, value, reply), reply)
+            self._startup.hold(lambda: self.set_plain(path, value, handler), handler)
             return
         service.store.count_auth_lookup()
         service.propose(
             _new_tuple(Request, (_SET, path, value, False, False, False, b"", 0, None, 0)),
-            reply.wrote,
-            reply.judge,
+            handler.on_write,
+            handler.judge,
         )
 
-    def post(self, path: bytes, params: Params, reply: Reply) -> None:
+    def post(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """Create a key with a name in order below a directory."""
-        self._propose(post_request(path, params), params.no_value, reply)
+        self._propose(post_request(path, params), params.no_value, handler)
 
-    def delete(self, path: bytes, params: Params, reply: Reply) -> None:
+    def delete(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """Delete or compare-and-delete."""
-        self._propose(delete_request(path, params), params.no_value, reply)
+        self._propose(delete_request(path, params), params.no_value, handler)
 
-    def _propose(self, request: Request, no_value: bool, reply: Reply) -> None:
+    def _propose(self, request: Request, no_value: bool, handler: ResultHandler) -> None:
         service = self._service
         if not service.accepting():
-            self._startup.hold(lambda: self._propose(request, no_value, reply), reply)
+            self._startup.hold(lambda: self._propose(request, no_value, handler), handler)
             return
         service.store.count_auth_lookup()
-        done = reply.wrote_briefly if no_value else reply.wrote
-        service.propose(request, done, reply.judge)
+        done = handler.on_write_no_value if no_value else handler.on_write
+        service.propose(request, done, handler.judge)
 
-    def _read(self, path: bytes, params: Params, reply: Reply) -> None:
+    def _read(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         service = self._service
         store = service.store
         if params.recursive:
@@ -208,37 +208,37 @@ class Keys:
         try:
             body = store.get_body(path, params.recursive, params.sorted, now_ns)
         except StoreError as error:
-            reply.refuse(STORE_ERRORS[error.kind], error.cause, error.index)
+            handler.on_error(STORE_ERRORS[error.kind], error.cause, error.index)
             return
         if isinstance(body, bytes):
-            reply.document(store.index, body)
+            handler.on_read(store.index, body)
         else:
-            reply.listing(store.index, body)
+            handler.on_listing(store.index, body)
 
-    def _read_fresh(self, path: bytes, params: Params, reply: Reply) -> None:
+    def _read_fresh(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         # No function that knows itself: that would be a reference cycle for each read.
-        self._service.read_barrier(partial(self._read_now_fresh, path, params, reply))
+        self._service.read_barrier(partial(self._read_now_fresh, path, params, handler))
 
     def _read_now_fresh(
-        self, path: bytes, params: Params, reply: Reply, problem: Unavailable | None
+        self, path: bytes, params: Params, handler: ResultHandler, problem: Unavailable | None
     ) -> None:
         if self._budget.full:  # one round of heartbeats releases many reads at once
-            self._budget.later(partial(self._read_now_fresh, path, params, reply, problem))
+            self._budget.later(partial(self._read_now_fresh, path, params, handler, problem))
         elif problem is not None:
-            reply.refuse(RAFT_INTERNAL, problem.cause.encode(), 0)
-        elif reply.judge is None:
-            self._read(path, params, reply)
+            handler.on_error(RAFT_INTERNAL, problem.cause.encode(), 0)
+        elif handler.judge is None:
+            self._read(path, params, handler)
         else:
-            reply.judge.judge_read_again(path, params, partial(self._read, path, params, reply))
+            handler.judge.judge_read_again(path, params, partial(self._read, path, params, handler))
 
-    def _watch(self, path: bytes, params: Params, reply: Reply) -> None:
+    def _watch(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         store = self._service.store
         try:
             watcher = store.watch(path, params.recursive, params.stream, params.wait_index)
         except StoreError as error:
-            reply.refuse(STORE_ERRORS[error.kind], error.cause, error.index)
+            handler.on_error(STORE_ERRORS[error.kind], error.cause, error.index)
             return
-        reply.watching(watcher.start_index, watcher)
+        handler.on_watch(watcher.start_index, watcher)
 
 
 def put_request(path: bytes, params: Params) -> Request:

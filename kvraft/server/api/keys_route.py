@@ -63,7 +63,7 @@ class KeysRoute:
                 kind, operation = KINDS[method], keys.delete if method == b"DELETE" else keys.head
                 change = delete_request if method == b"DELETE" else None
         except BadParameters as bad:
-            exchange.refuse(bad.code, bad.cause, 0)
+            exchange.on_error(bad.code, bad.cause, 0)
             return
 
         def run() -> None:
@@ -133,7 +133,7 @@ class _LongForm:
             exchange.params = end.value
             self._serve(exchange)
         except BadParameters as bad:
-            exchange.refuse(bad.code, bad.cause, 0)
+            exchange.on_error(bad.code, bad.cause, 0)
         else:
             budget.spend(LISTING_COST_BYTES)  # it takes as long as a slice of a listing
             budget.later(self.read)

@@ -112,7 +112,7 @@ class MembersRoute:
         elif exchange.path == PATH + b"/leader":
             self._leader(exchange)
         else:
-            self._answer(exchange, 404, message("Not found"))
+            self._respond(exchange, 404, message("Not found"))
 
     def machines(self, exchange: Exchange) -> None:
         """Serve `/v2/machines`: all client URLs."""
@@ -122,16 +122,16 @@ class MembersRoute:
     def _list(self, exchange: Exchange) -> None:
         members = sorted(self._service.members())
         body = b'{"members":[%b]}\n' % b",".join(member_json(member) for member in members)
-        self._answer(exchange, 200, body)
+        self._respond(exchange, 200, body)
 
     def _leader(self, exchange: Exchange) -> None:
         leader = self._service.leader()
         if leader is None:
-            self._answer(exchange, 503, message("During election"))
+            self._respond(exchange, 503, message("During election"))
         else:
-            self._answer(exchange, 200, member_json(leader) + b"\n")
+            self._respond(exchange, 200, member_json(leader) + b"\n")
 
-    def _answer(self, exchange: Exchange, status: int, body: bytes) -> None:
+    def _respond(self, exchange: Exchange, status: int, body: bytes) -> None:
         exchange.respond(status, JSON + exchange.member.cluster_header, body)
 
     # --- changes -------------------------------------------------------------------------
@@ -146,7 +146,7 @@ class MembersRoute:
                 return
             parsed = parse_member_id(text)
             if parsed is None:
-                self._answer(exchange, 404, message(f"No such member: {text}"))
+                self._respond(exchange, 404, message(f"No such member: {text}"))
                 return
             member_id = parsed
         if exchange.method == b"DELETE":
@@ -155,14 +155,14 @@ class MembersRoute:
         given = (exchange.content_type or b"").rstrip(b" \t")  # the parser leaves blanks at the end
         if given != _TYPE:
             reason = f"Bad Content-Type {given.decode('latin-1')}, accept {_TYPE.decode()}"
-            self._answer(exchange, 415, message(reason))
+            self._respond(exchange, 415, message(reason))
             return
         try:
             if exchange.body_too_large:
                 raise BadBody("http: request body too large")
             urls = peer_urls_of(exchange.body)
         except BadBody as error:
-            self._answer(exchange, 400, message(str(error)))
+            self._respond(exchange, 400, message(str(error)))
             return
         kind = ChangeKind.ADD if exchange.method == b"POST" else ChangeKind.UPDATE
         self._submit(exchange, MemberChange(kind, member_id, urls))
@@ -173,11 +173,11 @@ class MembersRoute:
 
     def _changed(self, exchange: Exchange, change: MemberChange, outcome: ChangeOutcome) -> None:
         if isinstance(outcome, MemberChangeError):
-            self._answer(exchange, *_refusal(change, outcome))
+            self._respond(exchange, *_rejection(change, outcome))
         elif isinstance(outcome, Unavailable):
-            self._answer(exchange, 500, message(failure_text(outcome)))
+            self._respond(exchange, 500, message(failure_text(outcome)))
         elif change.kind is ChangeKind.ADD and outcome is not None:
-            self._answer(exchange, 201, member_json(outcome) + b"\n")
+            self._respond(exchange, 201, member_json(outcome) + b"\n")
         else:
             exchange.respond(204, exchange.member.cluster_header, b"")
 
@@ -185,7 +185,7 @@ class MembersRoute:
 _INTERNAL: Final = (500, message("Internal Server Error"))
 
 
-def _refusal(change: MemberChange, error: MemberChangeError) -> tuple[int, bytes]:
+def _rejection(change: MemberChange, error: MemberChangeError) -> tuple[int, bytes]:
     reason = error.reason
     if reason is ChangeRefusal.BAD_URLS:
         return 400, message(error.text)

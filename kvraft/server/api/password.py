@@ -33,13 +33,15 @@ from kvraft.core.auth.limits import (
 
 COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
 MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest; it is cut off, as in Go
-_NOBODY: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"  # no one's hash
+_DUMMY_HASH: Final = (
+    b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"  # no one's hash
+)
 
 Checked = Callable[["bool | None"], None]
 Hashed = Callable[["str | None"], None]
 
 
-class _Memory:
+class _DigestCache:
     """The digests that were met last, so many of them."""
 
     __slots__ = ("_digests",)
@@ -78,8 +80,8 @@ class Passwords:
         self._loop = loop
         self._threads = ThreadPoolExecutor(PASSWORD_THREADS, thread_name_prefix="password")
         self._secret = os.urandom(32)
-        self._proven = _Memory()
-        self._refuted = _Memory()  # apart, so that guesses drive out no proven password
+        self._verified = _DigestCache()
+        self._rejected = _DigestCache()  # apart, so that guesses drive out no proven password
         self._queue: deque[_Job] = deque()
         self._jobs_of: Counter[tuple[str, str]] = Counter()
         self._checks: dict[bytes, list[Checked]] = {}
@@ -90,12 +92,12 @@ class Passwords:
         """The number that wait or run."""
         return len(self._queue) + self._running
 
-    def recall(self, name: str, password_hash: str | None, password: bytes) -> bool | None:
+    def cached_result(self, name: str, password_hash: str | None, password: bytes) -> bool | None:
         """The result of the same check if it was made lately; a user without a hash is unknown."""
         digest = self._digest(name, password_hash, password)
-        if digest in self._proven:
+        if digest in self._verified:
             return True
-        return False if digest in self._refuted else None
+        return False if digest in self._rejected else None
 
     def check(
         self, name: str, password_hash: str | None, password: bytes, address: str, done: Checked
@@ -111,12 +113,12 @@ class Passwords:
             return
         self._checks[digest] = [done]
         secret = password[:MAX_PASSWORD_BYTES]
-        hashed = _NOBODY if password_hash is None else password_hash.encode(errors="replace")
+        hashed = _DUMMY_HASH if password_hash is None else password_hash.encode(errors="replace")
 
         def known(result: object) -> None:
             matches = None if result is None else result is True and password_hash is not None
             if matches is not None:
-                (self._proven if matches else self._refuted).add(digest)
+                (self._verified if matches else self._rejected).add(digest)
             for waiter in self._checks.pop(digest):
                 waiter(matches)
 

@@ -41,8 +41,8 @@ class StatusRoutes:
             if healthy:
                 plain_text(exchange, b'{"health": "true"}')
                 return
-            refusal = self._service.write_refusal
-            reason = b', "reason": %b' % go_json(refusal) if refusal else b""
+            rejection = self._service.write_refusal
+            reason = b', "reason": %b' % go_json(rejection) if rejection else b""
             exchange.respond(503, PLAIN_ERROR, b'{"health": "false"%b}\n' % reason)
 
         self._service.health(known)

@@ -32,7 +32,7 @@ class WatchResponse:
     """Delivers the events of one watcher to one client; the watcher's owner."""
 
     __slots__ = ("_exchange", "_service", "_watcher")
-    is_watch = True
+    is_open_ended = True
 
     def __init__(self, exchange: Exchange, service: Service, watcher: Watcher) -> None:
         self._exchange = exchange
@@ -73,17 +73,17 @@ class WatchResponse:
             if watcher.stream:
                 self._complete()
             else:
-                self.wind_up()
+                self.shut_down()
 
     def _complete(self) -> None:
         """End the answer; later events are not for this client."""
         self.abandon()
         self._exchange.end_stream()
 
-    def wind_up(self) -> None:
+    def shut_down(self) -> None:
         """Break off, as etcd does: a complete answer without an event is no JSON document."""
         self.abandon()
-        self._exchange.break_off()
+        self._exchange.abort_response()
 
     def abandon(self) -> None:
         """Take the watcher off the store's list."""
@@ -105,7 +105,7 @@ class Listing:
     """Writes a frozen view of the tree, one slice in each turn of the loop."""
 
     __slots__ = ("_chunks", "_client_s", "_exchange", "_loop", "_scheduled", "_stopped_s", "_view")
-    is_watch = False
+    is_open_ended = False
 
     def __init__(self, exchange: Exchange, view: View | Names, loop: AbstractEventLoop) -> None:
         self._exchange = exchange
@@ -125,7 +125,7 @@ class Listing:
             self._scheduled = True
             self._loop.call_soon(self._step)
 
-    def wind_up(self) -> None:
+    def shut_down(self) -> None:
         """A document without its end is of no use, so it is written to the end."""
 
     def abandon(self) -> None:

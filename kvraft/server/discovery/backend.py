@@ -27,14 +27,14 @@ _HOP_BY_HOP: Final = frozenset(
     "transfer-encoding upgrade".split()
 )
 _REDIRECTS: Final = (301, 302, 307, 308)
-_NOT_PASSED_ON: Final = _HOP_BY_HOP | {"host", "content-length", "expect"}
+_NOT_FORWARDED: Final = _HOP_BY_HOP | {"host", "content-length", "expect"}
 
 
 class BackendDown(Exception):
     """The key space gives no answer; the text is for the log."""
 
 
-class Question(NamedTuple):
+class BackendRequest(NamedTuple):
     """A request of the v2 keys API. `key` is decoded, `query` is as sent."""
 
     method: str
@@ -44,7 +44,7 @@ class Question(NamedTuple):
     headers: tuple[tuple[str, str], ...] = ()
 
 
-class Answer(NamedTuple):
+class BackendResponse(NamedTuple):
     """The answer; `length` is that of the whole body, None if it is not known yet."""
 
     status: int
@@ -71,7 +71,7 @@ class Backend(Protocol):
     async def stop(self) -> None:
         """Let go of everything."""
 
-    def ask(self, question: Question) -> AbstractAsyncContextManager[Answer]:
+    def request(self, request: BackendRequest) -> AbstractAsyncContextManager[BackendResponse]:
         """Ask; leaving the context ends the answer, also one that is not complete.
 
         Raises BackendDown. So may the chunks of the answer.
@@ -94,32 +94,34 @@ class HttpBackend:
             await self._pool.close()
 
     @asynccontextmanager
-    async def ask(self, question: Question) -> AsyncIterator[Answer]:
-        stream = await self._send(question)
+    async def request(self, request: BackendRequest) -> AsyncIterator[BackendResponse]:
+        stream = await self._send(request)
         try:
             length = stream.headers.get("Content-Length")
             lines = (
                 x.decode("utf-8", "surrogateescape") for x in stream.headers.lines.splitlines()
             )
             headers = tuple((name, value) for name, _, value in (x.partition(": ") for x in lines))
-            yield Answer(stream.status, headers, int(length) if length else None, _chunks(stream))
+            yield BackendResponse(
+                stream.status, headers, int(length) if length else None, _chunks(stream)
+            )
         finally:
             # Closes the connection if the answer was not read to its end.
             stream.close()
 
-    async def _send(self, question: Question) -> Stream:
+    async def _send(self, request: BackendRequest) -> Stream:
         """Ask, and follow redirects with method and body kept."""
         assert self._pool is not None, "not started"
-        query = f"?{question.query}" if question.query else ""
-        url = f"{self._url}/v2/keys{escape_path(question.key)}{query}"
+        query = f"?{request.query}" if request.query else ""
+        url = f"{self._url}/v2/keys{escape_path(request.key)}{query}"
         # The head of a wait need not come before its event: not all v2 servers send it early.
-        waits = form_value(question.query, "wait") is not None
-        limit_s = limits.SERVED_WAIT_S if waits else limits.BACKEND_ANSWER_S
+        waits = form_value(request.query, "wait") is not None
+        limit_s = limits.SERVED_WAIT_S if waits else limits.BACKEND_RESPONSE_S
         try:
             async with asyncio.timeout(limit_s):
                 for _ in range(limits.MAX_REDIRECTS):
-                    origin, message = _message(url, question)
-                    safe = question.method == "GET"
+                    origin, message = _message(url, request)
+                    safe = request.method == "GET"
                     stream = await self._pool.open(origin, message, limit_s, safe=safe)
                     if stream.status not in _REDIRECTS:
                         return stream
@@ -130,16 +132,16 @@ class HttpBackend:
         raise BackendDown(f"{self._url} redirects again and again")
 
 
-def _message(url: str, question: Question) -> tuple[str, bytes]:
+def _message(url: str, request: BackendRequest) -> tuple[str, bytes]:
     """The server's URL, and the request."""
     parts = urlsplit(url)
     target = urlunsplit(("", "", parts.path, parts.query, ""))
-    lines = [f"{question.method} {target} HTTP/1.1", f"Host: {host_header(url)}"]
-    lines += [f"{name}: {value}" for name, value in end_to_end(question.headers)]
-    if question.body:
-        lines.append(f"Content-Length: {len(question.body)}")
+    lines = [f"{request.method} {target} HTTP/1.1", f"Host: {host_header(url)}"]
+    lines += [f"{name}: {value}" for name, value in end_to_end(request.headers)]
+    if request.body:
+        lines.append(f"Content-Length: {len(request.body)}")
     head = "\r\n".join([*lines, "", ""])
-    message = head.encode("utf-8", "surrogateescape") + question.body
+    message = head.encode("utf-8", "surrogateescape") + request.body
     return f"{parts.scheme}://{parts.netloc}", message
 
 
@@ -152,7 +154,7 @@ def end_to_end(headers: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
         if name.lower() == "connection"
         for word in value.split(",")
     }
-    return (item for item in items if item[0].lower() not in _NOT_PASSED_ON | named)
+    return (item for item in items if item[0].lower() not in _NOT_FORWARDED | named)
 
 
 async def _chunks(stream: Stream) -> AsyncIterator[bytes]:

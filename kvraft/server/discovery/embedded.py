@@ -1,6 +1,6 @@
 """A key space of the discovery service's own: a member in the same process, asked without a hop.
 
-It implements the reply that the operations on keys expect, and turns it into an `Answer`. (The
+It implements the reply that the operations on keys expect, and turns it into an `BackendResponse`. (The
 other implementation of a reply is `api/exchange.py`, which writes to a socket.)
 """
 
@@ -28,7 +28,7 @@ from kvraft.server.api.keys import Keys, StartupQueue
 from kvraft.server.api.limits import VIEW_SLICE_NODES
 from kvraft.server.api.params import BadParameters, parse_params, read_content_type
 from kvraft.server.api.service import Service
-from kvraft.server.discovery.backend import Answer, Question
+from kvraft.server.discovery.backend import BackendRequest, BackendResponse
 from kvraft.server.http.scheduling import LoopBudget
 
 if TYPE_CHECKING:
@@ -51,50 +51,50 @@ class MemberBackend:
         """See `Backend.stop`."""
 
     @asynccontextmanager
-    async def ask(self, question: Question) -> AsyncIterator[Answer]:
-        reply = _Reply(self._service)
+    async def request(self, request: BackendRequest) -> AsyncIterator[BackendResponse]:
+        handler = _ResultHandler(self._service)
         try:
-            self._dispatch(question, reply)
-            yield await reply.answer
+            self._dispatch(request, handler)
+            yield await handler.response
         finally:
-            reply.abandon()
+            handler.abandon()
 
-    def _dispatch(self, question: Question, reply: _Reply) -> None:
-        method = question.method.encode()
-        path = clean(question.key.encode("utf-8", "surrogateescape"))
+    def _dispatch(self, request: BackendRequest, handler: _ResultHandler) -> None:
+        method = request.method.encode()
+        path = clean(request.key.encode("utf-8", "surrogateescape"))
         try:
-            query = question.query.encode("utf-8", "surrogateescape")
-            params = parse_params(query, _form(question), method)
+            query = request.query.encode("utf-8", "surrogateescape")
+            params = parse_params(query, _form(request), method)
         except BadParameters as bad:
-            reply.refuse(bad.code, bad.cause, 0)
+            handler.on_error(bad.code, bad.cause, 0)
             return
         {
             "GET": self._keys.get,
             "PUT": self._keys.put,
             "DELETE": self._keys.delete,
-        }[question.method](path, params, reply)
+        }[request.method](path, params, handler)
 
 
-def _form(question: Question) -> bytes:
+def _form(request: BackendRequest) -> bytes:
     """The form that a PUT may have for its body; raises BadParameters."""
-    if question.method != "PUT":
+    if request.method != "PUT":
         return b""
-    for name, value in question.headers:
+    for name, value in request.headers:
         if name.lower() == "content-type":
             counts, problem = read_content_type(value.encode("utf-8", "surrogateescape"))
             if problem is not None:
                 raise BadParameters(INVALID_FORM, problem)
-            return question.body if counts else b""
+            return request.body if counts else b""
     return b""
 
 
-class _Reply:
-    """Takes the outcome of one question, then events or parts of a list; see `api.keys.Reply`."""
+class _ResultHandler:
+    """Takes the outcome of one question, then events or parts of a list; see `api.keys.ResultHandler`."""
 
     judge = None  # the service itself asks, and needs no permission
 
     def __init__(self, service: Service) -> None:
-        self.answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        self.response: asyncio.Future[BackendResponse] = asyncio.get_running_loop().create_future()
         self._service = service
         self._watcher: Watcher | None = None
         self._view: View | None = None
@@ -102,30 +102,30 @@ class _Reply:
 
     # --- what the operations on keys call ----------------------------------------------
 
-    def document(self, index: int, body: bytes) -> None:
+    def on_read(self, index: int, body: bytes) -> None:
         self._complete(HTTPStatus.OK, self._success(index), body)
 
-    def wrote(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write(self, result: Event | StoreError | Unavailable) -> None:
         if isinstance(result, Event):
             self._changed(result, result.body())
         else:
             self._failed(result)
 
-    def wrote_briefly(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         if isinstance(result, Event):
             self._changed(result, result.no_value_body())
         else:
             self._failed(result)
 
-    def refuse(self, code: ErrorCode, cause: bytes, index: int) -> None:
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         body = error_body(code, cause, index)
         self._complete(code.status, self._headers(index), body)
 
-    def listing(self, index: int, view: View) -> None:
+    def on_listing(self, index: int, view: View) -> None:
         self._view = view
         self._begin(self._success(index), self._slices(view))
 
-    def watching(self, index: int, watcher: Watcher) -> None:
+    def on_watch(self, index: int, watcher: Watcher) -> None:
         self._watcher = watcher
         watcher.owner = self
         if watcher.events or watcher.closed:
@@ -138,7 +138,7 @@ class _Reply:
 
     def abandon(self) -> None:
         """The asker has gone: drop the answer, the watch and the listing."""
-        self.answer.cancel()
+        self.response.cancel()
         watcher, self._watcher = self._watcher, None
         if watcher is not None:
             watcher.owner = None
@@ -155,9 +155,9 @@ class _Reply:
 
     def _failed(self, result: StoreError | Unavailable) -> None:
         if isinstance(result, StoreError):
-            self.refuse(STORE_ERRORS[result.kind], result.cause, result.index)
+            self.on_error(STORE_ERRORS[result.kind], result.cause, result.index)
         else:
-            self.refuse(RAFT_INTERNAL, result.cause.encode(), 0)
+            self.on_error(RAFT_INTERNAL, result.cause.encode(), 0)
 
     def _headers(self, index: int) -> tuple[tuple[str, str], ...]:
         return (
@@ -176,14 +176,16 @@ class _Reply:
         )
 
     def _complete(self, status: int, headers: tuple[tuple[str, str], ...], body: bytes) -> None:
-        if not self.answer.done():
-            self.answer.set_result(Answer(status, headers, len(body), _single_chunk(body)))
+        if not self.response.done():
+            self.response.set_result(
+                BackendResponse(status, headers, len(body), _single_chunk(body))
+            )
 
     def _begin(self, headers: tuple[tuple[str, str], ...], chunks: AsyncIterator[bytes]) -> None:
-        if self.answer.done():  # given up while the member was still catching up
+        if self.response.done():  # given up while the member was still catching up
             self.abandon()
         else:
-            self.answer.set_result(Answer(HTTPStatus.OK, headers, None, chunks))
+            self.response.set_result(BackendResponse(HTTPStatus.OK, headers, None, chunks))
 
     async def _events(self, watcher: Watcher) -> AsyncIterator[bytes]:
         while True:

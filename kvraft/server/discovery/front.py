@@ -10,17 +10,17 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from kvraft.lib.go.quoting import one_line
-from kvraft.lib.http.aiohttp_guard import Connection, Front
-from kvraft.lib.http.guards import Guards, Refusals
+from kvraft.lib.http.aiohttp_guard import Connection, GuardedServer
+from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.service import SENT_BYTES, DiscoveryService
-from kvraft.server.http.target import mend_start
+from kvraft.server.http.target import normalize_start
 
-REFUSALS: Final = Refusals(
+REJECTION_TEXTS: Final = RejectionTexts(
     host=b"The host name %b is not one of this service's; "
     b"start it with --host http://NAME:PORT, or use its IP address\n",
     origin=b"The discovery service takes no changes from web pages of other origins; use curl\n",
@@ -43,7 +43,7 @@ class TolerantConnection(Connection):
         if self._first is not None:
             data = (self._first + data).lstrip(b"\r\n")
             # The request line stays: pages here are for any method.
-            usual = mend_start(data, limits.MAX_LINE_BYTES, lambda line: line)
+            usual = normalize_start(data, limits.MAX_LINE_BYTES, lambda line: line)
             self._first = data if usual is None else None
             if usual is None:
                 return
@@ -51,7 +51,7 @@ class TolerantConnection(Connection):
         super().data_received(data)
 
 
-class DiscoveryFront(Front):
+class DiscoveryListener(GuardedServer):
     """Listens for the clients of a service.
 
     `access_log` takes a line for each request; None means that nobody wants them.
@@ -72,7 +72,7 @@ class DiscoveryFront(Front):
             service.handle,
             handler_cancellation=True,  # so that the wait of a client that left ends
         )
-        guards = Guards(names, refusals=REFUSALS)
+        guards = Guards(names, texts=REJECTION_TEXTS)
         super().__init__(self._pages, guards, _log, min(max_connections, connection_cap()))
 
     async def start(self, url: str) -> int:
@@ -90,9 +90,9 @@ class DiscoveryFront(Front):
         self._pages.pre_shutdown()
         await self._pages.shutdown(limits.DRAIN_S)
 
-    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         started_s = time.time()
-        response = await super().answer(request)
+        response = await super().respond(request)
         if self._access_log is not None:
             self._access_log.write(access_line(request, response, started_s) + "\n")
             self._access_log.flush()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 BACKEND_CONNECT_S: Final = 1  # to the store behind the service; what others wait
-BACKEND_ANSWER_S: Final = 8  # an election may pass before a write is answered
+BACKEND_RESPONSE_S: Final = 8  # an election may pass before a write is answered
 MAX_REDIRECTS: Final = 10  # of one question to that store
 SERVED_WAIT_S: Final = 300  # an answer that is a wait: then the member asks again
 BODY_S: Final = 10  # for a body to arrive

@@ -24,7 +24,7 @@ from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.server.discovery import settings
 from kvraft.server.discovery.backend import Backend, HttpBackend
 from kvraft.server.discovery.embedded import MemberBackend
-from kvraft.server.discovery.front import DiscoveryFront
+from kvraft.server.discovery.front import DiscoveryListener
 from kvraft.server.discovery.rate import RateLimit
 from kvraft.server.discovery.service import DiscoveryService
 from kvraft.server.discovery.settings import DiscoverySettings
@@ -64,7 +64,7 @@ class DiscoveryServer(Server):
         self._service = DiscoveryService(
             self._backend, given.host, token_ttl_s=given.token_ttl_s, new_rate=rate
         )
-        self._front = DiscoveryFront(self._service, given.max_connections, sys.stdout)
+        self._listener = DiscoveryListener(self._service, given.max_connections, sys.stdout)
 
     async def start(self) -> None:
         """Serve. Raises StartRefused if the address cannot be had."""
@@ -72,7 +72,7 @@ class DiscoveryServer(Server):
         await self._backend.start()
         listen_url = url_of(Address("http", given.listen_host, given.listen_port))
         try:
-            port = await self._front.start(listen_url)
+            port = await self._listener.start(listen_url)
         except OSError as error:
             raise refused(str(error.strerror or error), "discovery") from error
         prefix = self._service.host = given.host or own_url(given.listen_host, port)
@@ -90,7 +90,7 @@ class DiscoveryServer(Server):
         return f"serving discovery tokens at {self._service.host}"
 
     async def stop(self) -> None:
-        await self._front.stop()
+        await self._listener.stop()
         await self._backend.stop()
         if self._member is not None:
             await self._member.stop()

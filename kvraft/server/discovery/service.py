@@ -26,7 +26,13 @@ from prometheus_client.registry import Collector
 from kvraft.lib.program import logs
 from kvraft.server.api.errors import NOT_A_FILE, error_body
 from kvraft.server.discovery import limits
-from kvraft.server.discovery.backend import Answer, Backend, BackendDown, Question, end_to_end
+from kvraft.server.discovery.backend import (
+    Backend,
+    BackendDown,
+    BackendRequest,
+    BackendResponse,
+    end_to_end,
+)
 from kvraft.server.discovery.rate import RateLimit
 from kvraft.server.discovery.routes import (
     METHODS,
@@ -129,13 +135,17 @@ class DiscoveryService:
         where = route(raw_path)
         allowed = METHODS.get(where.page)
         if allowed is not None and request.method not in allowed:
-            return _answer(HTTPStatus.METHOD_NOT_ALLOWED)
+            return _text_response(HTTPStatus.METHOD_NOT_ALLOWED)
         try:
             response = await self._serve(where, request)
         except _TooLarge:
-            response = _problem(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "http: request body too large")
+            response = _error_response(
+                HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "http: request body too large"
+            )
         except TimeoutError:
-            response = _problem(HTTPStatus.REQUEST_TIMEOUT, "http: the body did not come in time")
+            response = _error_response(
+                HTTPStatus.REQUEST_TIMEOUT, "http: the body did not come in time"
+            )
         self._requests.count(where.page, request.method, response.status)
         return response
 
@@ -149,7 +159,7 @@ class DiscoveryService:
             return await self._health()
         if page is Page.METRICS:
             text = generate_latest(self._registry)
-            return _answer(HTTPStatus.OK, text.decode(), CONTENT_TYPE_PLAIN_0_0_4)
+            return _text_response(HTTPStatus.OK, text.decode(), CONTENT_TYPE_PLAIN_0_0_4)
         if page is Page.ROOT:
             return _redirect(request.method, DOCUMENTATION_URL)
         if page is Page.MOVED:
@@ -157,29 +167,29 @@ class DiscoveryService:
             location = escape_path(where.key) + (f"?{query}" if query else "")
             return _redirect(request.method, location)
         if page is Page.ROBOTS:
-            return _answer(HTTPStatus.OK, ROBOTS)
+            return _text_response(HTTPStatus.OK, ROBOTS)
         if page is Page.MALFORMED:
-            return _answer(HTTPStatus.BAD_REQUEST, "400 Bad Request")
-        return _problem(HTTPStatus.NOT_FOUND, "404 page not found")
+            return _text_response(HTTPStatus.BAD_REQUEST, "400 Bad Request")
+        return _error_response(HTTPStatus.NOT_FOUND, "404 page not found")
 
     # --- new tokens --------------------------------------------------------------------
 
     async def _new(self, request: web.BaseRequest) -> web.Response:
         if self._new_rate is not None and not self._new_rate.allows(request.remote or ""):
             text = "too many new tokens for one address, try again later"
-            return _problem(HTTPStatus.TOO_MANY_REQUESTS, text)
+            return _error_response(HTTPStatus.TOO_MANY_REQUESTS, text)
         try:
             size = read_size(await _size_field(request))
         except ValueError as error:
-            return _problem(HTTPStatus.BAD_REQUEST, str(error))
+            return _error_response(HTTPStatus.BAD_REQUEST, str(error))
         token = secrets.token_hex(TOKEN_BYTES)
         try:
             await self._create(token, size, self._token_ttl_s)
         except BackendDown as down:
             _log.error("could not store a token: %s", down)
-            return _problem(HTTPStatus.BAD_REQUEST, "Unable to generate token")
+            return _error_response(HTTPStatus.BAD_REQUEST, "Unable to generate token")
         _log.info("New cluster created %s", token)
-        return _answer(HTTPStatus.OK, f"{self.host}/{token}")
+        return _text_response(HTTPStatus.OK, f"{self.host}/{token}")
 
     async def _create(self, token: str, size: int, ttl_s: int) -> None:
         """Make a token's directory with the size in it."""
@@ -191,21 +201,21 @@ class DiscoveryService:
     async def _write(self, method: str, path: str, query: str, form: str = "") -> None:
         """A write that has to succeed. Raises BackendDown if it does not."""
         headers = ((hdrs.CONTENT_TYPE, FORM),) if form else ()
-        question = Question(method, REGISTRY + path, query, form.encode(), headers)
-        async with self._ask(question) as answer:
-            body = await answer.read()
-        if answer.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-            raise BackendDown(f"{answer.status} {body[:200]!r}")
+        backend_request = BackendRequest(method, REGISTRY + path, query, form.encode(), headers)
+        async with self._request(backend_request) as upstream:
+            body = await upstream.read()
+        if upstream.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
+            raise BackendDown(f"{upstream.status} {body[:200]!r}")
 
     @asynccontextmanager
-    async def _ask(self, question: Question) -> AsyncIterator[Answer]:
+    async def _request(self, backend_request: BackendRequest) -> AsyncIterator[BackendResponse]:
         """Ask the backend within the time that an answer may take."""
         try:
             async with (
-                asyncio.timeout(limits.BACKEND_ANSWER_S),
-                self._backend.ask(question) as answer,
+                asyncio.timeout(limits.BACKEND_RESPONSE_S),
+                self._backend.request(backend_request) as upstream,
             ):
-                yield answer
+                yield upstream
         except TimeoutError:
             raise BackendDown("no answer in time") from None
 
@@ -218,8 +228,8 @@ class DiscoveryService:
             await self._write("DELETE", f"/{token}", "recursive=true")
         except BackendDown as down:
             _log.error("failed to %s: %s", step, down)
-            return _problem(HTTPStatus.BAD_REQUEST, f"health failed to {step}")
-        return _answer(HTTPStatus.OK, "OK")
+            return _error_response(HTTPStatus.BAD_REQUEST, f"health failed to {step}")
+        return _text_response(HTTPStatus.OK, "OK")
 
     # --- tokens in use -----------------------------------------------------------------
 
@@ -227,32 +237,32 @@ class DiscoveryService:
         try:
             body = await _body(request)
             if request.method == "PUT" or (request.method != "GET" and where.page is Page.CONFIG):
-                refusal = await self._refusal(where)
-                if refusal is not None:
-                    return refusal
-            question = Question(
+                rejection = await self._rejection(where)
+                if rejection is not None:
+                    return rejection
+            backend_request = BackendRequest(
                 request.method,
                 where.key,
                 request.raw_path.partition("?")[2],
                 body,
                 tuple(request.headers.items()),
             )
-            return await self._pass_on(question, request)
+            return await self._forward(backend_request, request)
         except BackendDown as down:
             _log.error("Error making request: %s", down)
-            return _answer(HTTPStatus.INTERNAL_SERVER_ERROR)
+            return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR)
 
-    async def _refusal(self, where: Route) -> web.Response | None:
+    async def _rejection(self, where: Route) -> web.Response | None:
         """Why a key must not be changed: only `/new` makes tokens, and says how large they are.
 
         The question is asked linearizably, as a token may be used right after it was made.
         """
-        size = Question("GET", f"{REGISTRY}/{where.token}/_config/size", "quorum=true")
-        async with self._ask(size) as answer:
-            body = await answer.read()
-        headers = dict(end_to_end(answer.headers))
-        if answer.status != HTTPStatus.OK:
-            return web.Response(status=answer.status, body=body, headers=_with_server(headers))
+        size = BackendRequest("GET", f"{REGISTRY}/{where.token}/_config/size", "quorum=true")
+        async with self._request(size) as upstream:
+            body = await upstream.read()
+        headers = dict(end_to_end(upstream.headers))
+        if upstream.status != HTTPStatus.OK:
+            return web.Response(status=upstream.status, body=body, headers=_with_server(headers))
         if where.page is Page.MEMBER:
             return None
         index = headers.get("X-Etcd-Index", "0")
@@ -262,25 +272,27 @@ class DiscoveryService:
             headers.pop(name, None)
         return web.Response(status=NOT_A_FILE.status, body=document, headers=_with_server(headers))
 
-    async def _pass_on(self, question: Question, request: web.BaseRequest) -> web.StreamResponse:
+    async def _forward(
+        self, backend_request: BackendRequest, request: web.BaseRequest
+    ) -> web.StreamResponse:
         """Hand an answer on as it comes; the head at once."""
-        async with self._backend.ask(question) as answer:
+        async with self._backend.request(backend_request) as upstream:
             response = web.StreamResponse(
-                status=answer.status, headers=_with_server(dict(end_to_end(answer.headers)))
+                status=upstream.status, headers=_with_server(dict(end_to_end(upstream.headers)))
             )
-            if answer.length is not None:
-                response.content_length = answer.length
+            if upstream.length is not None:
+                response.content_length = upstream.length
             elif request.version >= (1, 1):
                 response.enable_chunked_encoding()
             await response.prepare(request)
             try:
-                async with self._limited(answer):
-                    async for chunk in answer.chunks:
+                async with self._limited(upstream):
+                    async for chunk in upstream.chunks:
                         await response.write(chunk)
                         request[SENT_BYTES] = request.get(SENT_BYTES, 0) + len(chunk)
             except TimeoutError:
                 # An answer without an event: a member asks again, and who is gone is noticed.
-                if answer.length is not None:
+                if upstream.length is not None:
                     _abort(request)
             except BackendDown as down:
                 _log.error("Error making request: %s", down)
@@ -289,10 +301,10 @@ class DiscoveryService:
         return response
 
     @asynccontextmanager
-    async def _limited(self, answer: Answer) -> AsyncIterator[None]:
+    async def _limited(self, upstream: BackendResponse) -> AsyncIterator[None]:
         """The time that passing on may take. Raises TimeoutError."""
         async with asyncio.timeout(limits.SERVED_WAIT_S) as limit:
-            if answer.length is None:
+            if upstream.length is None:
                 self._waits.add(limit)
             try:
                 yield
@@ -311,20 +323,20 @@ def _with_server(headers: dict[str, str]) -> dict[str, str]:
     return headers
 
 
-def _answer(status: int, text: str = "", content_type: str = TEXT) -> web.Response:
+def _text_response(status: int, text: str = "", content_type: str = TEXT) -> web.Response:
     headers = {hdrs.SERVER: SERVER, hdrs.CONTENT_TYPE: content_type}
     return web.Response(status=status, body=text.encode(), headers=headers)
 
 
-def _problem(status: int, text: str) -> web.Response:
-    response = _answer(status, text + "\n")
+def _error_response(status: int, text: str) -> web.Response:
+    response = _text_response(status, text + "\n")
     response.headers["X-Content-Type-Options"] = "nosniff"
     return response
 
 
 def _redirect(method: str, location: str) -> web.Response:
     page = redirect_page(location.encode()).decode() if method in ("GET", "HEAD") else ""
-    response = _answer(HTTPStatus.MOVED_PERMANENTLY, page, HTML if page else TEXT)
+    response = _text_response(HTTPStatus.MOVED_PERMANENTLY, page, HTML if page else TEXT)
     response.headers[hdrs.LOCATION] = location
     return response
 
@@ -336,7 +348,7 @@ class _TooLarge(Exception):
     """The body of a request exceeds its bound."""
 
 
-async def _invite_body(request: web.BaseRequest) -> None:
+async def _send_continue(request: web.BaseRequest) -> None:
     """Tell a client that waits for a word before it sends the body; HTTP/1.0 does not know it."""
     if request.version >= (1, 1) and request.headers.get("Expect", "").lower() == "100-continue":
         await request.writer.write(CONTINUE)
@@ -345,7 +357,7 @@ async def _invite_body(request: web.BaseRequest) -> None:
 async def _body(request: web.BaseRequest) -> bytes:
     """The whole body. Raises _TooLarge, and TimeoutError for a client that does not send it."""
     if not request.content.is_eof():
-        await _invite_body(request)
+        await _send_continue(request)
     parts = bytearray()
     async with asyncio.timeout(limits.BODY_S):
         async for chunk in request.content.iter_any():
@@ -370,7 +382,7 @@ async def _size_field(request: web.BaseRequest) -> str | None:
 
 
 async def _multipart_field(request: web.BaseRequest) -> str | None:
-    await _invite_body(request)
+    await _send_continue(request)
     try:
         async with asyncio.timeout(limits.BODY_S):
             value = (await request.post()).get("size")

@@ -7,7 +7,7 @@ reaches its operation without an object of its own.
 
 Must not know what routes do. Invariants: requests are answered one at a time and in order, since
 each may depend on the one before; while one is being answered the next wait in `_waiting`,
-and beyond a bound nothing more is read; after `_refuse` nothing more is looked at.
+and beyond a bound nothing more is read; after `_reject_and_close` nothing more is looked at.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrad
 
 from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH
 from kvraft.core.store.path import looks_clean
-from kvraft.lib.http.guards import CHANGING, READS_ONLY
+from kvraft.lib.http.guards import READS_ONLY, UNSAFE_METHODS
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.keys import put_request
 from kvraft.server.api.keys_route import kind_of_get
@@ -36,7 +36,7 @@ from kvraft.server.api.limits import (
     MAX_HEADER_FIELDS,
     MAX_PIPELINED,
     MAX_PIPELINED_BYTES,
-    MAX_REFUSED_CONNECTIONS,
+    MAX_REJECTED_CONNECTIONS,
     MAX_SILENT_FRAMING_BYTES,
     MAX_UNSENT_BYTES,
     PARSE_SLICE_BYTES,
@@ -61,8 +61,8 @@ from kvraft.server.http.response import (
 from kvraft.server.http.target import (
     PERCENT,
     decode_path,
-    mend_request_line,
-    mend_start,
+    normalize_request_line,
+    normalize_start,
     origin_form,
 )
 
@@ -119,7 +119,7 @@ class _Request(NamedTuple):
     body_too_large: bool
     host: bytes | None
     keep_alive: bool
-    odd: bool
+    needs_general_path: bool
     version: str
 
 
@@ -142,13 +142,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_body_rest",
         "_charged",
         "_credentials",
-        "_cut_short",
+        "_input_pending",
         "_expects",
         "_fields",
         "_forward",
         "_framing_bytes",
         "_head_done",
-        "_held",
+        "_partial_start",
         "_host",
         "_in_body",
         "_in_type",
@@ -157,22 +157,22 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_known_hosts",
         "_last_s",
         "_method_of",
-        "_odd",
+        "_needs_general_path",
         "_open",
         "_open_s",
         "_owes_continue",
         "_parse",
         "_parsed_bytes",
         "_parser",
-        "_pumping",
-        "_put_off",
+        "_serving_queued",
+        "_deferred",
         "_reading_paused",
-        "_refusal",
+        "_rejection",
         "_target",
         "_budget",
         "_unparsed",
         "_unsent",
-        "_usual_heads",
+        "_header_cache",
         "_waiting",
         "_waiting_bytes",
     )
@@ -188,7 +188,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._budget = port.budget
         self._known_hosts = port.guards.known_hosts
         self._forward = port.forward
-        self._usual_heads = port.usual_heads
+        self._header_cache = port.header_cache
         if member is not None:
             self._keys = member.keys
             self._auth = member.auth
@@ -206,24 +206,26 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._in_body = b""
         self._body_rest: bytearray | None = None  # all of it, once it comes in pieces
         self._body_bytes = 0
-        self._odd = False  # something in the head needs the long way
+        self._needs_general_path = False  # something in the head needs the long way
         self._expects = False  # its client waits for `100 Continue`
         self._owes_continue = False  # which comes after the answers before it
-        self._refusal: bytes | None = None  # the answer that its head deserves
+        self._rejection: bytes | None = None  # the answer that its head deserves
         self._framing_bytes = 0  # received since the last data of its body
         self._charged = 0  # its part of `port.buffered_bytes`
         self._arriving = 0  # received of it so far
-        self._held = b""  # the beginning of a head that `_mend_start` has to see as a whole
+        self._partial_start = (
+            b""  # the beginning of a head that `_normalize_start` has to see as a whole
+        )
         self._unparsed: list[bytes] = []  # what is parsed in slices
         self._parsed_bytes = 0  # of the first of them
-        self._put_off = False  # it is parsed in a later turn of the loop
+        self._deferred = False  # it is parsed in a later turn of the loop
         # The requests that are answered, or wait.
         self._active = False  # one is being answered
         self._waiting: deque[_Request | bytes] = deque()
         self._waiting_bytes = 0  # of their bodies and heads, roughly
-        self._pumping = False  # `_pump` is at work
+        self._serving_queued = False  # `_serve_queued` is at work
         self._reading_paused = False
-        self._cut_short = False  # the client may still be sending
+        self._input_pending = False  # the client may still be sending
         self._unsent = 0  # bytes of answers that the client does not take
 
     def _take_parser(self, parser: HttpRequestParser) -> None:
@@ -242,10 +244,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
         port.connections.add(self)
         excess = len(port.connections) - port.max_connections
         if port.draining or (excess > 0 and not port.make_room()):
-            if excess > MAX_REFUSED_CONNECTIONS:
+            if excess > MAX_REJECTED_CONNECTIONS:
                 self.abort()
             else:
-                self._refuse(OVERLOADED)
+                self._reject_and_close(OVERLOADED)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Let go of everything that belongs to this client."""
@@ -265,7 +267,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def eof_received(self) -> bool:
         """The client sends nothing more: what it has asked is answered, but no watch is kept."""
         self._outbox.flush()  # the caller may close the connection
-        watches = self._stream is not None and self._stream.is_watch
+        watches = self._stream is not None and self._stream.is_open_ended
         if watches or not (self._active or self._waiting):
             return False  # also after the last answer: nothing waits then
         self._stage = Stage.DRAINING
@@ -286,7 +288,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._stream is not None:
             self._stream.resume()
         elif self._waiting and not self._active:
-            self._pump()
+            self._serve_queued()
 
     def _count_unsent(self, size: int) -> None:
         self.port.unsent_bytes += size - self._unsent
@@ -303,11 +305,11 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Whether the connection reads from its client now."""
         return not self._reading_paused
 
-    def is_dispensable(self) -> bool:
+    def is_evictable(self) -> bool:
         """Whether no request is being answered, so that a newcomer may have the place."""
         return not (self._active or self._waiting or self.paused or self._stage)
 
-    def end_soon(self) -> None:
+    def announce_close(self) -> None:
         """The server stops soon: let the next answer say that it is the last one.
 
         Only the long way does, which requests from unknown hosts take.
@@ -318,7 +320,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """The server stops: finish what has been asked, then close."""
         if self._stream is not None:
             self._close = True
-            self._stream.wind_up()
+            self._stream.shut_down()
         elif self._active or self._waiting:
             self._close = True
             self._stage = Stage.DRAINING
@@ -330,23 +332,23 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def check_deadline(self, now_s: float) -> None:
         """Called about once a second."""
-        patience = self.port.patience
-        answered = self._stage >= Stage.LINGERING
-        if answered and not self.transport.get_write_buffer_size():
+        timeouts = self.port.timeouts
+        responded = self._stage >= Stage.LINGERING
+        if responded and not self.transport.get_write_buffer_size():
             expired = now_s - self._last_s > LINGER_TIMEOUT_S
-        elif answered or self.paused:
-            expired = now_s - self._last_s > patience.stall_s
+        elif responded or self.paused:
+            expired = now_s - self._last_s > timeouts.stall_s
             self._count_unsent(self.transport.get_write_buffer_size())
         elif self._active or self._waiting:
             return
-        elif self._open or self._held:
-            limit_s = patience.request_s if self._head_done and self._open else patience.head_s
+        elif self._open or self._partial_start:
+            limit_s = timeouts.request_s if self._head_done and self._open else timeouts.head_s
             expired = now_s - self._open_s > limit_s
         else:
-            expired = now_s - self._last_s > patience.idle_s
+            expired = now_s - self._last_s > timeouts.idle_s
         if not expired:
-            if patience.gives_way and self.is_dispensable():
-                self.port.dispensable.append(self)
+            if timeouts.evicts_idle and self.is_evictable():
+                self.port.evictable.append(self)
         elif self._stage == Stage.LINGERING and not self.transport.can_write_eof():
             # TLS has no half-open end: only now does the client learn that this was all.
             self._stage = Stage.CLOSING
@@ -366,12 +368,12 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._feed_slices()
             return
         if not self._open and (
-            self._held
+            self._partial_start
             or data[:4] not in _USUAL_STARTS
             or not data.isascii()
             or data[data.find(b"\n") - 1] != _CARRIAGE_RETURN  # no complete line, or one by hand
         ):
-            data = self._mend_start(data)
+            data = self._normalize_start(data)
             if not data:
                 return
         if len(data) <= SMALL_INPUT_BYTES and not self._budget.full:
@@ -395,12 +397,12 @@ class HttpConnection(Exchange, asyncio.Protocol):
         else:
             return False
         target_end = data.find(b" ", 4)
-        size = self._usual_heads.get(data[target_end:body_at], -1)
+        size = self._header_cache.get(data[target_end:body_at], -1)
         if (
             size != len(data) - body_at
             or (not size and method == _WRITE)  # as a read had it
             or self._open
-            or self._held
+            or self._partial_start
             or self._unparsed
             or self._active
             or self._waiting
@@ -426,13 +428,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._parse(data)
                 break
             except HttpParserUpgrade as upgrade:
-                data = self._without_offer() + data[upgrade.args[0] :]
+                data = self._headers_without_upgrade() + data[upgrade.args[0] :]
             except HttpParserCallbackError as error:
                 log.error("a request could not be served", exc_info=error.__context__ or error)
                 self.abort()
                 return
             except HttpParserError:
-                self._refuse(BAD_REQUEST if self._refusal is None else self._refusal)
+                self._reject_and_close(BAD_REQUEST if self._rejection is None else self._rejection)
                 return
         if self._open:
             self._incomplete(size)
@@ -446,9 +448,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 return
             if budget.full:
                 self._pause_reading()
-                if not self._put_off:
-                    self._put_off = True
-                    budget.later(self._after_putting_off)
+                if not self._deferred:
+                    self._deferred = True
+                    budget.later(self._resume_deferred)
                 return
             arrived = self._unparsed[0]
             begin = self._parsed_bytes
@@ -465,11 +467,11 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Whether further requests may be parsed while others wait."""
         return len(self._waiting) < MAX_PIPELINED and self._waiting_bytes <= MAX_PIPELINED_BYTES
 
-    def _after_putting_off(self) -> None:
-        self._put_off = False
-        self._go_on_reading()
+    def _resume_deferred(self) -> None:
+        self._deferred = False
+        self._resume_reading()
 
-    def _go_on_reading(self) -> None:
+    def _resume_reading(self) -> None:
         """Parse what was put aside, and listen to the client again once that is done."""
         if self._stage >= Stage.LINGERING:
             return
@@ -478,13 +480,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._reading_paused = False
             self.transport.resume_reading()
 
-    def _mend_start(self, data: bytes) -> bytes:
+    def _normalize_start(self, data: bytes) -> bytes:
         """Wait for a complete request line, and rewrite what the parser is too strict about."""
-        if not self._held:
+        if not self._partial_start:
             self._open_s = self.port.now_s
-        data = (self._held + data).lstrip(b"\r\n")
-        usual = mend_start(data, PARSE_SLICE_BYTES, mend_request_line)
-        self._held = data if usual is None else b""
+        data = (self._partial_start + data).lstrip(b"\r\n")
+        usual = normalize_start(data, PARSE_SLICE_BYTES, normalize_request_line)
+        self._partial_start = data if usual is None else b""
         return usual or b""
 
     def _incomplete(self, received: int) -> None:
@@ -496,11 +498,11 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._charged += received
         port.buffered_bytes += received
         if port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
-            self._refuse(OVERLOADED)
+            self._reject_and_close(OVERLOADED)
             return
         if not self._head_done:
             if self._arriving > MAX_HEAD_BYTES or len(self._fields) > MAX_HEADER_FIELDS:
-                self._refuse(HEAD_TOO_LARGE)
+                self._reject_and_close(HEAD_TOO_LARGE)
             return
         if self._expects:
             self._expects = False
@@ -510,7 +512,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._write(CONTINUE)
         self._framing_bytes += received
         if self._framing_bytes > MAX_SILENT_FRAMING_BYTES:
-            self._refuse(BAD_REQUEST)
+            self._reject_and_close(BAD_REQUEST)
 
     def _release(self) -> None:
         """The request that arrived is complete, or given up: count its bytes no longer."""
@@ -523,7 +525,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._waiting_bytes += change
         self.port.buffered_bytes += change
 
-    def _without_offer(self) -> bytes:
+    def _headers_without_upgrade(self) -> bytes:
         """The head of a request that offers another protocol, without the offer.
 
         The parser takes what follows such a head for the other protocol. So it gets the
@@ -543,7 +545,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def on_message_begin(self) -> None:
         self._open = True
-        self._head_done = self._odd = self._expects = False
+        self._head_done = self._needs_general_path = self._expects = False
         self._body_bytes = 0
         self._arriving = 0
 
@@ -570,7 +572,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._fields.append((name, value))
         if kind == _HOST:
             if self._host is not None:
-                self._reject(BAD_REQUEST)
+                self._reject_after_headers(BAD_REQUEST)
             self._host = value
         elif kind == _IGNORED:
             return
@@ -579,10 +581,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._in_type = value
         elif kind == _CREDENTIALS:
             # Proxies need all headers; so does a request with two Authorization headers.
-            self._odd |= self._credentials is not None or self._forward is not None
+            self._needs_general_path |= self._credentials is not None or self._forward is not None
             self._credentials = value.strip(b" \t")
         elif kind == _UNUSUAL:
-            self._odd = True
+            self._needs_general_path = True
         else:
             self._special_header(kind, value)
 
@@ -590,26 +592,26 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if kind == _EXPECT:
             self._expects = True
             if value.lower() != b"100-continue":
-                self._reject(
+                self._reject_after_headers(
                     b"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\n"
                     b"%bContent-Length: 0\r\n\r\n" % self.port.date_line
                 )
         elif value.lower() != b"chunked" or any(
             name.lower() == b"transfer-encoding" for name, _ in self._fields[:-1]
         ):
-            self._reject(TRANSFER_ENCODING)
+            self._reject_after_headers(TRANSFER_ENCODING)
 
     def on_headers_complete(self) -> None:
         self._head_done = True
         self._framing_bytes = 0
         if self._expects and self._parser.get_http_version() == "1.0":
             self._expects = False  # such a client does not know the answer that it asks for
-        if self._refusal is not None:
-            self._refuse(self._refusal)
+        if self._rejection is not None:
+            self._reject_and_close(self._rejection)
         elif self._arriving > MAX_HEAD_BYTES - PARSE_SLICE_BYTES:
             size = sum(len(name) + len(value) + 4 for name, value in self._fields)
             if size + len(self._target) > MAX_HEAD_BYTES:
-                self._refuse(HEAD_TOO_LARGE)
+                self._reject_and_close(HEAD_TOO_LARGE)
 
     def on_body(self, data: bytes) -> None:
         self._framing_bytes = -len(data)
@@ -625,7 +627,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._body_rest = None
             if size > self.port.max_body_bytes + MAX_DISCARD_BYTES and not self._stage:
                 # No use in taking the rest: this is answered, and then the connection ends.
-                self._cut_short = True
+                self._input_pending = True
                 self._complete(False)
 
     def on_message_complete(self) -> None:
@@ -634,14 +636,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return
         if self._charged:
             self._release()
-        if self._odd and self._parser.should_upgrade():
+        if self._needs_general_path and self._parser.should_upgrade():
             return
         keep_alive = self._keep()
         if (
             self._active
             or self._waiting
             or self.paused
-            or self._odd
+            or self._needs_general_path
             or not keep_alive
             or self._host not in self._known_hosts
         ):
@@ -650,7 +652,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         method = self._method_of()
         if self._try_plain(method, self._target):
             if not self._credentials and bool(self._body_bytes) == (method == b"PUT"):
-                self.port.remember_head(self._fields, self._body_bytes)
+                self.port.cache_headers(self._fields, self._body_bytes)
             self._forget_received()
         else:
             self._complete(True)
@@ -668,14 +670,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
         """Start the operation of a plain request; False if it needs the long way."""
-        if self._forward is not None and not (method == b"GET" and self.port.answers_reads):
+        if self._forward is not None and not (method == b"GET" and self.port.serves_reads):
             return self._forward_plain(method, self._forward)
         guarded = self._auth.guarded
         if self._credentials:
             self.fields = [(b"Authorization", self._credentials)]  # for a later judgement
         if method == b"GET":
             if not query:
-                if guarded and not self._passes(path[8:]):
+                if guarded and not self._is_allowed(path[8:]):
                     return False
                 self._active = self._plain = True
                 self.path = path
@@ -689,7 +691,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 return False
             if params.quorum and self._forward is not None:
                 return False
-            if guarded and not self._passes(path[8:], recursive=params.recursive):
+            if guarded and not self._is_allowed(path[8:], recursive=params.recursive):
                 return False
             self._active = self._plain = True
             self.path = path
@@ -702,7 +704,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         self.judged_by = BY_GUEST if guarded else BY_SWITCH
         if not query and body[:6] == b"value=" and is_plain(body):
-            if guarded and not self._passes(path[8:], write=True):
+            if guarded and not self._is_allowed(path[8:], write=True):
                 return False
             self._active = self._plain = True
             self.path = path
@@ -717,7 +719,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         if guarded:
             request = put_request(path[8:], params)
-            if not self._passes_change(request, params.recursive):
+            if not self._is_write_allowed(request, params.recursive):
                 return False
         self._active = self._plain = True
         self.path = path
@@ -726,19 +728,19 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._keys.put(path[8:], params, self)
         return True
 
-    def _passes(self, path: bytes, write: bool = False, recursive: bool = False) -> bool:
+    def _is_allowed(self, path: bytes, write: bool = False, recursive: bool = False) -> bool:
         """Whether the client may do that, if it can be decided at once."""
         if self._credentials:
-            return self._passes_as_user(NeededPermission(path, write, recursive))
-        return self._access.passes_guest(path, write)
+            return self._is_user_allowed(NeededPermission(path, write, recursive))
+        return self._access.allows_guest(path, write)
 
-    def _passes_change(self, request: Request, recursive: bool) -> bool:
+    def _is_write_allowed(self, request: Request, recursive: bool) -> bool:
         if self._credentials:
-            return self._passes_as_user(self._access.permission_for(request, recursive))
-        return self._access.passes_guest_change(request)
+            return self._is_user_allowed(self._access.permission_for(request, recursive))
+        return self._access.allows_guest_write(request)
 
-    def _passes_as_user(self, needed: NeededPermission) -> bool:
-        self.judged_by = self._access.passes_user(self._credentials or b"", needed)
+    def _is_user_allowed(self, needed: NeededPermission) -> bool:
+        self.judged_by = self._access.authorize_cached_user(self._credentials or b"", needed)
         return self.judged_by != 0
 
     def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
@@ -775,8 +777,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
             size > self.port.max_body_bytes,
             self._host,
             keep_alive,
-            self._odd,
-            "1.1" if keep_alive and not self._odd else self._parser.get_http_version(),
+            self._needs_general_path,
+            "1.1"
+            if keep_alive and not self._needs_general_path
+            else self._parser.get_http_version(),
         )
         self._forget_received()
         if not keep_alive:
@@ -809,16 +813,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._close or (self._stage and not self._waiting):
             self._end()
         elif self._waiting:
-            if not self._pumping:
-                self._pump()
+            if not self._serving_queued:
+                self._serve_queued()
         elif self._owes_continue:
             self._owes_continue = False
             if self._open:
                 self._write(CONTINUE)
 
-    def _pump(self) -> None:
+    def _serve_queued(self) -> None:
         """Serve what waits, as far as it is answered at once and the client keeps up."""
-        self._pumping = True
+        self._serving_queued = True
         waiting = self._waiting
         try:
             while waiting and not self._active and not self.paused:
@@ -831,9 +835,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.abort()
             return
         finally:
-            self._pumping = False
+            self._serving_queued = False
         if self._reading_paused and self._has_room():
-            self._go_on_reading()
+            self._resume_reading()
 
     def _forget_waiting(self) -> None:
         self._waiting.clear()
@@ -856,9 +860,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._head_only = request.method == b"HEAD"
         self.cors = b""
         self._plain = not (self._close or self._http10 or self._head_only)
-        refusal = self._problem(request)
-        if refusal is not None:
-            self._write(refusal)
+        rejection = self._protocol_error(request)
+        if rejection is not None:
+            self._write(rejection)
             self._end()
             return
         target = origin_form(request.target) or b""
@@ -881,7 +885,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._passes_guards(request):
             self.port.serve(self)
 
-    def _problem(self, request: _Request) -> bytes | None:
+    def _protocol_error(self, request: _Request) -> bytes | None:
         """The reason why Go would not serve a request."""
         if request.version[:2] != "1.":
             # The parser takes a line without a version for HTTP/0.9.
@@ -899,43 +903,43 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Check where a request comes from; False if it has been refused."""
         guards = self.port.guards
         host = request.host or b""
-        if refusal := guards.refuses_host(host, request.fields):
-            self.respond(403, PLAIN_ERROR, refusal)
+        if rejection := guards.check_host(host, request.fields):
+            self.respond(403, PLAIN_ERROR, rejection)
             return False
-        if not (request.odd or guards.needs_origin):
+        if not (request.needs_general_path or guards.needs_origin):
             return True
         origin = self.field(b"origin")
         if guards.needs_origin:
             self.cors = guards.cors_headers(origin)
             self._plain = self._plain and not self.cors
-        if refusal := guards.refuses_origin(request.method, origin, host):
-            self.respond(403, PLAIN_ERROR, refusal)
+        if rejection := guards.check_origin(request.method, origin, host):
+            self.respond(403, PLAIN_ERROR, rejection)
             return False
-        changes = origin is not None and request.method in CHANGING
-        if changes and not guards.accepts_page(self.field(b"referer")):
+        changes = origin is not None and request.method in UNSAFE_METHODS
+        if changes and not guards.accepts_referer(self.field(b"referer")):
             self.respond(403, PLAIN_ERROR, READS_ONLY)
             return False
         return True
 
     # --- the end -----------------------------------------------------------------------
 
-    def _reject(self, answer: bytes) -> None:
+    def _reject_after_headers(self, response: bytes) -> None:
         """Refuse the request that is being received as soon as its head is complete."""
-        if self._refusal is None:
-            self._refusal = answer
+        if self._rejection is None:
+            self._rejection = response
 
-    def _refuse(self, answer: bytes) -> None:
+    def _reject_and_close(self, response: bytes) -> None:
         """Answer a last time, and look at nothing that follows."""
         if self._stage:
             return
         self._stage = Stage.DRAINING
-        self._cut_short = True
+        self._input_pending = True
         self._open = False
         self._release()
         self._forget_received()
-        self._enqueue(answer)
+        self._enqueue(response)
 
-    def break_off(self) -> None:
+    def abort_response(self) -> None:
         self._stream = None
         self._end()
 
@@ -955,7 +959,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._reading_paused:
             self._reading_paused = False
             self.transport.resume_reading()
-        if not self._cut_short:
+        if not self._input_pending:
             self._stage = Stage.CLOSING
             self.transport.close()
         elif self.transport.can_write_eof():

@@ -24,7 +24,7 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
-from kvraft.server.api.limits import SMALL_ANSWER_BYTES
+from kvraft.server.api.limits import SMALL_RESPONSE_BYTES
 from kvraft.server.api.request_metrics import BOUNDS_S, COUNTED, GET, HEAD, OTHER, QUICK_S, WATCH
 from kvraft.server.api.service import Service
 from kvraft.server.api.streams import Listing, WatchResponse
@@ -46,7 +46,7 @@ HEALTH: Final = b"/health"  # beside the keys, the only read that asks other mem
 COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
 
 
-def asks_for_complete_stream(fields: list[tuple[bytes, bytes]]) -> bool:
+def wants_complete_stream(fields: list[tuple[bytes, bytes]]) -> bool:
     """Whether a client asks for that header; not through a proxy, which may hold events back."""
     names = {name.lower() for name, _ in fields}
     return b"x-kvraft-stream" in names and b"x-forwarded-for" not in names
@@ -69,13 +69,13 @@ class Stream(Protocol):
     """An answer of unknown length that is being written."""
 
     @property
-    def is_watch(self) -> bool:
+    def is_open_ended(self) -> bool:
         """Whether it may have no end. Who sends nothing more gets the rest of any other one."""
 
     def resume(self) -> None:
         """The client has taken what was written; more may follow."""
 
-    def wind_up(self) -> None:
+    def shut_down(self) -> None:
         """The server stops: write the rest, or break off so that the client sees it."""
 
     def abandon(self) -> None:
@@ -192,10 +192,10 @@ class Exchange:
         self.content_type = self.params = None
         self.fields = []
 
-    def send(self, answer: bytes) -> None:
+    def send(self, response: bytes) -> None:
         """Send the answer that has waited in the outbox."""
         if self._stage is not GONE:
-            self.transport.write(answer)
+            self.transport.write(response)
 
     def _write(self, data: bytes) -> None:
         """Send at once, but after what waits in the outbox."""
@@ -204,13 +204,13 @@ class Exchange:
 
     # --- the reply of the operations on keys -------------------------------------------
 
-    def document(self, index: int, body: bytes) -> None:
+    def on_read(self, index: int, body: bytes) -> None:
         """Answer a read."""
-        if self._plain and len(body) <= SMALL_ANSWER_BYTES and self._stage is not GONE:
+        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             service = self._service
             self._outbox.put(
                 self,
-                self.member.ok_answer
+                self.member.ok_template
                 % (index, service.applied_index, service.applied_term, len(body), body),
             )
             took_s = now() - self._began_s
@@ -224,14 +224,14 @@ class Exchange:
         else:
             self.respond(200, self.member.success_headers(index), body)
 
-    def wrote(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write(self, result: Event | StoreError | Unavailable) -> None:
         """Answer a write."""
         if type(result) is Event:
             self._changed(result, result.body())
         else:
             self._failed(result)
 
-    def wrote_briefly(self, result: Event | StoreError | Unavailable) -> None:
+    def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         """Answer a write whose client asked not to be told the value."""
         if type(result) is Event:
             self._changed(result, result.no_value_body())
@@ -239,11 +239,11 @@ class Exchange:
             self._failed(result)
 
     def _changed(self, event: Event, body: bytes) -> None:
-        if self._plain and len(body) <= SMALL_ANSWER_BYTES and self._stage is not GONE:
+        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             service = self._service
             port = self.member
             self._write(
-                (port.created_answer if event.created else port.ok_answer)
+                (port.created_template if event.created else port.ok_template)
                 % (event.index, service.applied_index, service.applied_term, len(body), body)
             )
             # As `_count_duration`, without its calls.
@@ -260,15 +260,15 @@ class Exchange:
 
     def _failed(self, result: object) -> None:
         if isinstance(result, StoreError):
-            self.refuse(STORE_ERRORS[result.kind], result.cause, result.index)
+            self.on_error(STORE_ERRORS[result.kind], result.cause, result.index)
         else:
             assert isinstance(result, Unavailable)
-            self.refuse(RAFT_INTERNAL, result.cause.encode(), 0)
+            self.on_error(RAFT_INTERNAL, result.cause.encode(), 0)
 
-    def refuse(self, code: ErrorCode, cause: bytes, index: int) -> None:
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         """Answer with a numbered error."""
         body = error_body(code, cause, index)
-        if self._plain and len(body) <= SMALL_ANSWER_BYTES and self._stage is not GONE:
+        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             port = self.member
             self._write(
                 b"%b%b%d\r\n%bContent-Length: %d\r\n\r\n%b"
@@ -281,25 +281,25 @@ class Exchange:
                     body,
                 )
             )
-            self._count_answer(code.status)
+            self._count_response(code.status)
             self._finish()
         else:
             self.respond(code.status, b"%b%d\r\n" % (self.member.error_start, index), body)
 
-    def listing(self, index: int, view: View | Names, more_headers: bytes = b"") -> None:
+    def on_listing(self, index: int, view: View | Names, more_headers: bytes = b"") -> None:
         """Answer a read with a document that is too long to be made at once."""
         headers = more_headers + self.member.success_headers(index)
         if self._stage is GONE or self._head_only:
             view.close()
             self._begin(200, headers)
-            self._count_answer(200)
+            self._count_response(200)
             self._finish()
             return
         self._begin(200, headers)
         self._stream = stream = Listing(self, view, self.port.loop)
         stream.resume()
 
-    def watching(self, index: int, watcher: Watcher) -> None:
+    def on_watch(self, index: int, watcher: Watcher) -> None:
         """Answer with the events of a watcher as they come."""
         stream = WatchResponse(self, self._service, watcher)
         watcher.owner = stream
@@ -307,20 +307,20 @@ class Exchange:
             stream.abandon()
             return
         headers = self.member.success_headers(index)
-        if watcher.stream and asks_for_complete_stream(self.fields):
+        if watcher.stream and wants_complete_stream(self.fields):
             headers += COMPLETE_STREAM
         self._forget_request()  # it may take days until there is an event
         self._begin(200, headers)
         self._stream = stream
         stream.resume()
-        if (self._input_ended or self.port.draining) and self._answers_with(stream):
-            stream.wind_up()  # it was asked for before, and had to wait until now
+        if (self._input_ended or self.port.draining) and self._is_streaming(stream):
+            stream.shut_down()  # it was asked for before, and had to wait until now
 
-    def _answers_with(self, stream: Stream) -> bool:
+    def _is_streaming(self, stream: Stream) -> bool:
         """By itself, since compiled code believes that no call has changed the attribute."""
         return self._stream is stream
 
-    def streaming(self, headers: bytes, stream: Stream) -> None:
+    def respond_with_stream(self, headers: bytes, stream: Stream) -> None:
         """Answer with what a stream writes."""
         if self._stage is GONE:
             stream.abandon()
@@ -328,7 +328,7 @@ class Exchange:
         self._begin(200, headers)
         if self._head_only:
             stream.abandon()
-            self._count_answer(200)
+            self._count_response(200)
             self._finish()
             return
         self._stream = stream
@@ -345,7 +345,7 @@ class Exchange:
         if self._stage is GONE:
             return
         self._stream = None  # if it was to come from elsewhere
-        small = len(body) <= SMALL_ANSWER_BYTES
+        small = len(body) <= SMALL_RESPONSE_BYTES
         bodiless = self._head_only or status == 204
         lines = [status_line(status, self._http10), self.cors, headers, self.port.date_line]
         length_known = small and status != 204 and not (self._head_only and not body)
@@ -368,7 +368,7 @@ class Exchange:
             else:
                 lines.append(body)
             self._write(b"".join(lines))
-        self._count_answer(status)
+        self._count_response(status)
         self._finish()
 
     def respond_message(self, status: int, text: str, headers: bytes = b"") -> None:
@@ -416,23 +416,23 @@ class Exchange:
         self._stream = None
         if not self._http10:
             self._write(LAST_CHUNK)
-        self._count_answer(200, client_s)
+        self._count_response(200, client_s)
         self._finish()
 
-    def break_off(self) -> None:
+    def abort_response(self) -> None:
         """Close the connection without the end of the answer, once what was written is sent."""
         raise NotImplementedError
 
     # --- what another server has answered ----------------------------------------------
 
-    def await_answer(self, stream: Stream) -> None:
+    def defer_response(self, stream: Stream) -> None:
         """The answer comes from elsewhere; `stream` hears it if the client goes before that."""
         self._stream = stream
 
-    def pass_head(self, status: bytes, headers: bytes, sized: bool, body: bytes = b"") -> None:
+    def relay_headers(self, status: bytes, headers: bytes, sized: bool, body: bytes = b"") -> None:
         """Begin with the code and reason, and the headers, that it has said.
 
-        `sized`: they state the length, or there is no body. Then `pass_piece` takes what follows
+        `sized`: they state the length, or there is no body. Then `relay_body` takes what follows
         the beginning of the body, otherwise `chunk` takes all of it.
         """
         if self._http10 and not sized:
@@ -453,11 +453,11 @@ class Exchange:
             )
         )
 
-    def pass_piece(self, data: bytes) -> None:
+    def relay_body(self, data: bytes) -> None:
         """Write a piece of a body whose length has been said."""
         self._write(data)
 
-    def pass_end(self, sized: bool) -> None:
+    def relay_end(self, sized: bool) -> None:
         """Complete such an answer."""
         self._stream = None
         if not (sized or self._http10):
@@ -471,7 +471,7 @@ class Exchange:
         self._kind = kind
         self._received[kind] += 1
 
-    def _count_answer(self, status: int, client_s: float = 0.0) -> None:
+    def _count_response(self, status: int, client_s: float = 0.0) -> None:
         """Count an answer of any kind."""
         if not self._counts:
             return

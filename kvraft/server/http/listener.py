@@ -47,8 +47,8 @@ _ENDED: Final = (
 )
 _EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _TURNS_TO_ACCEPT: Final = 3  # of the loop: a task, the transport, the protocol
-_FIRST_LOOK_S: Final = 0.02
-_LOOK_AGAIN_MAX_S: Final = 0.5
+_FIRST_PEEK_DELAY_S: Final = 0.02
+_MAX_PEEK_DELAY_S: Final = 0.5
 
 
 class Listener(Protocol):
@@ -155,16 +155,16 @@ class PlainListener:
         await self.open(waiting)
 
 
-class _Arrival:
+class _PendingConnection:
     """A connection whose handshake has not begun."""
 
-    __slots__ = ("address", "begun", "deadline_s", "look_again_s", "sock", "timer", "watched")
+    __slots__ = ("address", "begun", "deadline_s", "peek_delay_s", "sock", "timer", "watched")
 
     def __init__(self, sock: socket.socket, address: Any, deadline_s: float) -> None:
         self.sock = sock
         self.address = address
         self.deadline_s = deadline_s
-        self.look_again_s = _FIRST_LOOK_S
+        self.peek_delay_s = _FIRST_PEEK_DELAY_S
         self.watched = False  # the loop tells when it is readable
         self.begun = False  # the socket is the loop's from here on
         self.timer: asyncio.TimerHandle | None = None
@@ -185,8 +185,8 @@ class TlsListener:
         self._context = context
         self._failures = _FailureLog(loop)
         self._max_waiting = max(1, min(limits.TLS_WAITING, accept_slack() // 3))
-        self._waiting: dict[_Arrival, None] = {}  # in order of arrival
-        self._ready: deque[_Arrival] = deque()
+        self._waiting: dict[_PendingConnection, None] = {}  # in order of arrival
+        self._ready: deque[_PendingConnection] = deque()
         self._handshakes: dict[asyncio.Task[None], float] = {}  # since when, oldest first
         self._pumping = False
         self._sweeper: asyncio.TimerHandle | None = None
@@ -203,8 +203,8 @@ class TlsListener:
         for sock in self.sockets:
             self._loop.remove_reader(sock)
             sock.close()
-        for arrival in [*self._waiting, *self._ready]:
-            self._drop(arrival)
+        for pending in [*self._waiting, *self._ready]:
+            self._drop(pending)
         self._ready.clear()
         for task in self._handshakes:
             task.cancel()
@@ -238,88 +238,90 @@ class TlsListener:
                 self._loop.call_later(limits.ACCEPT_RETRY_S, self._accept_again, sock)
                 return
             accepted.setblocking(False)
-            arrival = _Arrival(accepted, address, self._loop.time() + limits.TLS_HELLO_TIMEOUT_S)
-            self._waiting[arrival] = None
+            pending = _PendingConnection(
+                accepted, address, self._loop.time() + limits.TLS_HELLO_TIMEOUT_S
+            )
+            self._waiting[pending] = None
             if len(self._waiting) > self._max_waiting:
                 oldest = next(iter(self._waiting))
                 self._failures.add(oldest.address, "gave way to newer connections")
                 self._drop(oldest)
-            self._look(arrival)
+            self._peek(pending)
         self._sweep_later()
 
     def _accept_again(self, sock: socket.socket) -> None:
         if not self._closed:
             self._loop.add_reader(sock, self._accept, sock)
 
-    def _look(self, arrival: _Arrival) -> None:
+    def _peek(self, pending: _PendingConnection) -> None:
         """See whether the first message is complete, and leave it where it is."""
-        arrival.timer = None
+        pending.timer = None
         try:
-            data = arrival.sock.recv(limits.MAX_HELLO_BYTES, socket.MSG_PEEK)
+            data = pending.sock.recv(limits.MAX_HELLO_BYTES, socket.MSG_PEEK)
         except (BlockingIOError, InterruptedError):
-            if not arrival.watched:
-                arrival.watched = True
-                self._loop.add_reader(arrival.sock, self._look, arrival)
+            if not pending.watched:
+                pending.watched = True
+                self._loop.add_reader(pending.sock, self._peek, pending)
             self._sweep_later()
             return
         except OSError:
-            self._drop(arrival)
+            self._drop(pending)
             return
-        self._unwatch(arrival)
+        self._unwatch(pending)
         if not data:
-            self._drop(arrival)
+            self._drop(pending)
         elif data[:1].isalpha():
-            self._tell_to_use_tls(arrival)
+            self._reject_plaintext(pending)
         elif not _is_whole(data):
             # The data stays readable, so the loop would call without end: look by the clock.
-            arrival.timer = self._loop.call_later(arrival.look_again_s, self._look, arrival)
-            arrival.look_again_s = min(2 * arrival.look_again_s, _LOOK_AGAIN_MAX_S)
+            pending.timer = self._loop.call_later(pending.peek_delay_s, self._peek, pending)
+            pending.peek_delay_s = min(2 * pending.peek_delay_s, _MAX_PEEK_DELAY_S)
             self._sweep_later()
         else:
-            del self._waiting[arrival]
-            self._ready.append(arrival)
+            del self._waiting[pending]
+            self._ready.append(pending)
             if len(self._ready) > limits.TLS_QUEUE:
                 oldest = self._ready.popleft()
                 self._failures.add(oldest.address, "too many handshakes are waiting")
                 self._drop(oldest)
             self._pump_soon()
 
-    def _tell_to_use_tls(self, arrival: _Arrival) -> None:
-        self._failures.add(arrival.address, "client sent an HTTP request to an HTTPS server")
+    def _reject_plaintext(self, pending: _PendingConnection) -> None:
+        self._failures.add(pending.address, "client sent an HTTP request to an HTTPS server")
         try:
-            arrival.sock.send(_SPEAKS_HTTP)
-            arrival.sock.shutdown(socket.SHUT_WR)
+            pending.sock.send(_SPEAKS_HTTP)
+            pending.sock.shutdown(socket.SHUT_WR)
         except OSError:
-            self._drop(arrival)
+            self._drop(pending)
             return
         # Closed with the request unread, the system would throw the answer away.
-        arrival.deadline_s = math.inf
-        arrival.timer = self._loop.call_later(limits.LINGER_TIMEOUT_S, self._drop, arrival)
-        arrival.watched = True
-        self._loop.add_reader(arrival.sock, self._discard, arrival)
+        pending.deadline_s = math.inf
+        pending.timer = self._loop.call_later(limits.LINGER_TIMEOUT_S, self._drop, pending)
+        pending.watched = True
+        self._loop.add_reader(pending.sock, self._discard, pending)
 
-    def _discard(self, arrival: _Arrival) -> None:
+    def _discard(self, pending: _PendingConnection) -> None:
         try:
-            data = arrival.sock.recv(limits.PARSE_SLICE_BYTES)
+            data = pending.sock.recv(limits.PARSE_SLICE_BYTES)
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
             data = b""
         if not data:
-            self._drop(arrival)
+            self._drop(pending)
 
-    def _unwatch(self, arrival: _Arrival) -> None:
-        if arrival.watched:
-            arrival.watched = False
-            self._loop.remove_reader(arrival.sock)
-        if arrival.timer is not None:
-            arrival.timer.cancel()
-            arrival.timer = None
+    def _unwatch(self, pending: _PendingConnection) -> None:
+        if pending.watched:
+            pending.watched = False
+            self._loop.remove_reader(pending.sock)
+        if pending.timer is not None:
+            pending.timer.cancel()
+            pending.timer = None
 
-    def _drop(self, arrival: _Arrival) -> None:
-        self._unwatch(arrival)
-        self._waiting.pop(arrival, None)
-        arrival.sock.close()
+    def _drop(self, pending: _PendingConnection) -> None:
+        self._unwatch(pending)
+        self._waiting.pop(pending, None)
+        pending.sock.close()
 
     def _sweep_later(self) -> None:
         if self._sweeper is None and self._waiting and not self._closed:
@@ -329,10 +331,10 @@ class TlsListener:
         """Drop who has not said anything in time."""
         self._sweeper = None
         now_s = self._loop.time()
-        for arrival in list(self._waiting):
-            if arrival.deadline_s <= now_s:
-                self._drop(arrival)
-                self._failures.add(arrival.address, "no complete TLS hello in time")
+        for pending in list(self._waiting):
+            if pending.deadline_s <= now_s:
+                self._drop(pending)
+                self._failures.add(pending.address, "no complete TLS hello in time")
         self._sweep_later()
 
     # --- 2: the queue ----------------------------------------------------------------------
@@ -348,41 +350,41 @@ class TlsListener:
             if not self._ready or self._closed:
                 return
             crowded = len(self._handshakes) >= limits.TLS_HANDSHAKES
-            if crowded and not self._end_a_slow_one():
-                self._loop.call_later(limits.TLS_PATIENCE_S / 4, self._pump_soon)
+            if crowded and not self._cancel_slow_handshake():
+                self._loop.call_later(limits.TLS_SLOW_HANDSHAKE_S / 4, self._pump_soon)
                 return
             # Places that only time sets free go to the newest: most of the older ones are not
             # waited for any more, or belong to the crowd.
-            arrival = self._ready.pop() if crowded else self._ready.popleft()
-            task = self._loop.create_task(self._shake_hands(arrival))
+            pending = self._ready.pop() if crowded else self._ready.popleft()
+            task = self._loop.create_task(self._handshake(pending))
             self._handshakes[task] = self._loop.time()
-            task.add_done_callback(partial(self._shaken, arrival))
+            task.add_done_callback(partial(self._handshake_done, pending))
         self._pump_soon()
 
-    def _end_a_slow_one(self) -> bool:
+    def _cancel_slow_handshake(self) -> bool:
         """Make place by giving up the oldest handshake, if it had its time."""
         oldest, since_s = next(iter(self._handshakes.items()))
-        if self._loop.time() - since_s < limits.TLS_PATIENCE_S:
+        if self._loop.time() - since_s < limits.TLS_SLOW_HANDSHAKE_S:
             return False
         del self._handshakes[oldest]
         oldest.cancel()
         return True
 
-    def _shaken(self, arrival: _Arrival, task: asyncio.Task[None]) -> None:
+    def _handshake_done(self, pending: _PendingConnection, task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
-        if not arrival.begun:
-            arrival.sock.close()
+        if not pending.begun:
+            pending.sock.close()
         self._pump_soon()
 
     # --- 3: the handshake ------------------------------------------------------------------
 
-    async def _shake_hands(self, arrival: _Arrival) -> None:
-        arrival.begun = True
-        handshaking.set(arrival.sock)
+    async def _handshake(self, pending: _PendingConnection) -> None:
+        pending.begun = True
+        handshaking.set(pending.sock)
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,
-                arrival.sock,
+                pending.sock,
                 ssl=self._context(),
                 ssl_handshake_timeout=limits.TLS_HANDSHAKE_TIMEOUT_S,
                 ssl_shutdown_timeout=limits.TLS_CLOSE_TIMEOUT_S,
@@ -390,9 +392,9 @@ class TlsListener:
         except asyncio.CancelledError:
             if self._closed:
                 raise
-            self._failures.add(arrival.address, "a slow handshake gave way to others")
+            self._failures.add(pending.address, "a slow handshake gave way to others")
         except OSError as error:  # ssl.SSLError and TimeoutError are of this kind
-            self._failures.add(arrival.address, _reason(error))
+            self._failures.add(pending.address, _reason(error))
 
 
 def _is_whole(data: bytes) -> bool:

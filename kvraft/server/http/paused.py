@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kvraft.server.http.connection import HttpConnection
 
 
-class HeldConnection(asyncio.Protocol):
+class PausedConnection(asyncio.Protocol):
     """Stands before one connection and tells it nothing until `release`."""
 
     def __init__(self, connection: HttpConnection) -> None:

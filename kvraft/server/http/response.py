@@ -29,7 +29,7 @@ def status_line(status: int, http10: bool) -> bytes:
     return b"HTTP/1.%d %d %b\r\n" % (0 if http10 else 1, status, STATUS_TEXT[status])
 
 
-def raw_refusal(status: int, detail: bytes = b"", body: bytes | None = None) -> bytes:
+def raw_error(status: int, detail: bytes = b"", body: bytes | None = None) -> bytes:
     """Go's answer to a request that it cannot read; the connection is closed after it."""
     reason = STATUS_TEXT[status] + (b": " + detail if detail else b"")
     return (
@@ -37,13 +37,13 @@ def raw_refusal(status: int, detail: bytes = b"", body: bytes | None = None) -> 
     ) % (status, reason, b"%d %b" % (status, reason) if body is None else body)
 
 
-BAD_REQUEST: Final = raw_refusal(400)
-MISSING_HOST: Final = raw_refusal(400, b"missing required Host header")
-MALFORMED_HOST: Final = raw_refusal(400, b"malformed Host header")
-HEAD_TOO_LARGE: Final = raw_refusal(431)
-TRANSFER_ENCODING: Final = raw_refusal(501, body=b"Unsupported transfer encoding")
-HTTP_VERSION: Final = raw_refusal(505, b"unsupported protocol version")
-OVERLOADED: Final = raw_refusal(503, b"too many connections or unfinished requests")
+BAD_REQUEST: Final = raw_error(400)
+MISSING_HOST: Final = raw_error(400, b"missing required Host header")
+MALFORMED_HOST: Final = raw_error(400, b"malformed Host header")
+HEAD_TOO_LARGE: Final = raw_error(431)
+TRANSFER_ENCODING: Final = raw_error(501, body=b"Unsupported transfer encoding")
+HTTP_VERSION: Final = raw_error(505, b"unsupported protocol version")
+OVERLOADED: Final = raw_error(503, b"too many connections or unfinished requests")
 
 
 def message(text: str) -> bytes:

@@ -70,12 +70,12 @@ class Router:
         if route is None:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
         elif route.methods and method not in route.methods:
-            refuse_method(exchange, route.methods)
+            reject_method(exchange, route.methods)
         else:
             route.handler(exchange)
 
 
-def refuse_method(exchange: Exchange, methods: tuple[bytes, ...]) -> None:
+def reject_method(exchange: Exchange, methods: tuple[bytes, ...]) -> None:
     """Answer 405, naming the methods that would have been allowed."""
     headers = b"Allow: %b\r\n%b" % (b",".join(methods), PLAIN_ERROR)
     exchange.respond(405, headers, METHOD_NOT_ALLOWED)

@@ -69,23 +69,23 @@ class LoopBudget:
 class Outbox:
     """The answers of one port."""
 
-    __slots__ = ("_answers", "_loop")
+    __slots__ = ("_responses", "_loop")
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
-        self._answers: deque[tuple[Exchange, bytes]] = deque()
+        self._responses: deque[tuple[Exchange, bytes]] = deque()
 
-    def put(self, exchange: Exchange, answer: bytes) -> None:
-        answers = self._answers
-        if not answers:
+    def put(self, exchange: Exchange, response: bytes) -> None:
+        responses = self._responses
+        if not responses:
             self._loop.call_soon(self.flush)
-        elif len(answers) >= MAX_OUTBOX:
+        elif len(responses) >= MAX_OUTBOX:
             self.flush()
-        answers.append((exchange, answer))
+        responses.append((exchange, response))
 
     def flush(self) -> None:
         """Send what there is now; before anything else is sent, or a connection closed."""
-        answers = self._answers
-        while answers:
-            exchange, answer = answers.popleft()
-            exchange.send(answer)
+        responses = self._responses
+        while responses:
+            exchange, response = responses.popleft()
+            exchange.send(response)

@@ -59,14 +59,16 @@ def _escape(match: re.Match[bytes]) -> bytes:
     return b"%%%02X" % match[0][0]
 
 
-def mend_start(data: bytes, limit: int, mend_line: Callable[[bytes], bytes]) -> bytes | None:
+def normalize_start(
+    data: bytes, limit: int, normalize_line: Callable[[bytes], bytes]
+) -> bytes | None:
     """Rewrite the beginning of a request that etcd takes and the parser does not.
 
     That may be the request line, or the line ends of a head that was written by hand: all
     of them may be lone line feeds if the first one is. Where a program has ended the first line
     as it should, a line feed within a field is no line end, since a server in front of this one
     may not have taken it for one either. `data` begins with no empty lines. None: wait for more,
-    though not beyond the limit. `mend_line` rewrites the request line.
+    though not beyond the limit. `normalize_line` rewrites the request line.
     """
     end = data.find(b"\n")
     line = data[: max(end, 0)]
@@ -74,13 +76,13 @@ def mend_start(data: bytes, limit: int, mend_line: Callable[[bytes], bytes]) -> 
         blank = _BLANK_LINE(data, end)
         if blank is not None:
             head = data[: blank.end()].replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
-            return mend_line(head[:end]) + head[end:] + data[blank.end() :]
+            return normalize_line(head[:end]) + head[end:] + data[blank.end() :]
     elif line:
-        return mend_line(line) + data[end:]
+        return normalize_line(line) + data[end:]
     return None if len(data) <= limit else data
 
 
-def mend_request_line(line: bytes) -> bytes:
+def normalize_request_line(line: bytes) -> bytes:
     """Rewrite a request line that etcd takes and the parser does not.
 
     Bytes beyond ASCII in the target become escapes, and a method of the client's invention one

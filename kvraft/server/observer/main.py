@@ -34,8 +34,8 @@ from kvraft.server.transport.listener import PeerConnection, peer_protocol_facto
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft.server.api.client_port import Port
-    from kvraft.server.proxy.checks import Checks
-    from kvraft.server.proxy.forwarder import ProxyParts
+    from kvraft.server.proxy.checks import HealthChecker
+    from kvraft.server.proxy.forwarder import ProxyContext
 
 _log = logs.logger("observer")
 
@@ -49,7 +49,7 @@ class ObserverServer(ProxyServer):
     _peers: ObserverPeers
     _reclaiming: asyncio.Task[None] | None = None
 
-    async def _serve(self, upstream: Pool, checks: Checks) -> None:
+    async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
         """Serve clients, and observers at the peer port if there is one."""
         await super()._serve(upstream, checks)
         self._reclaiming = asyncio.create_task(
@@ -68,7 +68,7 @@ class ObserverServer(ProxyServer):
             self._listeners.append(await listen(loop, factory, sockets, context))
             _log.info("listening for observers on %s", url)
 
-    def _port_for(self, parts: ProxyParts) -> Port:
+    def _port_for(self, parts: ProxyContext) -> Port:
         replica_settings = bootstrap.replica_settings(self._settings)
         own_id = secrets.randbits(63) + 1
         self.state = state = ObservedState(replica_settings, own_id, random.Random(), SystemClock())

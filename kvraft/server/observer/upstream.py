@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.server.observer.limits import BEHIND_SHOWN_S, OWN_WRITE_CUT_OFF_S, OWN_WRITE_S
-from kvraft.server.proxy.forwarder import SAFE, Forwarding
+from kvraft.server.proxy.forwarder import SAFE, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
     from kvraft.server.observer.replica import ObservedState
     from kvraft.server.observer.source import SourceFollower
-    from kvraft.server.proxy.forwarder import ProxyParts
+    from kvraft.server.proxy.forwarder import ProxyContext
 
 _KEYS: Final = b"/v2/keys"
 _ANSWERED_HERE: Final = frozenset((b"/health", b"/metrics"))
@@ -35,7 +35,11 @@ class ObserverUpstream:
     """Implements `api.service.Upstream`."""
 
     def __init__(
-        self, state: ObservedState, following: SourceFollower, parts: ProxyParts, max_behind_s: int
+        self,
+        state: ObservedState,
+        following: SourceFollower,
+        parts: ProxyContext,
+        max_behind_s: int,
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
         self._following = following
@@ -85,7 +89,7 @@ def _is_read(exchange: Exchange) -> bool:
     return about_keys and exchange.method in SAFE and not _LINEARIZABLE(exchange.query)
 
 
-class _AwaitedForwarding(Forwarding):
+class _AwaitedForwarding(ForwardedRequest):
     """A request that a member answers. The answer waits until all that it tells of shows here, so
     that a client sees what it has written, and what it reads next is never older."""
 
@@ -95,7 +99,7 @@ class _AwaitedForwarding(Forwarding):
         self,
         state: ObservedState,
         following: SourceFollower,
-        parts: ProxyParts,
+        parts: ProxyContext,
         exchange: Exchange,
         to: list[str],
     ) -> None:

@@ -18,7 +18,7 @@ from kvraft.server.proxy.waits import Waits
 _log = logs.logger("proxy")
 
 
-class Checks:
+class HealthChecker:
     """The checks of one proxy.
 
     `is_alive` asks an endpoint, and answers within a second; `on_fatal` hears of a defect.
@@ -35,17 +35,17 @@ class Checks:
         self._is_alive = is_alive
         self._on_fatal = on_fatal
         self.waits = Waits(clock)
-        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._probes: dict[str, asyncio.Task[None]] = {}
         self._running: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Look after those who wait, from now on."""
-        self._running = asyncio.create_task(self._keep_asking())
+        self._running = asyncio.create_task(self._probe_regularly())
         self._running.add_done_callback(self._ended)
 
     async def stop(self) -> None:
         """Stop all checks."""
-        tasks = [*self._asking.values()]
+        tasks = [*self._probes.values()]
         if self._running is not None:
             tasks.append(self._running)
         for task in tasks:
@@ -53,37 +53,37 @@ class Checks:
         if tasks:
             await asyncio.wait(tasks)
 
-    async def ask(self, endpoints: Iterable[str]) -> None:
+    async def probe(self, endpoints: Iterable[str]) -> None:
         """Ask these endpoints at once; then the director has them in order."""
-        if tasks := [self._ask(endpoint) for endpoint in endpoints]:
+        if tasks := [self._start_probe(endpoint) for endpoint in endpoints]:
             await asyncio.wait(tasks)
 
-    def mark_silent(self, endpoint: str) -> None:
+    def mark_unresponsive(self, endpoint: str) -> None:
         """Note that an endpoint lets requests wait."""
-        if self._director.mark_silent(endpoint):
+        if self._director.mark_unresponsive(endpoint):
             _log.info("endpoint %s does not answer, the others are asked before it", endpoint)
 
-    async def _keep_asking(self) -> None:
+    async def _probe_regularly(self) -> None:
         while True:
             await asyncio.sleep(CHECK_TICK_S)
-            await self.ask(self.waits.due())
+            await self.probe(self.waits.due())
 
-    def _ask(self, endpoint: str) -> asyncio.Task[None]:
+    def _start_probe(self, endpoint: str) -> asyncio.Task[None]:
         """Ask an endpoint, unless that is under way."""
-        task = self._asking.get(endpoint)
+        task = self._probes.get(endpoint)
         if task is None:
-            task = self._asking[endpoint] = asyncio.create_task(self._check(endpoint))
-            task.add_done_callback(lambda _: self._asking.pop(endpoint))
+            task = self._probes[endpoint] = asyncio.create_task(self._check(endpoint))
+            task.add_done_callback(lambda _: self._probes.pop(endpoint))
             task.add_done_callback(self._ended)
         return task
 
     async def _check(self, endpoint: str) -> None:
-        answered = await self._is_alive(endpoint)
-        if not answered:
-            self.mark_silent(endpoint)
-        elif self._director.mark_answering(endpoint):
+        responded = await self._is_alive(endpoint)
+        if not responded:
+            self.mark_unresponsive(endpoint)
+        elif self._director.mark_responsive(endpoint):
             _log.info("endpoint %s answers again", endpoint)
-        self.waits.checked(endpoint, answered)
+        self.waits.checked(endpoint, responded)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:

@@ -47,7 +47,7 @@ class Director:
         self._is_own = is_own
         self._endpoints: list[str] = []
         self._unavailable_until_ns: dict[str, int] = {}
-        self._silent: set[str] = set()
+        self._unresponsive: set[str] = set()
 
     def refresh(self, urls: Iterable[str]) -> None:
         """Take over a new list; all marks of failure are forgotten.
@@ -60,8 +60,8 @@ class Director:
         kept = [url for url in self._endpoints if url in wanted]
         added = sorted(wanted.difference(kept))
         self._shuffle(added)
-        self._silent &= wanted
-        self._endpoints = sorted(kept + added, key=self._silent.__contains__)
+        self._unresponsive &= wanted
+        self._endpoints = sorted(kept + added, key=self._unresponsive.__contains__)
         self._unavailable_until_ns.clear()
 
     def available(self) -> list[str]:
@@ -82,27 +82,27 @@ class Director:
         self._unavailable_until_ns[url] = now_ns + self._failure_wait_ns
         return True
 
-    def mark_silent(self, url: str) -> bool:
+    def mark_unresponsive(self, url: str) -> bool:
         """Note that an endpoint lets requests wait: it becomes the last. False if that was known.
 
         It stays on the list, since the others may be gone, or silent as well.
         """
-        if url not in self._endpoints or url in self._silent:
+        if url not in self._endpoints or url in self._unresponsive:
             return False
         self._endpoints.remove(url)
         self._endpoints.append(url)
-        self._silent.add(url)
+        self._unresponsive.add(url)
         return True
 
-    def mark_answering(self, url: str) -> bool:
+    def mark_responsive(self, url: str) -> bool:
         """Note that an endpoint answers; True if it has been silent.
 
         It keeps its place, as it may lag behind those that clients read from meanwhile.
         """
-        if url not in self._silent:
+        if url not in self._unresponsive:
             return False
-        self._silent.remove(url)
-        self._endpoints = sorted(self._endpoints, key=self._silent.__contains__)
+        self._unresponsive.remove(url)
+        self._endpoints = sorted(self._endpoints, key=self._unresponsive.__contains__)
         return True
 
     def released(self) -> list[str]:

@@ -20,7 +20,7 @@ from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
-from kvraft.server.proxy.checks import Checks
+from kvraft.server.proxy.checks import HealthChecker
 from kvraft.server.proxy.director import Director
 from kvraft.server.proxy.headers import for_member, without
 from kvraft.server.proxy.limits import MAX_HOSTS
@@ -32,17 +32,17 @@ SAFE: Final = frozenset((b"GET", b"HEAD"))  # they change nothing, so they may b
 _log = logs.logger("proxy")
 
 
-class ProxyParts(NamedTuple):
+class ProxyContext(NamedTuple):
     """The parts of a proxy that all its requests use."""
 
     director: Director
     upstream: Pool
-    checks: Checks
+    checks: HealthChecker
     metrics: ProxyMetrics
     name: bytes  # of this proxy, in Via headers
 
 
-class Forwarding:
+class ForwardedRequest:
     """One request. Hears of its client (`api.exchange.Stream`) and of its answer (`ResponseHandler`)."""
 
     __slots__ = (
@@ -57,7 +57,7 @@ class Forwarding:
         "connection",
     )
 
-    def __init__(self, parts: ProxyParts, exchange: Exchange, endpoints: list[str]) -> None:
+    def __init__(self, parts: ProxyContext, exchange: Exchange, endpoints: list[str]) -> None:
         """`endpoints`: those that may be asked, at least one."""
         self.connection: Connection | None = None
         self._parts = parts
@@ -71,10 +71,10 @@ class Forwarding:
 
     def start(self) -> None:
         """Ask the first endpoint."""
-        self._exchange.await_answer(self)
-        self._ask_next()
+        self._exchange.defer_response(self)
+        self._try_next_endpoint()
 
-    def _ask_next(self) -> None:
+    def _try_next_endpoint(self) -> None:
         exchange, parts = self._exchange, self._parts
         endpoint = self._endpoints[self._tried]
         self._tried += 1
@@ -86,7 +86,7 @@ class Forwarding:
             exchange.fields,
             client=exchange.client[0].encode(),
             proxy_name=parts.name,
-            is_judged=exchange.port.guards.accepts_origin,
+            is_accepted=exchange.port.guards.accepts_origin,
         )
         body = exchange.body
         length = b"Content-Length: %d\r\n" % len(body) if body or not safe else b""
@@ -127,13 +127,13 @@ class Forwarding:
         if headers.find(b"Date: ") < 0:
             headers += exchange.port.date_line
         if sized:
-            exchange.pass_head(status, headers, True, body)
+            exchange.relay_headers(status, headers, True, body)
         else:
-            exchange.pass_head(status, headers, False)
+            exchange.relay_headers(status, headers, False)
             if body:
                 exchange.chunk(body)
         if complete:
-            exchange.pass_end(sized)
+            exchange.relay_end(sized)
             return
         self._begun = True
         self._sized = sized
@@ -144,11 +144,11 @@ class Forwarding:
         self._end_wait()
         exchange = self._exchange
         if data and self._sized:
-            exchange.pass_piece(data)
+            exchange.relay_body(data)
         elif data:
             exchange.chunk(data)
         if complete:
-            exchange.pass_end(self._sized)
+            exchange.relay_end(self._sized)
         else:
             self._await_more()
 
@@ -170,13 +170,13 @@ class Forwarding:
         if self._begun:
             # Ending the answer in order would tell the client that it has got everything.
             _log.info("the answer to %s was cut off: %s", join_host_port(*exchange.client), error)
-            exchange.break_off()
+            exchange.abort_response()
             return
         endpoint = self._endpoints[self._tried - 1]
         self._note_failure(endpoint, error)
         executed = isinstance(error, ConnectionLost) and exchange.method not in SAFE
         if not executed and self._tried < len(self._endpoints):
-            self._ask_next()
+            self._try_next_endpoint()
             return
         remark = "; the request may have been executed" if executed else ""
         self._parts.metrics.dropped(exchange.method, FAILED_GETTING)
@@ -189,16 +189,16 @@ class Forwarding:
         parts.metrics.dropped(self._exchange.method, FAILED_SENDING)
         _log.info("failed to direct request to %s: %s", endpoint, error)
         if isinstance(error, ReadTimeout):
-            parts.checks.mark_silent(endpoint)
+            parts.checks.mark_unresponsive(endpoint)
         elif parts.director.mark_failed(endpoint):
             _log.info("marked endpoint %s unavailable", endpoint)
 
     def _give_up(self) -> None:
         """The member shows no sign of life."""
-        asked = self.connection is not None
+        was_sent = self.connection is not None
         self._parts.upstream.give_up(self)
         reason = "the member does not answer"
-        self.on_error(ReadTimeout(reason) if asked else ConnectError(reason))
+        self.on_error(ReadTimeout(reason) if was_sent else ConnectError(reason))
 
     def _end_wait(self) -> None:
         if self._wait is not None:
@@ -208,7 +208,7 @@ class Forwarding:
     # --- the client --------------------------------------------------------------------
 
     @property
-    def is_watch(self) -> bool:
+    def is_open_ended(self) -> bool:
         return self._exchange.target.find(b"wait=") >= 0
 
     def resume(self) -> None:
@@ -217,7 +217,7 @@ class Forwarding:
             self.connection.resume()
             self._await_more()
 
-    def wind_up(self) -> None:
+    def shut_down(self) -> None:
         """The proxy stops: the answer has a moment to come, then the connection is cut."""
 
     def abandon(self) -> None:

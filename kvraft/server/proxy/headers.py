@@ -21,11 +21,11 @@ _PASSED: Final = frozenset(
 
 
 def for_member(
-    fields: Fields, *, client: bytes, proxy_name: bytes, is_judged: Callable[[bytes, bytes], bool]
+    fields: Fields, *, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
     """The headers of a request as it goes to a member, but for Host and the length.
 
-    `client` is the address the request came from. `is_judged` says of an Origin and a Host that
+    `client` is the address the request came from. `is_accepted` says of an Origin and a Host that
     this proxy has accepted them. Such an Origin is left out: the member would compare it with its
     own name.
     """
@@ -34,13 +34,13 @@ def for_member(
         if name in _PASSED:
             lines.append(b"%b: %b\r\n" % (name, value))
         elif name not in _REPLACED:
-            return _unusual_request(fields, client, proxy_name, is_judged)
+            return _unusual_request(fields, client, proxy_name, is_accepted)
     lines.append(b"X-Forwarded-For: %b\r\nVia: 1.1 %b\r\n" % (client, proxy_name))
     return b"".join(lines)
 
 
 def _unusual_request(
-    fields: Fields, client: bytes, proxy_name: bytes, is_judged: Callable[[bytes, bytes], bool]
+    fields: Fields, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
     dropped = hop_names(fields) | _OWN
     host = value_of(fields, b"host") or b""
@@ -48,7 +48,7 @@ def _unusual_request(
     forwarded_for, via = [], []
     for name, value in fields:
         lowered = name.lower()
-        if lowered in dropped or (lowered == b"origin" and is_judged(value, host)):
+        if lowered in dropped or (lowered == b"origin" and is_accepted(value, host)):
             continue
         if lowered == b"x-forwarded-for":
             forwarded_for.append(value)

@@ -38,16 +38,16 @@ from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warnin
 from kvraft.server.bootstrap.firstmembers import initial_peer_urls
 from kvraft.server.bootstrap.peerdocument import read_members
 from kvraft.server.http.listener import Listener, listen
-from kvraft.server.proxy.checks import Checks
+from kvraft.server.proxy.checks import HealthChecker
 from kvraft.server.proxy.director import Director, own_addresses
-from kvraft.server.proxy.forwarder import ProxyParts
+from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.limits import (
-    ANSWER_SLACK_MS,
     CHECK_S,
     FIRST_REFRESH_S,
     MAX_BODY_BYTES,
     MAX_MEMBERS_BYTES,
     MEMBERS_TIMEOUT_S,
+    RESPONSE_SLACK_MS,
 )
 from kvraft.server.proxy.metrics import ProxyMetrics
 from kvraft.server.proxy.reverse import ReverseProxy
@@ -104,9 +104,9 @@ class ProxyServer(Server):
         )
         self._saved: tuple[str, ...] | None = None
         self._found_before = False
-        self._complaint = ""
+        self._last_warning = ""
         self._upstream: Pool | None = None
-        self._checks: Checks | None = None
+        self._checks: HealthChecker | None = None
         self._port: Port | None = None
         self._bound: Bound = {}
         self._listeners: list[Listener] = []
@@ -132,18 +132,18 @@ class ProxyServer(Server):
             dial_timeout_ms=settings.proxy_dial_timeout_ms,
             write_timeout_ms=settings.proxy_write_timeout_ms,
             read_timeout_ms=settings.proxy_read_timeout_ms,
-            response_timeout_ms=settings.request_timeout_ms + ANSWER_SLACK_MS,
+            response_timeout_ms=settings.request_timeout_ms + RESPONSE_SLACK_MS,
         )
         is_alive = partial(_is_alive, self._upstream)
-        self._checks = Checks(self._director, is_alive, self._clock, self._on_fatal)
+        self._checks = HealthChecker(self._director, is_alive, self._clock, self._on_fatal)
         self._checks.start()
-        first_look = asyncio.Event()
-        refreshing = self._keep_refreshing(self._upstream, self._checks, first_look)
+        first_refresh = asyncio.Event()
+        refreshing = self._keep_refreshing(self._upstream, self._checks, first_refresh)
         self._refreshing = asyncio.create_task(refreshing)
         self._refreshing.add_done_callback(self._ended)
         try:
             async with asyncio.timeout(FIRST_REFRESH_S):
-                await first_look.wait()
+                await first_refresh.wait()
         except TimeoutError:
             pass  # the members may come later; meanwhile clients are told that there are none
         await self._serve(self._upstream, self._checks)
@@ -188,12 +188,12 @@ class ProxyServer(Server):
 
     # --- clients -----------------------------------------------------------------------
 
-    async def _serve(self, upstream: Pool, checks: Checks) -> None:
+    async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
         settings = self._settings
         # No other process has this name: a request that comes back with it runs in a circle.
         name = f"kvraft-{secrets.token_hex(_NAME_BYTES)}".encode()
         self._port = port = self._port_for(
-            ProxyParts(self._director, upstream, checks, ProxyMetrics(), name)
+            ProxyContext(self._director, upstream, checks, ProxyMetrics(), name)
         )
         port.start()
         loop = asyncio.get_running_loop()
@@ -205,7 +205,7 @@ class ProxyServer(Server):
         if warning := open_proxy_warning(settings):
             _main_log.warning("proxy: %s", warning)
 
-    def _port_for(self, parts: ProxyParts) -> Port:
+    def _port_for(self, parts: ProxyContext) -> Port:
         proxy = ReverseProxy(parts, readonly=self._settings.proxy == "readonly")
         return Port(
             asyncio.get_running_loop(),
@@ -219,15 +219,15 @@ class ProxyServer(Server):
     # --- members -----------------------------------------------------------------------
 
     async def _keep_refreshing(
-        self, upstream: Pool, checks: Checks, first_look: asyncio.Event
+        self, upstream: Pool, checks: HealthChecker, first_refresh: asyncio.Event
     ) -> None:
         """Refresh when it is due, which is looked at every second: requests change the due time."""
         while True:
             begun_s = time.monotonic()
             known = self._known_members()
             await self._refresh(upstream)
-            await checks.ask(self._director.available())
-            first_look.set()
+            await checks.probe(self._director.available())
+            first_refresh.set()
             while True:
                 left_s = begun_s + self._director.refresh_after_ms() / 1000 - time.monotonic()
                 if left_s <= 0 or self._known_members() not in (None, known):
@@ -244,15 +244,15 @@ class ProxyServer(Server):
         """Renew the list of endpoints."""
         found = self._known_members() or await self._first_list(upstream)
         if found is not None:
-            self._complaint = ""
+            self._last_warning = ""
             await self._adopt(found)
             return
         # The endpoints stay as they are: that the peer ports are out of reach says nothing
         # about the client ports.
-        complaint = "could not retrieve cluster information from the given urls"
-        if complaint != self._complaint:
-            _main_log.warning("proxy: %s", complaint)
-            self._complaint = complaint
+        warning = "could not retrieve cluster information from the given urls"
+        if warning != self._last_warning:
+            _main_log.warning("proxy: %s", warning)
+            self._last_warning = warning
 
     async def _first_list(self, upstream: Pool) -> MemberUrls | None:
         """Ask one peer after the other; the first answer counts.
@@ -260,13 +260,13 @@ class ProxyServer(Server):
         One that takes long goes on being waited for while the next one is asked.
         """
         left = list(self._peer_urls)
-        asking: set[asyncio.Task[MemberUrls | None]] = set()
+        pending: set[asyncio.Task[MemberUrls | None]] = set()
         try:
-            while left or asking:
+            while left or pending:
                 if left:
-                    asking.add(asyncio.create_task(_members(upstream, left.pop(0))))
-                done, asking = await asyncio.wait(
-                    asking,
+                    pending.add(asyncio.create_task(_members(upstream, left.pop(0))))
+                done, pending = await asyncio.wait(
+                    pending,
                     timeout=CHECK_S if left else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
@@ -275,7 +275,7 @@ class ProxyServer(Server):
                         return found
             return None
         finally:
-            for task in asking:
+            for task in pending:
                 task.cancel()
 
     async def _adopt(self, found: MemberUrls) -> None:
@@ -341,7 +341,7 @@ def guards_of(settings: ServerSettings) -> Guards:
         names |= {address(url).host for url in settings.advertise_client_urls}
     names |= {socket.gethostname(), *settings.host_whitelist}
     guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
-    guards.page_reads_only = settings.ui == READ  # the members cannot tell where a request began
+    guards.web_ui_read_only = settings.ui == READ  # the members cannot tell where a request began
     return guards
 
 

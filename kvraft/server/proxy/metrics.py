@@ -29,7 +29,7 @@ _METHODS: Final = frozenset((b"GET", b"HEAD", b"PUT", b"POST", b"DELETE", b"OPTI
 _OTHER: Final = b"OTHER"
 
 
-class _Answers:
+class _MethodStats:
     """The answers of members to one method."""
 
     __slots__ = ("codes", "durations")
@@ -43,7 +43,7 @@ class ProxyMetrics(Collector):
     """The counters of one proxy."""
 
     def __init__(self) -> None:
-        self._answers: dict[bytes, _Answers] = {}
+        self._responses: dict[bytes, _MethodStats] = {}
         self._dropped: Counter[tuple[bytes, str]] = Counter()
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -51,12 +51,12 @@ class ProxyMetrics(Collector):
 
     def handled(self, method: bytes, code: bytes, seconds: float) -> None:
         """Count an answer of a member; `seconds` went by until its head was there."""
-        answers = self._answers.get(method)
-        if answers is None:
+        responses = self._responses.get(method)
+        if responses is None:
             name = method if method in _METHODS else _OTHER
-            answers = self._answers.setdefault(name, _Answers())
-        answers.codes[code] += 1
-        answers.durations.observe(seconds)
+            responses = self._responses.setdefault(name, _MethodStats())
+        responses.codes[code] += 1
+        responses.durations.observe(seconds)
 
     def dropped(self, method: bytes, error: str) -> None:
         """A request, or one attempt at it, has failed for one of the reasons above."""
@@ -71,7 +71,7 @@ class ProxyMetrics(Collector):
             "Requests that a member has answered.",
             labels=("method", "code"),
         )
-        for method, seen in sorted(self._answers.items()):
+        for method, seen in sorted(self._responses.items()):
             for code, count in sorted(seen.codes.items()):
                 handled.add_metric((method.decode(), code.decode()), count)
         dropped = CounterMetricFamily(
@@ -87,7 +87,7 @@ class ProxyMetrics(Collector):
             labels=("method",),
         )
         bounds = (*map(repr, _BOUNDS_S), "+Inf")
-        for method, seen in sorted(self._answers.items()):
+        for method, seen in sorted(self._responses.items()):
             buckets = zip(bounds, accumulate(seen.durations.counts), strict=True)
             durations.add_metric((method.decode(),), list(buckets), seen.durations.total)
         # As with etcd, a name that has not been counted yet is not there at all.

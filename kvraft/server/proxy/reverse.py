@@ -13,7 +13,7 @@ from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import go_json
 from kvraft.server.http.router import Router, plain_text
-from kvraft.server.proxy.forwarder import Forwarding, ProxyParts
+from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext
 from kvraft.server.proxy.headers import has_passed
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
 
@@ -28,10 +28,12 @@ class ReverseProxy:
 
     def __init__(
         self,
-        parts: ProxyParts,
+        parts: ProxyContext,
         *,
         readonly: bool,
-        forwarding: Callable[[ProxyParts, Exchange, list[str]], Forwarding] = Forwarding,
+        forwarding: Callable[
+            [ProxyContext, Exchange, list[str]], ForwardedRequest
+        ] = ForwardedRequest,
     ) -> None:
         """`forwarding` makes a request on its way to one of these endpoints."""
         self._parts = parts
@@ -64,15 +66,15 @@ class ReverseProxy:
             text = "this request has been here before, an endpoint leads back to this proxy"
             exchange.respond_message(508, f"proxy: {text}")
         elif exchange.body_too_large:
-            self._refuse(exchange, 413, "failed to read request body: http: request body too large")
+            self._reject(exchange, 413, "failed to read request body: http: request body too large")
         elif not endpoints:
             parts.metrics.dropped(exchange.method, ZERO_ENDPOINTS)
-            self._refuse(exchange, 503, "zero endpoints currently available")
+            self._reject(exchange, 503, "zero endpoints currently available")
         else:
             self._forwarding(parts, exchange, endpoints).start()
 
     @staticmethod
-    def _refuse(exchange: Exchange, status: int, reason: str) -> None:
+    def _reject(exchange: Exchange, status: int, reason: str) -> None:
         _log.info("%s", reason)
         exchange.respond_message(status, f"proxy: {reason}")
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.lib.clock import Clock
-from kvraft.server.proxy.limits import HEAD_PATIENCE_MS, QUIET_MS, SILENT_CHECKS
+from kvraft.server.proxy.limits import MAX_FAILED_PROBES, PROBE_AFTER_MS, PROBE_STREAM_AFTER_MS
 
 _NS_PER_MS: Final = 1_000_000
 
@@ -23,34 +23,34 @@ _NS_PER_MS: Final = 1_000_000
 class Wait:
     """One answer, or the next piece of one, that a client waits for."""
 
-    __slots__ = ("begun", "endpoint", "endured_checks", "give_up", "given_up", "since_ns")
+    __slots__ = ("begun", "endpoint", "max_failed_probes", "give_up", "given_up", "since_ns")
 
     def __init__(
         self,
         endpoint: str,
         since_ns: int,
         give_up: Callable[[], object],
-        endured_checks: int,
+        max_failed_probes: int,
         begun: bool,
     ) -> None:
         self.endpoint = endpoint
         self.since_ns = since_ns
         self.give_up = give_up
         self.given_up = False
-        self.endured_checks = endured_checks
+        self.max_failed_probes = max_failed_probes
         self.begun = begun
 
 
 class _Endpoint:
     """The waits at one endpoint, for the head of an answer or for more of it, the oldest first."""
 
-    __slots__ = ("asked_ns", "begun", "heads", "unanswered_checks")
+    __slots__ = ("probed_ns", "begun", "heads", "failed_probes")
 
     def __init__(self) -> None:
         self.heads: dict[Wait, None] = {}
         self.begun: dict[Wait, None] = {}
-        self.asked_ns = 0
-        self.unanswered_checks = 0
+        self.probed_ns = 0
+        self.failed_probes = 0
 
 
 class Waits:
@@ -69,7 +69,7 @@ class Waits:
         answer. The others get the time that a member may take. `begun`: the head of the answer is
         there, and what follows may take its time.
         """
-        checks = 1 if movable else SILENT_CHECKS
+        checks = 1 if movable else MAX_FAILED_PROBES
         wait = Wait(endpoint, self._clock.monotonic_ns(), give_up, checks, begun)
         found = self._endpoints.get(endpoint)
         if found is None:
@@ -91,22 +91,22 @@ class Waits:
         now_ns = self._clock.monotonic_ns()
         return [url for url, found in self._endpoints.items() if _is_due(found, now_ns)]
 
-    def checked(self, endpoint: str, answered: bool) -> None:
+    def checked(self, endpoint: str, responded: bool) -> None:
         found = self._endpoints.get(endpoint)
         if found is None:
             return
-        found.asked_ns = self._clock.monotonic_ns()
-        found.unanswered_checks = 0 if answered else found.unanswered_checks + 1
-        waiting = (*found.heads, *found.begun) if not answered else ()
+        found.probed_ns = self._clock.monotonic_ns()
+        found.failed_probes = 0 if responded else found.failed_probes + 1
+        waiting = (*found.heads, *found.begun) if not responded else ()
         for wait in waiting:
-            if wait.endured_checks <= found.unanswered_checks:
+            if wait.max_failed_probes <= found.failed_probes:
                 self.leave(wait)
                 wait.given_up = True
                 wait.give_up()
 
 
 def _is_due(endpoint: _Endpoint, now_ns: int) -> bool:
-    hurry = endpoint.heads or endpoint.unanswered_checks
-    patience_ms = HEAD_PATIENCE_MS if hurry else QUIET_MS
+    hurry = endpoint.heads or endpoint.failed_probes
+    interval_ms = PROBE_AFTER_MS if hurry else PROBE_STREAM_AFTER_MS
     oldest = next(iter(endpoint.heads or endpoint.begun))
-    return now_ns - max(oldest.since_ns, endpoint.asked_ns) >= patience_ms * _NS_PER_MS
+    return now_ns - max(oldest.since_ns, endpoint.probed_ns) >= interval_ms * _NS_PER_MS

@@ -1,4 +1,4 @@
-"""Serves the page to browsers, and names to the page. `add_page` enters it into a client port.
+"""Serves the page to browsers, and names to the page. `add_web_ui` enters it into a client port.
 
 Other clients than browsers get at `/` what was there before. If the page may only read, the guards
 of the port refuse the changes that it sends. They know it by its Referer: other clients are not
@@ -15,7 +15,7 @@ from kvraft.core.auth.permission import below
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.names import Wanted
 from kvraft.core.store.path import clean
-from kvraft.lib.http.guards import PAGE
+from kvraft.lib.http.guards import WEB_UI_PATH
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
@@ -29,8 +29,8 @@ MAX_FIELDS: Final = 10  # of a query: there are five
 MAX_TEXT_BYTES: Final = 4096  # searched for: it takes 3 ms to prepare the search
 
 
-NAMES: Final = PAGE + b"names/"
-LOGIN: Final = PAGE + b"login"
+NAMES: Final = WEB_UI_PATH + b"names/"
+LOGIN: Final = WEB_UI_PATH + b"login"
 _INDEX: Final = "index.html"
 # The second is where etcd 0.4 had its dashboard, and people still look.
 _ENTRANCES: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
@@ -50,19 +50,19 @@ _HEADERS: Final = (
 _NOT_STORED: Final = b"Cache-Control: no-store\r\n"
 
 
-def add_page(port: ClientPort, mode: str) -> None:
+def add_web_ui(port: ClientPort, mode: str) -> None:
     """Serve the page there, unless the mode is `off`."""
     if mode == OFF:
         return
-    routes = PageRoutes(port, mode)
-    port.guards.page_reads_only = mode == READ
+    routes = WebUiRoutes(port, mode)
+    port.guards.web_ui_read_only = mode == READ
     port.router.add(b"/", (), routes.root)
-    port.router.add(PAGE, (b"GET",), routes.file)
+    port.router.add(WEB_UI_PATH, (b"GET",), routes.file)
     port.router.add(LOGIN, (b"GET",), routes.login)
     port.router.add(NAMES, (b"GET",), routes.names)
 
 
-class PageRoutes:
+class WebUiRoutes:
     """Serves browsers, and the page itself."""
 
     def __init__(self, port: ClientPort, mode: str) -> None:
@@ -78,7 +78,7 @@ class PageRoutes:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
 
     def file(self, exchange: Exchange) -> None:
-        self._send(exchange, exchange.path[len(PAGE) :].decode("latin-1") or _INDEX)
+        self._send(exchange, exchange.path[len(WEB_UI_PATH) :].decode("latin-1") or _INDEX)
 
     def _send(self, exchange: Exchange, name: str) -> None:
         content = _files().get(name)
@@ -93,10 +93,10 @@ class PageRoutes:
         """Tell whether name and password are those of a user: other refusals do not say."""
         access = self._port.access
 
-        def told(user: User | None) -> None:
+        def callback(user: User | None) -> None:
             exchange.respond(200, _NOT_STORED + JSON, b"false\n" if user is None else b"true\n")
 
-        access.when_known(exchange, lambda: access.recognise(exchange, told))
+        access.when_ready(exchange, lambda: access.identify(exchange, callback))
 
     def names(self, exchange: Exchange) -> None:
         """Serve `/ui/names/`, a directory and a slash: see `Wanted` for the query."""
@@ -104,10 +104,10 @@ class PageRoutes:
         try:
             wanted = _wanted(exchange.query)
         except ValueError as error:
-            exchange.refuse(INVALID_FORM, str(error).encode(), 0)
+            exchange.on_error(INVALID_FORM, str(error).encode(), 0)
             return
-        asked = NeededPermission(below(path), write=False, recursive=True)
-        self._port.access.admit(exchange, asked, lambda: self._list(exchange, path, wanted))
+        needed = NeededPermission(below(path), write=False, recursive=True)
+        self._port.access.admit(exchange, needed, lambda: self._list(exchange, path, wanted))
 
     def _list(self, exchange: Exchange, path: bytes, wanted: Wanted) -> None:
         service = self._port.service
@@ -115,9 +115,9 @@ class PageRoutes:
         try:
             names = store.names(path, wanted, service.now_ns())
         except StoreError as error:
-            exchange.refuse(STORE_ERRORS[error.kind], error.cause, error.index)
+            exchange.on_error(STORE_ERRORS[error.kind], error.cause, error.index)
         else:
-            exchange.listing(store.index, names, _NOT_STORED)
+            exchange.on_listing(store.index, names, _NOT_STORED)
 
 
 def _wanted(query: bytes) -> Wanted:

@@ -8,13 +8,13 @@ import pytest_asyncio
 from aiohttp import web
 
 from kvraft.lib.http import limits
-from kvraft.lib.http.aiohttp_guard import ApplicationFront
-from kvraft.lib.http.guards import Guards, Refusals
+from kvraft.lib.http.aiohttp_guard import GuardedApplication
+from kvraft.lib.http.guards import Guards, RejectionTexts
 from tests.support.loops import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio
 
-REFUSALS = Refusals(host=b"%b is no name of ours; use the address\n", origin=b"use curl\n")
+REFUSALS = RejectionTexts(host=b"%b is no name of ours; use the address\n", origin=b"use curl\n")
 PLACES = 4
 BROWSER = "User-Agent: Mozilla/5.0\r\n"
 LATER_S = 10_000
@@ -96,8 +96,8 @@ async def world():
     runner = web.AppRunner(application, shutdown_timeout=0.01)
     await runner.setup()
     log = logging.getLogger("kvraft.test")
-    guards = Guards(["kv.example"], refusals=REFUSALS)
-    world = World(ApplicationFront(runner, guards, log, PLACES))
+    guards = Guards(["kv.example"], texts=REFUSALS)
+    world = World(GuardedApplication(runner, guards, log, PLACES))
     await world.front.open(host="127.0.0.1", port=0)
     yield world
     for client in world.clients:
@@ -165,7 +165,7 @@ async def test_a_client_that_waits_for_an_answer_is_not_cut_off(world):
     (connection,) = world.front.slots.connections
     world.sweep(LATER_S)
     assert connection in world.front.slots.connections
-    assert not connection.is_dispensable()
+    assert not connection.is_evictable()
 
 
 async def test_silent_clients_do_not_keep_others_out(world):

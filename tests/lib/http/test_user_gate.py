@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from kvraft.lib.http import user_gate as usergate
-from kvraft.lib.http.user_gate import UserGate, behind, open_netlink
+from kvraft.lib.http.user_gate import UserGate, open_netlink, with_gate
 
 OWNER = os.getuid() or 65534  # root would always be let in
 OTHER = OWNER - 1
@@ -66,7 +66,7 @@ async def answer(user):
     kernel = open_netlink()
     loop = asyncio.get_running_loop()
     async with await loop.create_server(
-        behind(UserGate(user, kernel), Greeting), sock=listening
+        with_gate(UserGate(user, kernel), Greeting), sock=listening
     ) as server:
         with called(server.sockets[0].getsockname()[1]) as client:
             reader, writer = await asyncio.open_connection(sock=client)

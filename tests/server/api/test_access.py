@@ -36,7 +36,7 @@ CHEAP_NOBODY = bcrypt.hashpw(b"nobody", bcrypt.gensalt(4, prefix=b"2a"))
 
 @pytest.fixture
 def wire(monkeypatch):
-    monkeypatch.setattr(passwords_module, "_NOBODY", CHEAP_NOBODY)
+    monkeypatch.setattr(passwords_module, "_DUMMY_HASH", CHEAP_NOBODY)
     return Wire()
 
 

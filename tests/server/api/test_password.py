@@ -101,14 +101,14 @@ async def test_no_password_fits_a_malformed_hash(passwords: Passwords) -> None:
 
 
 async def test_results_are_remembered_by_user_hash_and_password(passwords: Passwords) -> None:
-    assert passwords.recall("u", CHEAP, b"secret") is None
+    assert passwords.cached_result("u", CHEAP, b"secret") is None
     assert await check(passwords, "u", CHEAP, b"secret") is True
     assert await check(passwords, "u", CHEAP, b"wrong") is False
-    assert passwords.recall("u", CHEAP, b"secret") is True
-    assert passwords.recall("u", CHEAP, b"wrong") is False
-    assert passwords.recall("u2", CHEAP, b"secret") is None
-    assert passwords.recall("u", CHEAP + "x", b"secret") is None
-    assert passwords.recall("u", None, b"secret") is None
+    assert passwords.cached_result("u", CHEAP, b"secret") is True
+    assert passwords.cached_result("u", CHEAP, b"wrong") is False
+    assert passwords.cached_result("u2", CHEAP, b"secret") is None
+    assert passwords.cached_result("u", CHEAP + "x", b"secret") is None
+    assert passwords.cached_result("u", None, b"secret") is None
     other = Passwords(asyncio.get_running_loop())
     assert other._digest("u", CHEAP, b"s") != passwords._digest("u", CHEAP, b"s"), "keyed anew"
     other.close()
@@ -127,23 +127,23 @@ async def test_memory_is_bounded_and_guesses_drive_out_no_proven_password(
     assert await check(passwords, "u", CHEAP, b"right") is True
     for number in range(20):
         assert await check(passwords, "u", CHEAP, b"guess %d" % number) is False
-    assert passwords.recall("u", CHEAP, b"right") is True
-    assert passwords.recall("u", CHEAP, b"guess 19") is False
-    assert passwords.recall("u", CHEAP, b"guess 0") is None
+    assert passwords.cached_result("u", CHEAP, b"right") is True
+    assert passwords.cached_result("u", CHEAP, b"guess 19") is False
+    assert passwords.cached_result("u", CHEAP, b"guess 0") is None
     for number in range(4):
-        assert passwords.recall("u", CHEAP, b"right") in (True, None)
+        assert passwords.cached_result("u", CHEAP, b"right") in (True, None)
         assert await check(passwords, "u", CHEAP, b"right %d" % number) is True
-    assert passwords.recall("u", CHEAP, b"right") is True, "what is used stays"
-    assert passwords.recall("u", CHEAP, b"right 0") is None
-    assert len(passwords._proven) == len(passwords._refuted) == 4
+    assert passwords.cached_result("u", CHEAP, b"right") is True, "what is used stays"
+    assert passwords.cached_result("u", CHEAP, b"right 0") is None
+    assert len(passwords._verified) == len(passwords._rejected) == 4
 
 
 async def test_an_unknown_user_costs_a_check_too(passwords: Passwords) -> None:
     began = time.process_time()
     assert await check(passwords, "nobody", None, b"secret") is False
     assert time.process_time() - began > 0.01, "some 50 ms of bcrypt at cost 10"
-    assert passwords.recall("nobody", None, b"secret") is False
-    assert passwords.recall("somebody", None, b"secret") is None, "each name costs its own"
+    assert passwords.cached_result("nobody", None, b"secret") is False
+    assert passwords.cached_result("somebody", None, b"secret") is None, "each name costs its own"
 
 
 async def test_equal_checks_share_one_run(passwords: Passwords, held: Held) -> None:

@@ -1,7 +1,7 @@
 """Bounds that hold for all clients together, and less patience when they are near."""
 
 from kvraft.lib.http import limits as http_limits
-from kvraft.lib.http.slots import PATIENT, PRESSED
+from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS
 from kvraft.server.api import limits
 from tests.server.api.wire import FORM_TYPE, answer, answers, get, put, request
 
@@ -57,18 +57,18 @@ def test_idle_and_slow_clients_go_sooner_when_there_is_hardly_room(wire):
     slow, watching = wire.client(), wire.client()
     slow.send(b"GET / HT")
     watching.send(get(KEY + b"?wait=true"))
-    wire.loop.advance(http_limits.PRESSED_IDLE_TIMEOUT_S + 3)
+    wire.loop.advance(http_limits.PRESSURE_IDLE_TIMEOUT_S + 3)
     assert not any(client.over for client in (*idle, slow)), "8 of 10: there is room"
     more = wire.client()
     wire.loop.advance(1.5)
-    assert wire.port.patience is PRESSED
+    assert wire.port.timeouts is PRESSURE_TIMEOUTS
     assert all(client.over for client in (*idle, slow))
     assert not watching.over
     assert not more.over, "it has only just come"
     for client in (*idle, slow):
         client.hang_up()
     wire.loop.advance(1.1)
-    assert wire.port.patience is PATIENT
+    assert wire.port.timeouts is NORMAL_TIMEOUTS
 
 
 def test_newcomers_take_the_places_of_the_silent(wire):
@@ -92,7 +92,7 @@ def test_newcomers_take_the_places_of_the_silent(wire):
 
 
 def test_far_beyond_the_cap_there_is_not_even_an_answer(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.http.connection.MAX_REFUSED_CONNECTIONS", 2)
+    monkeypatch.setattr("kvraft.server.http.connection.MAX_REJECTED_CONNECTIONS", 2)
     wire.port.max_connections = 1
     clients = [wire.client() for _ in range(4)]
     assert answer(clients[0].ask(get(KEY))).status == 404

@@ -27,10 +27,10 @@ def said(pieces, *, remembers):
     """The answers to these pieces from a port that has served other clients."""
     wire = Wire()
     if not remembers:
-        wire.port.remember_head = lambda fields, body_bytes: None
+        wire.port.cache_headers = lambda fields, body_bytes: None
     for data in [put(KEY, b"value=0"), *SEEN_BEFORE]:
         wire.client().ask(data)
-    assert bool(wire.port.usual_heads) == remembers
+    assert bool(wire.port.header_cache) == remembers
     client = wire.client()
     return [(DATE.sub(b"", client.ask(piece)), client.over) for piece in pieces]
 
@@ -78,7 +78,7 @@ def test_random_requests_get_the_same_answers_with_remembered_heads(seed):
 def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatch, caplog):
     fresh, usual = wire.client(), wire.client()
     usual.ask(put(KEY, b"value=1") + get(KEY))
-    assert wire.port.usual_heads
+    assert wire.port.header_cache
 
     def broken():
         raise RuntimeError("planted")
@@ -95,8 +95,8 @@ def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatc
 def test_only_so_many_heads_are_remembered(wire, client):
     for number in range(1000):
         client.ask(get(KEY, b"X-Number: %d" % number))
-    assert 0 < len(wire.port.usual_heads) <= 256
-    before = dict(wire.port.usual_heads)
+    assert 0 < len(wire.port.header_cache) <= 256
+    before = dict(wire.port.header_cache)
     client.ask(get(KEY, b"X-Long: " + b"x" * 2000))
-    assert wire.port.usual_heads == before
+    assert wire.port.header_cache == before
     assert b" HTTP/1.1\r\n%bX-Number: 999\r\n\r\n" % HOST in before

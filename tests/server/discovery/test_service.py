@@ -12,7 +12,7 @@ from yarl import URL
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.store import Store
 from kvraft.server.discovery import limits as discovery_limits
-from kvraft.server.discovery.backend import BackendDown, HttpBackend, Question
+from kvraft.server.discovery.backend import BackendDown, BackendRequest, HttpBackend
 from kvraft.server.discovery.embedded import MemberBackend
 from kvraft.server.discovery.rate import RateLimit
 from kvraft.server.discovery.service import DOCUMENTATION_URL
@@ -467,7 +467,7 @@ async def test_a_store_that_redirects_is_followed():
         return answer(201, {"action": "create"})
 
     async with Scripted(sends(script)) as server, backend_at(server) as backend:
-        question = Question("PUT", "/a b", "x=1", b"value=y", (("Content-Type", "a/b"),))
+        question = BackendRequest("PUT", "/a b", "x=1", b"value=y", (("Content-Type", "a/b"),))
         async with backend.ask(question) as found:
             assert found.status == 201
             assert await found.read() == b'{"action": "create"}'
@@ -487,7 +487,7 @@ async def test_only_end_to_end_headers_are_passed_on():
             ("Transfer-Encoding", "chunked"),
             ("Authorization", "Basic x"),
         )
-        async with backend.ask(Question("GET", "/a", headers=headers)) as found:
+        async with backend.ask(BackendRequest("GET", "/a", headers=headers)) as found:
             assert ("X-A", "1") in found.headers
             assert not any(name == "Connection" for name, _ in found.headers)
             assert found.length == 1

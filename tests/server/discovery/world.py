@@ -12,9 +12,9 @@ import aiohttp
 from yarl import URL
 
 from kvraft.core.store.request import Op, Request
-from kvraft.server.discovery.backend import Answer, Backend, Question
+from kvraft.server.discovery.backend import Backend, BackendRequest, BackendResponse
 from kvraft.server.discovery.embedded import MemberBackend
-from kvraft.server.discovery.front import DiscoveryFront
+from kvraft.server.discovery.front import DiscoveryListener
 from kvraft.server.discovery.rate import RateLimit
 from kvraft.server.discovery.routes import REGISTRY
 from kvraft.server.discovery.service import DiscoveryService
@@ -55,7 +55,7 @@ class World:
         self.service = DiscoveryService(
             backend(self.store), "http://host", token_ttl_s=token_ttl_s, new_rate=new_rate
         )
-        self.front = DiscoveryFront(self.service, max_connections, self.access_log)
+        self.front = DiscoveryListener(self.service, max_connections, self.access_log)
         self.url = ""
         self._session: aiohttp.ClientSession | None = None
 
@@ -117,7 +117,7 @@ class Recording:
 
     def __init__(self, inner: Backend) -> None:
         self._inner = inner
-        self.questions: list[Question] = []
+        self.questions: list[BackendRequest] = []
 
     async def start(self) -> None:
         await self._inner.start()
@@ -126,7 +126,7 @@ class Recording:
         await self._inner.stop()
 
     @asynccontextmanager
-    async def ask(self, question: Question) -> AsyncIterator[Answer]:
+    async def ask(self, question: BackendRequest) -> AsyncIterator[BackendResponse]:
         self.questions.append(question)
         async with self._inner.ask(question) as answer:
             yield answer

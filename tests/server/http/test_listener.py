@@ -263,7 +263,7 @@ async def test_a_refused_client_learns_why(authority, tmp_path, caplog, monkeypa
 
 async def test_a_handshake_that_stops_gives_way(authority, monkeypatch):
     monkeypatch.setattr(limits, "TLS_HANDSHAKES", 2)
-    monkeypatch.setattr(limits, "TLS_PATIENCE_S", 0.05)
+    monkeypatch.setattr(limits, "TLS_SLOW_HANDSHAKE_S", 0.05)
     async with port(tls(authority)) as open_port:
         stuck = [await open_port.silent(hello(authority)) for _ in range(2)]
         for other in stuck:

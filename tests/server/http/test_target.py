@@ -10,7 +10,7 @@ from kvraft.server.http.target import (
     clean_path,
     decode_path,
     location,
-    mend_request_line,
+    normalize_request_line,
     origin_form,
     redirect_page,
 )
@@ -28,7 +28,7 @@ from kvraft.server.http.target import (
     ],
 )
 def test_request_lines(line, usual):
-    assert mend_request_line(line) == usual
+    assert normalize_request_line(line) == usual
 
 
 @pytest.mark.parametrize(

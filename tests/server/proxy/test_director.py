@@ -148,16 +148,16 @@ def test_own_addresses_are_no_endpoints():
 def test_a_silent_endpoint_becomes_the_last():
     director = Fixture().director
     director.refresh([A, B, C])
-    assert director.mark_silent(C)
-    assert not director.mark_silent(C)
+    assert director.mark_unresponsive(C)
+    assert not director.mark_unresponsive(C)
     assert director.available() == [B, A, C]
-    assert not director.mark_silent("http://gone:1")
+    assert not director.mark_unresponsive("http://gone:1")
 
 
 def test_a_refresh_keeps_silent_endpoints_behind_new_ones():
     director = Fixture().director
     director.refresh([A, B])
-    director.mark_silent(B)
+    director.mark_unresponsive(B)
     director.refresh([A, B, C])
     assert director.available() == [A, C, B]
 
@@ -165,11 +165,11 @@ def test_a_refresh_keeps_silent_endpoints_behind_new_ones():
 def test_an_endpoint_that_answers_again_keeps_its_place_but_is_used():
     director = Fixture().director
     director.refresh([A, B, C])
-    assert not director.mark_answering(C)
-    director.mark_silent(C)
-    director.mark_silent(B)
+    assert not director.mark_responsive(C)
+    director.mark_unresponsive(C)
+    director.mark_unresponsive(B)
     assert director.available() == [A, C, B]
-    assert director.mark_answering(B)
+    assert director.mark_responsive(B)
     assert director.available() == [A, B, C]
-    director.mark_silent(A)
+    director.mark_unresponsive(A)
     assert director.available() == [B, C, A]

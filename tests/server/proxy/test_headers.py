@@ -11,7 +11,7 @@ LAST = [b"X-Forwarded-For: 10.0.0.9", b"Via: 1.1 kvraft-1"]
 
 def up(fields, judged=b""):
     headers = for_member(
-        fields, client=b"10.0.0.9", proxy_name=MARK, is_judged=lambda origin, _: origin == judged
+        fields, client=b"10.0.0.9", proxy_name=MARK, is_accepted=lambda origin, _: origin == judged
     )
     assert headers.endswith(b"\r\n")
     return headers.split(b"\r\n")[:-1]

@@ -10,7 +10,7 @@ from kvraft.lib.clock import ManualClock
 from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
 from kvraft.lib.http.limits import SMALL_RESPONSE_BYTES
 from kvraft.server.api.limits import MAX_HEAD_BYTES
-from kvraft.server.proxy.limits import SILENT_CHECKS
+from kvraft.server.proxy.limits import MAX_FAILED_PROBES
 from tests.server.proxy.fakes import OK, FakeMember, answer_ok, proxying, say_nothing
 from tests.support.loops import until
 from tests.support.scripted import Close, answer, breaks, sends
@@ -482,7 +482,7 @@ async def test_late_answers_are_waited_for(tmp_path):
 
     async def script(_seen, writer):
         checks = slow.checks
-        await until(lambda: slow.checks >= checks + 2 * SILENT_CHECKS)
+        await until(lambda: slow.checks >= checks + 2 * MAX_FAILED_PROBES)
         writer.write(OK)
 
     async with stuck_first(tmp_path, script) as (slow, member, client):

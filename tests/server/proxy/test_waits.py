@@ -1,7 +1,7 @@
 """When an endpoint is asked whether it is there, and who gives up if it says nothing."""
 
 from kvraft.lib.clock import ManualClock
-from kvraft.server.proxy.limits import HEAD_PATIENCE_MS, QUIET_MS, SILENT_CHECKS
+from kvraft.server.proxy.limits import MAX_FAILED_PROBES, PROBE_AFTER_MS, PROBE_STREAM_AFTER_MS
 from kvraft.server.proxy.waits import Waits
 
 A, B = "http://a:1", "http://b:1"
@@ -25,7 +25,7 @@ def test_endpoints_are_checked_only_for_long_waits():
     fixture = Fixture()
     assert fixture.waits.due() == []
     wait = fixture.enter("a")
-    fixture.wait_ms(HEAD_PATIENCE_MS - 1)
+    fixture.wait_ms(PROBE_AFTER_MS - 1)
     assert fixture.waits.due() == []
     fixture.wait_ms(1)
     assert fixture.waits.due() == [A]
@@ -37,7 +37,7 @@ def test_many_short_requests_are_no_reason_to_ask():
     fixture = Fixture()
     for _ in range(10):
         wait = fixture.enter("a")
-        fixture.wait_ms(HEAD_PATIENCE_MS // 2)
+        fixture.wait_ms(PROBE_AFTER_MS // 2)
         fixture.waits.leave(wait)
     assert fixture.waits.due() == []
 
@@ -46,7 +46,7 @@ def test_a_watch_waits_for_ever_at_a_member_that_answers():
     fixture = Fixture()
     fixture.enter("watch", begun=True)
     for _ in range(100):
-        fixture.wait_ms(QUIET_MS - 1)
+        fixture.wait_ms(PROBE_STREAM_AFTER_MS - 1)
         assert fixture.waits.due() == []
         fixture.wait_ms(1)
         assert fixture.waits.due() == [A]
@@ -62,7 +62,7 @@ def test_movable_requests_give_up_first():
     fixture.enter("elsewhere", B, movable=True)
     fixture.waits.checked(A, False)
     assert fixture.gave_up == ["read"]
-    for _ in range(SILENT_CHECKS - 2):
+    for _ in range(MAX_FAILED_PROBES - 2):
         fixture.waits.checked(A, False)
     assert fixture.gave_up == ["read"]
     fixture.waits.checked(A, False)
@@ -75,7 +75,7 @@ def test_one_answer_begins_a_new_count():
     fixture = Fixture()
     fixture.enter("write")
     for _ in range(3):
-        for _ in range(SILENT_CHECKS - 1):
+        for _ in range(MAX_FAILED_PROBES - 1):
             fixture.waits.checked(A, False)
         fixture.waits.checked(A, True)
     assert fixture.gave_up == []
@@ -85,5 +85,5 @@ def test_a_silent_member_is_asked_more_often_than_a_quiet_one():
     fixture = Fixture()
     fixture.enter("watch", begun=True)
     fixture.waits.checked(A, False)
-    fixture.wait_ms(HEAD_PATIENCE_MS)
+    fixture.wait_ms(PROBE_AFTER_MS)
     assert fixture.waits.due() == [A]

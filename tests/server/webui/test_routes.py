@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvraft.lib.http.guards import Guards
-from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _files, add_page
+from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _files, add_web_ui
 from tests.server.api.protected import basic, protect, put_user
 from tests.server.api.wire import Answer, Wire, answer, get, put, request
 
@@ -17,7 +17,7 @@ MAX_SIZE = 100_000
 
 def wire(mode: str) -> Wire:
     wire = Wire(Guards())
-    add_page(wire.port, mode)
+    add_web_ui(wire.port, mode)
     return wire
 
 

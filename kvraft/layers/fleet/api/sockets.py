@@ -14,14 +14,14 @@ from aiohttp import web
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.api.limits import MAX_CONNECTIONS, SHUTDOWN_S
 from kvraft.lib.go import urls
-from kvraft.lib.http.aiohttp_guard import ApplicationFront
-from kvraft.lib.http.guards import Guards, Refusals
+from kvraft.lib.http.aiohttp_guard import GuardedApplication
+from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.program.logs import logger
 
 UNIX: Final = "unix://"
 FIRST_PASSED: Final = 3  # the descriptor with which systemd begins, sd_listen_fds(3)
-REFUSALS: Final = Refusals(
+REFUSALS: Final = RejectionTexts(
     host=b"The host name %b is not one of this machine's; "
     b"ask fleetd at the machine's IP address, or at its unix socket\n",
     origin=b"fleetd takes no changes from web pages; use kvraft-fleetctl or curl\n",
@@ -35,7 +35,7 @@ class CannotListen(CallerError):
 
 async def serve(
     application: web.Application, listen: str, environ: Mapping[str, str]
-) -> ApplicationFront:
+) -> GuardedApplication:
     """Answer requests until the front is cleaned up. Raises CannotListen.
 
     `listen`: `unix:///PATH`, `http://HOST:PORT`, or "" for the sockets of systemd alone.
@@ -46,8 +46,8 @@ async def serve(
         shutdown_timeout=SHUTDOWN_S,
     )
     await runner.setup()
-    guards = Guards(_names(listen), refusals=REFUSALS)
-    front = ApplicationFront(runner, guards, _log, min(MAX_CONNECTIONS, connection_cap()))
+    guards = Guards(_names(listen), texts=REFUSALS)
+    front = GuardedApplication(runner, guards, _log, min(MAX_CONNECTIONS, connection_cap()))
     try:
         for where in _listeners(listen, environ):
             await front.open(**where)
