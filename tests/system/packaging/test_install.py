@@ -20,11 +20,24 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster.members import Cluster
+from kvraft._moved import current_name
 
 ROOT: Final = Path(__file__).parents[3]
 # As `make dist` does.
 BUILD: Final = "import setuptools.build_meta as b; b.build_sdist('dist'); b.build_wheel('dist')"
 PIP: Final = ("install", "--quiet", "--no-index", "--no-build-isolation", "--no-compile")
+
+# With --strict, a name that mypy takes for Any is an error as a base class or a return value.
+OLD_PATHS: Final = """
+from kvraft.clock import Clock
+from kvraft.raft import RaftCore
+from kvraft.store.machine import Machine
+
+class Counter(Machine): ...
+
+def term(core: RaftCore, clock: Clock) -> int:
+    return core.term
+"""
 
 pytestmark = [
     pytest.mark.skipif(shutil.which("git") is None, reason="there is no git here"),
@@ -100,11 +113,19 @@ def test_archive_and_wheel(repository: Path, tmp_path: Path) -> None:
         names = {name for name in files.namelist() if ".dist-info/" not in name}
         (about,) = (name for name in files.namelist() if name.endswith("/METADATA"))
         description = files.read(about).decode()
-    assert names == {name for name in kept if name.startswith(("kvraft/", "kvraft_cli/"))}
+    sources = {name for name in kept if name.startswith(("kvraft/", "kvraft_cli/"))}
+    assert names >= sources
+    generated = {name[:-3].removesuffix("/__init__").replace("/", ".") for name in names - sources}
+    assert all(current_name(name) != name for name in generated)
     assert "# kvraft" in description
     assert "](docs/" not in description  # leads nowhere on a package index
 
-    serves(installed(tmp_path / "new", str(wheel)), tmp_path)
+    programs = installed(tmp_path / "new", str(wheel))
+    serves(programs, tmp_path)
+
+    (tmp_path / "old_paths.py").write_text(OLD_PATHS)
+    run(programs / "python", "-W", "error", "old_paths.py", cwd=tmp_path)
+    run(programs / "python", "-m", "mypy", "--strict", "old_paths.py", cwd=tmp_path)
 
 
 @pytest.mark.slow
