@@ -18,7 +18,7 @@ from jepsen_like.base import Violation
 from jepsen_like.options import PROGRAM, add_seeds, commit, draw_bar, explain, run_seeds, seeds_of
 from jepsen_like.sim.layers import confd, flannel, fleet, locks
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
-from kvraft.testing.virtual import now, run
+from kvraft.testing import virtual
 
 Execute = Callable[[LayerRun], Coroutine[Any, Any, list[str]]]
 """Runs a layer; returns its requests to the store. Raises Violation for a broken promise."""
@@ -57,14 +57,14 @@ def run_layer(layer: str, seed: int) -> LayerVerdict:
             lambda _, context: lost.append(str(context.get("exception") or context["message"]))
         )
         calls = await LAYERS[layer](layer_run)
-        return now() - BEGIN_S, calls
+        return virtual.now() - BEGIN_S, calls
 
     virtual_s, failure = 0.0, ""
     calls: list[str] = []
     silenced = logging.root.manager.disable
     logging.disable()  # daemons log the faults that are injected here
     try:
-        virtual_s, calls = run(whole(), debug=False)
+        virtual_s, calls = virtual.run(whole(), debug=False)
     except Violation as error:
         failure = f"Violation: {error}"
     except Exception:  # another failure of the layer or the harness

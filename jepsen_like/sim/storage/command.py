@@ -12,8 +12,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from jepsen_like.options import explain, natural
-from jepsen_like.sim.storage import corruption as damage
-from jepsen_like.sim.storage import cuts
+from jepsen_like.sim.storage import corruption, cuts
 from jepsen_like.sim.storage.history import StartOutcome, StartVerdict
 
 ALL_BITS: Final = 8
@@ -71,9 +70,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def damages(bits: int, seed: int) -> Iterator[FuzzCase]:
     """All damages, each with what came of it; so many `bits` of each byte are flipped."""
     rng = random.Random(seed)
-    for stored in damage.lives():
-        for case in damage.cases(stored, bits, rng):
-            yield FuzzCase(case.kind, f"{stored.life}: {case.name}", damage.verdict(stored, case))
+    for stored in corruption.lives():
+        for case in corruption.cases(stored, bits, rng):
+            yield FuzzCase(
+                case.kind, f"{stored.life}: {case.name}", corruption.verdict(stored, case)
+            )
 
 
 def power_cuts(most: int, seed: int) -> Iterator[FuzzCase]:

@@ -8,8 +8,7 @@ from collections.abc import Iterable
 import pytest
 
 from jepsen_like.sim.disk import DiskFiles
-from jepsen_like.sim.storage import command, cuts
-from jepsen_like.sim.storage import corruption as damage
+from jepsen_like.sim.storage import command, corruption, cuts
 from jepsen_like.sim.storage.history import LIVES, StartOutcome
 from kvraft.core.storage import record
 from kvraft.core.storage.record import Tail
@@ -54,10 +53,10 @@ def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
 
 
 def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
-    for stored in damage.lives():
-        for case in damage.cases(stored, 0, random.Random(1)):
+    for stored in corruption.lives():
+        for case in corruption.cases(stored, 0, random.Random(1)):
             if case.spared:
-                outcome, reason = damage.verdict(stored, case)
+                outcome, reason = corruption.verdict(stored, case)
                 assert outcome is StartOutcome.WHOLE, f"{stored.life}, {case.name}: {reason}"
 
 
