@@ -34,8 +34,8 @@ from kvraft.server.transport.listener import PeerConnection, peer_protocol_facto
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft.server.api.client_port import Port
-    from kvraft.server.proxy.checks import HealthChecker
     from kvraft.server.proxy.forwarder import ProxyContext
+    from kvraft.server.proxy.health import HealthChecker
 
 _log = logs.logger("observer")
 

@@ -20,9 +20,9 @@ from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
-from kvraft.server.proxy.checks import HealthChecker
 from kvraft.server.proxy.director import Director
 from kvraft.server.proxy.headers import for_member, without
+from kvraft.server.proxy.health import HealthChecker
 from kvraft.server.proxy.limits import MAX_HOSTS
 from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMetrics
 from kvraft.server.proxy.waits import Wait

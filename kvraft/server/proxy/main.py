@@ -38,9 +38,9 @@ from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warnin
 from kvraft.server.bootstrap.firstmembers import initial_peer_urls
 from kvraft.server.bootstrap.peerdocument import read_members
 from kvraft.server.http.listener import Listener, listen
-from kvraft.server.proxy.checks import HealthChecker
 from kvraft.server.proxy.director import Director, own_addresses
 from kvraft.server.proxy.forwarder import ProxyContext
+from kvraft.server.proxy.health import HealthChecker
 from kvraft.server.proxy.limits import (
     CHECK_S,
     FIRST_REFRESH_S,

@@ -14,7 +14,7 @@ from yarl import URL
 from kvraft.core.store.request import Op, Request
 from kvraft.server.discovery.backend import Backend, BackendRequest, BackendResponse
 from kvraft.server.discovery.embedded import MemberBackend
-from kvraft.server.discovery.front import DiscoveryListener
+from kvraft.server.discovery.listener import DiscoveryListener
 from kvraft.server.discovery.rate import RateLimit
 from kvraft.server.discovery.routes import REGISTRY
 from kvraft.server.discovery.service import DiscoveryService
