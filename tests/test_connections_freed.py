@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kvraft.embedded.pipe import join
+from kvraft.embedded.pipe import connect_protocols
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.http.listener import listen
 from kvraft.server.transport.handshake import (
@@ -255,7 +255,7 @@ def test_connections_within_a_program() -> None:
         async def connect() -> Streams:
             reader = asyncio.StreamReader()
             client = Caller(reader)
-            join(loop, client, port.connection())
+            connect_protocols(loop, client, port.connection())
             return reader, asyncio.StreamWriter(client.transport, client, reader, loop)
 
         for name, way in WAYS.items():

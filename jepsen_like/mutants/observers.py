@@ -14,7 +14,7 @@ from kvraft.server.observer import feeds as feeding
 from kvraft.server.observer import replica as observing
 from kvraft.server.observer.feeds import Feed, Feeds, Position
 from kvraft.server.observer.limits import MAX_DISTANCE
-from kvraft.server.observer.replica import ObservedState
+from kvraft.server.observer.replica import ObserverState
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
@@ -70,21 +70,21 @@ def _goes_on_too_late() -> list[Patch]:
 
 
 def _answers_too_early() -> list[Patch]:
-    def once_applied(state: ObservedState, index: int, call: Callable[[], None]) -> None:
+    def once_applied(state: ObserverState, index: int, call: Callable[[], None]) -> None:
         call()
 
-    return [(ObservedState, "once_applied", once_applied)]
+    return [(ObserverState, "once_applied", once_applied)]
 
 
 def _circles() -> list[Patch]:
-    original = ObservedState.receive
+    original = ObserverState.receive
 
-    def receive(state: ObservedState, frame: Any) -> None:
+    def receive(state: ObserverState, frame: Any) -> None:
         if type(frame) is Heartbeat:
             frame = frame._replace(read_round=min(frame.read_round, MAX_DISTANCE - 1))
         original(state, frame)
 
-    return [(ObservedState, "receive", receive)]
+    return [(ObserverState, "receive", receive)]
 
 
 def _forgets_changes_during_a_snapshot() -> list[Patch]:
@@ -100,15 +100,15 @@ def _forgets_changes_during_a_snapshot() -> list[Patch]:
 
 
 def _expires_by_itself() -> list[Patch]:
-    original = ObservedState.receive
+    original = ObserverState.receive
 
-    def receive(state: ObservedState, frame: Any) -> None:
+    def receive(state: ObserverState, frame: Any) -> None:
         original(state, frame)
         if type(frame) is Heartbeat:
             now_ns = state.replica.log_time.now_ns()
             state.replica.store.apply(Request(Op.SYNC, b"", time_ns=now_ns))
 
-    return [(ObservedState, "receive", receive)]
+    return [(ObserverState, "receive", receive)]
 
 
 def _sends_the_term_of_a_candidate() -> list[Patch]:

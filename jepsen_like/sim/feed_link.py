@@ -65,7 +65,7 @@ class FeedLink:
         """The observer writes to its source; a clock reading may be lost, or overtaken."""
         source = self.source
         if self._observer.reaches(source.number):
-            hear = partial(source.feeds.hear, self._feed, data, 0)
+            hear = partial(source.feeds.receive_report, self._feed, data, 0)
             delay_ns = self._observer.delay_ns(source.number)
             self._world.after(delay_ns, partial(source.soon, self._lives[0], hear))
 

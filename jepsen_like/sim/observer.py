@@ -18,7 +18,7 @@ from kvraft.core.raft.message import MalformedMessage
 from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.observer.frames import SourceFrames
 from kvraft.server.observer.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
-from kvraft.server.observer.replica import ClusterReplaced, ObservedState, UselessSource
+from kvraft.server.observer.replica import ClusterReplaced, ObserverState, UnusableSource
 from kvraft.server.observer.search import SourceSearch
 
 if TYPE_CHECKING:
@@ -211,7 +211,7 @@ class Observer:
             check_claim(self)
         except ClusterReplaced as error:
             self._exit(str(error))
-        except UselessSource:
+        except UnusableSource:
             self.world.faults["useless source given up"] += 1
             self._give_up(link)
         except MalformedMessage as error:
@@ -251,7 +251,7 @@ class Observer:
         return self.rng.randint(MILLISECOND_NS // 5, 2 * MILLISECOND_NS) + lag_ns
 
 
-class ComparedState(ObservedState):
+class ComparedState(ObserverState):
     """The state of an observer; what it shows is compared with what the members had."""
 
     def __init__(self, observer: Observer) -> None:

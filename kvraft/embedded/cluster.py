@@ -47,13 +47,13 @@ class Links:
 
     def block(self, one: AnyNode, other: AnyNode, *, both: bool = True) -> None:
         """Lose what `one` sends to `other`, and the other way round unless `both` is false."""
-        for way in self._ways(one, other, both):
-            self._memory_network().block(*way)
+        for direction in self._directions(one, other, both):
+            self._memory_network().block(*direction)
 
     def unblock(self, one: AnyNode, other: AnyNode, *, both: bool = True) -> None:
         """Deliver it again; harmless if it is not blocked."""
-        for way in self._ways(one, other, both):
-            self._memory_network().unblock(*way)
+        for direction in self._directions(one, other, both):
+            self._memory_network().unblock(*direction)
 
     def partition(self, *groups: Iterable[AnyNode]) -> None:
         """Let members reach only those of their own group; one without a group is alone."""
@@ -77,12 +77,14 @@ class Links:
         """Unblock all links."""
         self._memory_network().heal()
 
-    def hear_each_other(self, one: Node, other: Node) -> bool:
+    def are_connected(self, one: Node, other: Node) -> bool:
         """Whether two running nodes hear each other."""
         network = self._network
-        return network is None or all(network.reach(*way) for way in self._ways(one, other, True))
+        return network is None or all(
+            network.reach(*direction) for direction in self._directions(one, other, True)
+        )
 
-    def _ways(self, one: AnyNode, other: AnyNode, both: bool) -> list[tuple[int, int]]:
+    def _directions(self, one: AnyNode, other: AnyNode, both: bool) -> list[tuple[int, int]]:
         sender, to = self._id(one), self._id(other)
         return [(sender, to), (to, sender)] if both else [(sender, to)]
 
@@ -207,7 +209,7 @@ class Cluster:
     def _campaign(self) -> None:
         """Let the first member lead a new cluster; the others wait, so there is no contest."""
         running = [node for node in self.nodes if node.running]
-        founders = [node for node in running if node.life.founders]
+        founders = [node for node in running if node.running_member.founders]
         in_memory = self._network is not None  # over sockets it may not reach the others yet
         for node in running:
             if not in_memory or node not in founders[1:]:
@@ -215,7 +217,7 @@ class Cluster:
 
     async def stop(self) -> None:
         """Stop all members at once; harmless if they are stopped."""
-        await _await_all(node.retire() for node in self.nodes)
+        await _await_all(node.stop_without_transfer() for node in self.nodes)
 
     async def wait_ready(self, timeout_s: float | None = None) -> None:
         """Wait until all running members serve, and know where clients reach each of them.
@@ -231,7 +233,7 @@ class Cluster:
         running = [node for node in members if node.running or node.failed is not None]
         urls = {node.client_url for node in running if node.client_url is not None}
         for node in running:
-            life = node.life
+            life = node.running_member
             if not life.member.is_ready():
                 return False
             if not urls <= {url for info in life.member.members() for url in info.client_urls}:
@@ -260,7 +262,7 @@ class Cluster:
         leading = [node for node in self.nodes if node.is_leader]
         if not leading:
             raise LookupError("no member leads at the moment; wait_leader() waits for one")
-        return max(leading, key=lambda node: node.life.replica.core.term)
+        return max(leading, key=lambda node: node.running_member.replica.core.term)
 
     async def wait_leader(
         self, timeout_s: float | None = None, *, other_than: Node | None = None
@@ -278,16 +280,16 @@ class Cluster:
 
     def followed_leader(self) -> Node | None:
         """The leader that a majority follows and hears now, if there is one."""
-        awake = [node for node in self.nodes if node.running and not node.paused]
-        for leader in awake:
-            core = leader.life.replica.core
+        active = [node for node in self.nodes if node.running and not node.paused]
+        for leader in active:
+            core = leader.running_member.replica.core
             followers = [
                 node
-                for node in awake
-                if node.life.replica.core.member_id in core.membership.voters
-                and node.life.replica.core.leader == core.member_id
-                and node.life.replica.core.term == core.term
-                and self.links.hear_each_other(leader, node)
+                for node in active
+                if node.running_member.replica.core.member_id in core.membership.voters
+                and node.running_member.replica.core.leader == core.member_id
+                and node.running_member.replica.core.term == core.term
+                and self.links.are_connected(leader, node)
             ]
             if leader.is_leader and 2 * len(followers) > len(core.membership.voters):
                 return leader
@@ -296,7 +298,7 @@ class Cluster:
     def is_removed(self, node: Node) -> bool:
         """Whether it was removed for good, as far as it or any other member knows."""
         return isinstance(node.failed, NodeRemoved) or any(
-            other.life.replica.is_removed(int(node.id, 16))
+            other.running_member.replica.is_removed(int(node.id, 16))
             for other in self.nodes
             if other.running and node.id
         )
@@ -337,9 +339,9 @@ class Cluster:
             peer_url = node.peer_url or memory_peer_url(name)
             info = await leader.change_members(MemberChange(ChangeKind.ADD, 0, (peer_url,)))
             assert info is not None, "an added member is shown"
-            members = leader.life.member.members()
+            members = leader.running_member.member.members()
             if node.peer_url is None:
-                node.join(Identity(info.id, leader.life.member.cluster_id), members)
+                node.join(Identity(info.id, leader.running_member.member.cluster_id), members)
             self.nodes.append(node)
             urls = {member.name: member.peer_urls for member in members if member.name}
             await node.begin({**urls, name: (peer_url,)} if self._peer_sockets else None)
@@ -352,10 +354,10 @@ class Cluster:
     async def remove(self, node: AnyNode) -> None:
         """Remove a member for good, and stop it. Raises MembershipError."""
         removed = self._node(node)
-        asked = await self.wait_leader()
-        await asked.change_members(MemberChange(ChangeKind.REMOVE, int(removed.id, 16)))
+        leader = await self.wait_leader()
+        await leader.change_members(MemberChange(ChangeKind.REMOVE, int(removed.id, 16)))
         self.nodes.remove(removed)
-        await removed.retire()
+        await removed.stop_without_transfer()
 
     def _directory(self, name: str) -> str | None:
         return None if self._data_dir is None else os.path.join(self._data_dir, name)

@@ -48,7 +48,7 @@ class DirectKeys(KeyMethods):
 
     @property
     @abstractmethod
-    def life(self) -> Life:
+    def running_member(self) -> Life:
         """All that exists from a start of the member to the next stop. Raises NodeStopped."""
 
     @abstractmethod
@@ -72,7 +72,7 @@ class DirectKeys(KeyMethods):
         await self._wait_caught_up(ReadFailed)
         if quorum:
             await self._barrier()
-        member = self.life.member
+        member = self.running_member.member
         index = member.store.index
         term, applied = member.applied_term, member.applied_index
         try:
@@ -101,7 +101,7 @@ class DirectKeys(KeyMethods):
 
     async def _perform(self, request: requests.Request) -> Result:
         await self._wait_caught_up(DidNotHappen)
-        life = self.life
+        life = self.running_member
         target, _, query = request.target.partition("?")
         path = decode_path(target[_PREFIX:].encode("ascii"))
         assert path is not None, "the client's own quoting"
@@ -112,29 +112,29 @@ class DirectKeys(KeyMethods):
             raise _client_error(bad.code, bad.cause, 0) from None
         reply = _Reply(life.member, self.unavailable)
         keys = life.http.keys
-        carry_out = {"PUT": keys.put, "POST": keys.post, "DELETE": keys.delete}[method]
-        carry_out(clean(path), params, reply)
+        handler = {"PUT": keys.put, "POST": keys.post, "DELETE": keys.delete}[method]
+        handler(clean(path), params, reply)
         return await reply.result
 
     async def _wait_caught_up(self, kind: type[ClientError]) -> None:
         """Wait until this member has caught up after its start. Raises `kind` if it does not."""
-        life = self.life
+        life = self.running_member
         if not life.member.accepting():
-            waiting = _Waiting(kind)
+            waiting = _StartupWaiter(kind)
             life.http.startup.hold(waiting.resume, waiting)
             await waiting.done
-            _ = self.life  # raises if the member has stopped meanwhile
+            _ = self.running_member  # raises if the member has stopped meanwhile
 
     async def _barrier(self) -> None:
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
         done: asyncio.Future[Unavailable | None] = asyncio.get_running_loop().create_future()
-        self.life.member.read_barrier(partial(settle, done))
+        self.running_member.member.read_barrier(partial(set_result_if_pending, done))
         problem = await done
         if problem is not None:
             raise ReadFailed(problem.cause)
 
 
-class _Waiting:
+class _StartupWaiter:
     """An operation that waits for the member to catch up."""
 
     def __init__(self, kind: type[ClientError]) -> None:
@@ -142,7 +142,7 @@ class _Waiting:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def resume(self) -> None:
-        settle(self.done, None)
+        set_result_if_pending(self.done, None)
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         if not self.done.done():
@@ -206,7 +206,7 @@ def _client_error(code: ErrorCode, cause: bytes, index: int) -> EtcdError:
     return etcd_error(code.number, code.message, text(cause), index)
 
 
-def settle(future: asyncio.Future[Any], outcome: object) -> None:
+def set_result_if_pending(future: asyncio.Future[Any], outcome: object) -> None:
     """Set the result, unless the caller has given up."""
     if not future.done():
         future.set_result(outcome)

@@ -36,7 +36,7 @@ class InitialData(NamedTuple):
     known_members: tuple[MemberInfo, ...] = ()
 
 
-def founder_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> InitialData:
+def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> InitialData:
     """For one of the members that create a cluster: the same arguments make the same log."""
     founding = bootstrap.new_cluster(urls, token, name)
     entries, hard_state = bootstrap.initial_entries(founding.members)
@@ -44,7 +44,7 @@ def founder_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> In
     return InitialData(founding.identity, entries, hard_state, founders)
 
 
-def newcomer_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
+def join_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
     """For a member that was added to a running cluster: the leader fills its log."""
     return InitialData(identity, [], NO_STATE, known_members=tuple(members))
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen
-from kvraft.embedded.pipe import join
+from kvraft.embedded.pipe import connect_protocols
 from kvraft.lib.net.addresses import server_address
 
 if TYPE_CHECKING:
@@ -43,5 +43,5 @@ class MemoryClient(Client):
             number = errno.ECONNREFUSED
             raise ConnectionRefusedError(number, os.strerror(number)) from error
         connection = factory()
-        join(asyncio.get_running_loop(), connection, server)
+        connect_protocols(asyncio.get_running_loop(), connection, server)
         return connection

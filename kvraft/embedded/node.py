@@ -25,17 +25,17 @@ from kvraft.core.replica.outcomes import (
 )
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
-from kvraft.embedded.keys import DirectKeys, settle
-from kvraft.embedded.memberstart import newcomer_data
+from kvraft.embedded.keys import DirectKeys, set_result_if_pending
+from kvraft.embedded.memberstart import join_data
 from kvraft.embedded.nodelife import Life, Sockets, Starter
 from kvraft.embedded.settings import (
     ELECTION_TICKS,
     SNAPSHOT_COUNT,
     NodeSettings,
-    checked,
+    default_tick_ms,
     memory_client_url,
     memory_host,
-    usual_tick_ms,
+    validate,
 )
 from kvraft.lib.versions import SERVER_VERSION
 
@@ -107,18 +107,18 @@ class Node(DirectKeys):
             initial_cluster=initial_cluster or {},
             initial_cluster_state=initial_cluster_state,
             initial_cluster_token=initial_cluster_token,
-            tick_ms=usual_tick_ms(peer_url, network) if tick_ms is None else tick_ms,
+            tick_ms=default_tick_ms(peer_url, network) if tick_ms is None else tick_ms,
             election_ticks=election_ticks,
             snapshot_count=snapshot_count,
             network=network,
             clock=clock,
             ui=ui,
         )
-        self._settings = checked(settings)
+        self._settings = validate(settings)
         self._starter = Starter(self._settings)
         self._machine = state_machine
         self._machine_used = False
-        self._life: Life | None = None
+        self._running_member: Life | None = None
         self._starting = False
         self._stopping: asyncio.Future[None] | None = None
         self._failed: BaseException | None = None
@@ -165,7 +165,7 @@ class Node(DirectKeys):
             raise StartFailed(
                 f"node {self.name!r} was removed from its cluster for good: add a new one"
             )
-        if self._life is not None:  # it has ended by itself: give back what it had
+        if self._running_member is not None:  # it has ended by itself: give back what it had
             await self.kill()
         if self._sockets is None:
             self._starting = True
@@ -181,17 +181,17 @@ class Node(DirectKeys):
         self._starting = True
         self._failed = None
         try:
-            self._life = await self._starter.start(
+            self._running_member = await self._starter.start(
                 self._sockets,
                 self._make_machine(),
                 initial_cluster=initial_cluster,
                 on_fatal=self._fail,
                 on_removed=lambda: self._fail(NodeRemoved("it was removed from its cluster")),
             )
-            self._member_id = self._life.member.member_id
+            self._member_id = self._running_member.member.member_id
         finally:
             self._starting = False
-            if self._life is None:
+            if self._running_member is None:
                 self._sockets.close()
                 self._sockets = None
 
@@ -204,14 +204,14 @@ class Node(DirectKeys):
 
         `first`: the others wait for this one.
         """
-        assert self._life is not None
-        self._life.campaign(first=first)
+        assert self._running_member is not None
+        self._running_member.campaign(first=first)
 
     async def stop(self) -> None:
         """Let requests finish, hand over if this node leads, and stop; harmless if stopped."""
         await self._end(hand_over=True, at_once=False)
 
-    async def retire(self) -> None:
+    async def stop_without_transfer(self) -> None:
         """Stop without handing over: for clusters of which all members stop."""
         await self._end(hand_over=False, at_once=False)
 
@@ -233,19 +233,19 @@ class Node(DirectKeys):
         """
         async with asyncio.timeout(timeout_s):
             # The member has no event for this, and it takes a few milliseconds.
-            while not self.life.member.is_ready():  # noqa: ASYNC110
+            while not self.running_member.member.is_ready():  # noqa: ASYNC110
                 await asyncio.sleep(_POLL_S)
 
     def pause(self) -> None:
         """Stand still as a process does that got SIGSTOP; for tests."""
-        self.life.pause()
+        self.running_member.pause()
 
     async def resume(self) -> None:
         """Go on after `pause`, first of all with what has arrived meanwhile."""
-        await self.life.resume()
+        await self.running_member.resume()
 
     async def _end(self, *, hand_over: bool, at_once: bool) -> None:
-        life, self._life = self._life, None
+        life, self._running_member = self._running_member, None
         if life is None:
             if self._stopping is not None:
                 await asyncio.shield(self._stopping)
@@ -255,7 +255,7 @@ class Node(DirectKeys):
             return
         if at_once or self._failed is not None:
             life.end()
-        self._tell_watches(life)
+        self._notify_watches(life)
         ending = asyncio.ensure_future(life.stop(hand_over and self._failed is None))
         self._stopping = ending
         try:
@@ -270,23 +270,23 @@ class Node(DirectKeys):
         """End a member that cannot go on: it acknowledges nothing more, and waiting calls fail."""
         if self._failed is None:
             self._failed = error
-        if self._life is not None:
-            self._life.end()
-            self._tell_watches(self._life)
+        if self._running_member is not None:
+            self._running_member.end()
+            self._notify_watches(self._running_member)
 
-    def _tell_watches(self, life: Life) -> None:
+    def _notify_watches(self, life: Life) -> None:
         life.ended = True
         for watch in list(self.watches):
             watch.node_ended()
 
     @property
-    def life(self) -> Life:
-        """See `DirectKeys.life`. Raises NodeFailed or NodeStopped."""
+    def running_member(self) -> Life:
+        """See `DirectKeys.running_member`. Raises NodeFailed or NodeStopped."""
         if self._failed is not None:
             raise NodeFailed(f"node {self.name!r} has ended: {self._failed}") from self._failed
-        if self._life is None:
+        if self._running_member is None:
             raise NodeStopped(f"node {self.name!r} is not running")
-        return self._life
+        return self._running_member
 
     def _make_machine(self) -> Machine | None:
         machine = self._machine
@@ -312,12 +312,12 @@ class Node(DirectKeys):
     @property
     def running(self) -> bool:
         """Whether it has been started, and neither stopped nor failed."""
-        return self._life is not None and self._failed is None
+        return self._running_member is not None and self._failed is None
 
     @property
     def paused(self) -> bool:
         """Whether it stands still since `pause`."""
-        return self._life is not None and self._life.paused
+        return self._running_member is not None and self._running_member.paused
 
     @property
     def failed(self) -> BaseException | None:
@@ -342,43 +342,43 @@ class Node(DirectKeys):
     @property
     def is_leader(self) -> bool:
         """Whether it leads, as far as it knows."""
-        return self.running and self.life.replica.core.role is Role.LEADER
+        return self.running and self.running_member.replica.core.role is Role.LEADER
 
     @property
     def leader_id(self) -> str | None:
         """The id of the leader, as far as it knows."""
-        leader = self.life.replica.core.leader
+        leader = self.running_member.replica.core.leader
         return format_id(leader) if leader else None
 
     @property
     def etcd_index(self) -> int:
         """The store's index: a watch after it misses nothing that comes."""
-        return self.life.member.store.index
+        return self.running_member.member.store.index
 
     @property
     def raft_index(self) -> int:
         """The last entry of the log that its store shows."""
-        return self.life.member.applied_index
+        return self.running_member.member.applied_index
 
     @property
     def raft_term(self) -> int:
         """The term of that entry."""
-        return self.life.member.applied_term
+        return self.running_member.member.applied_term
 
     @property
     def state_machine(self) -> Machine | None:
         """The program's own state, as far as it is applied here."""
-        return self.life.machine
+        return self.running_member.machine
 
     # --- the cluster ----------------------------------------------------------------------
 
     async def members(self) -> list[MemberRecord]:
         """All members, by id."""
-        return [_record(info) for info in self.life.member.members()]
+        return [_record(info) for info in self.running_member.member.members()]
 
     async def leader(self) -> MemberRecord | None:
         """The leader, as far as this node knows."""
-        info = self.life.member.leader()
+        info = self.running_member.member.leader()
         return None if info is None else _record(info)
 
     async def change_members(self, change: MemberChange) -> MemberInfo | None:
@@ -387,7 +387,9 @@ class Node(DirectKeys):
         Raises MembershipError if it is refused, DidNotHappen, or OutcomeUnknown.
         """
         done: asyncio.Future[ChangeOutcome] = asyncio.get_running_loop().create_future()
-        self.life.member.change_membership(change, lambda outcome: settle(done, outcome))
+        self.running_member.member.change_membership(
+            change, lambda outcome: set_result_if_pending(done, outcome)
+        )
         outcome = await done
         if isinstance(outcome, MemberChangeError):
             raise MembershipError(0, outcome.text or outcome.reason.name.lower())
@@ -398,22 +400,22 @@ class Node(DirectKeys):
     def join(self, identity: Identity, members: Sequence[MemberInfo]) -> None:
         """Begin as this member, which was added to a cluster in the same network in memory."""
         self._require_stopped()
-        self._starter.initial_data = newcomer_data(identity, members)
+        self._starter.initial_data = join_data(identity, members)
 
     async def health(self) -> bool:
         """Whether a linearizable read succeeds within a second."""
-        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self.life.member.health(lambda healthy: settle(answer, healthy))
-        return await answer
+        result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.running_member.member.health(lambda healthy: set_result_if_pending(result, healthy))
+        return await result
 
     async def version(self) -> dict[str, Any]:
         """The versions that `/version` tells."""
-        version = self.life.member.cluster_version or "not_decided"
+        version = self.running_member.member.cluster_version or "not_decided"
         return {"etcdserver": SERVER_VERSION, "etcdcluster": version}
 
     async def self_stats(self) -> dict[str, Any]:
         """The document of `/v2/stats/self`."""
-        return self.life.member.self_stats()
+        return self.running_member.member.self_stats()
 
     def client(self, **settings: Any) -> Client:
         """A client of this node alone, in memory: for code that takes a `kvraft.Client`.
@@ -429,7 +431,7 @@ class Node(DirectKeys):
 
     def accept(self) -> asyncio.Protocol:
         """The server's side of a new connection of a client. Raises NodeStopped."""
-        return self.life.http.connection()
+        return self.running_member.http.connection()
 
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
         """Have the state machines of all members carry out a command; returns what `apply` did.
@@ -438,13 +440,13 @@ class Node(DirectKeys):
         more of them than an entry of the log may have, DidNotHappen, or OutcomeUnknown if the
         command may have been or may still be carried out.
         """
-        life = self.life
+        life = self.running_member
         if life.machine is None:
             raise ValueError("this node was started without a state_machine")
         done: asyncio.Future[Applied | Unavailable]
         done = asyncio.get_running_loop().create_future()
         payload = bytes(command) if isinstance(command, bytearray | memoryview) else command
-        life.member.submit(payload, lambda outcome: settle(done, outcome))
+        life.member.submit(payload, lambda outcome: set_result_if_pending(done, outcome))
         outcome = await done
         if isinstance(outcome, Unavailable):
             raise self.unavailable(outcome)

@@ -18,7 +18,7 @@ from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.limits import MEMORY_SEGMENT_BYTES
-from kvraft.embedded.memberstart import InitialData, founder_data, open_storage, reopen_storage
+from kvraft.embedded.memberstart import InitialData, bootstrap_data, open_storage, reopen_storage
 from kvraft.embedded.settings import (
     ANY_PORT,
     MEMORY_DATA_DIR,
@@ -36,7 +36,7 @@ from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, bootstrap
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.initialstate import OpenedMember, cluster_mismatch_warning, open_member
-from kvraft.server.diskqueue import DiskThread, InlineQueue, MakeQueue
+from kvraft.server.diskqueue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.transport.handshake import HandshakeError
@@ -291,7 +291,7 @@ class Starter:
         settings = self.settings
         names = settings.initial_cluster or {settings.name: ()}
         urls = {name: urls or (memory_peer_url(name),) for name, urls in names.items()}
-        return founder_data(urls, settings.initial_cluster_token, settings.name)
+        return bootstrap_data(urls, settings.initial_cluster_token, settings.name)
 
     def _make_life(
         self,
@@ -328,7 +328,7 @@ class Starter:
         network = settings.network
         if network is None and sockets.peer_url is None:
             network = MemoryNetwork()  # with this member alone
-        make_queue: MakeQueue = DiskThread if self.memory is None else InlineQueue
+        make_queue: MakeQueue = ThreadQueue if self.memory is None else InlineQueue
         member = Member(
             identity,
             replica,

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from kvraft.embedded.limits import PIPE_HIGH_WATER_BYTES
 
-_NOBODY: Final = asyncio.Protocol()
+_NO_PROTOCOL: Final = asyncio.Protocol()
 
 
 class PipeEnd(asyncio.Transport):
-    """One end; `join` makes pairs of them."""
+    """One end; `connect_protocols` makes pairs of them."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol) -> None:
         super().__init__()
@@ -26,8 +26,8 @@ class PipeEnd(asyncio.Transport):
         self._other: PipeEnd | None = None  # None: the connection is over
         self._inbox: list[bytes] = []  # what the other end has written
         self._inbox_bytes = 0
-        self._ended = False  # it will write no more
-        self._end_told = False
+        self._eof_pending = False  # it will write no more
+        self._eof_delivered = False
         self._reading = True
         self._scheduled = False
         self._closing = False
@@ -85,7 +85,7 @@ class PipeEnd(asyncio.Transport):
     def write_eof(self) -> None:
         if self._other is not None and not self._wrote_eof:
             self._wrote_eof = True
-            self._other._ended = True
+            self._other._eof_pending = True
             self._other._schedule()
 
     def close(self) -> None:
@@ -121,14 +121,14 @@ class PipeEnd(asyncio.Transport):
             data = self._inbox[0] if len(self._inbox) == 1 else b"".join(self._inbox)
             self._inbox.clear()
             self._inbox_bytes = 0
-            self._other._taken()
+            self._other._on_drained()
             self._protocol.data_received(data)
-        if self._ended and not self._inbox and self.is_reading() and not self._end_told:
-            self._end_told = True
+        if self._eof_pending and not self._inbox and self.is_reading() and not self._eof_delivered:
+            self._eof_delivered = True
             if not self._protocol.eof_received():
                 self.close()
 
-    def _taken(self) -> None:
+    def _on_drained(self) -> None:
         """The other side has nothing waiting any more."""
         if self._closing:
             self._lose(None)
@@ -147,11 +147,11 @@ class PipeEnd(asyncio.Transport):
         self._loop.call_soon(self._protocol_lost, error)
 
     def _protocol_lost(self, error: Exception | None) -> None:
-        protocol, self._protocol = self._protocol, _NOBODY  # it refers to this end as well
+        protocol, self._protocol = self._protocol, _NO_PROTOCOL  # it refers to this end as well
         protocol.connection_lost(error)
 
 
-def join(
+def connect_protocols(
     loop: asyncio.AbstractEventLoop, client: asyncio.Protocol, server: asyncio.Protocol
 ) -> None:
     """Connect two protocols, as if the first one had dialled the second one."""

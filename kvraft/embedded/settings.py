@@ -53,7 +53,7 @@ class NodeSettings(NamedTuple):
         return 5000 + 2 * self.election_ticks * self.tick_ms
 
 
-def checked(given: NodeSettings) -> NodeSettings:
+def validate(given: NodeSettings) -> NodeSettings:
     """Bring the settings into their normal form. Raises ValueError, naming the argument."""
     name, members = given.name, given.initial_cluster
     if not isinstance(name, str) or not name:
@@ -90,7 +90,7 @@ def checked(given: NodeSettings) -> NodeSettings:
     )
 
 
-def usual_tick_ms(peer_url: str | None, network: MemoryNetwork | None) -> int:
+def default_tick_ms(peer_url: str | None, network: MemoryNetwork | None) -> int:
     """The interval of heartbeats if none is given."""
     return ALONE_TICK_MS if network is None or peer_url is not None else MEMORY_TICK_MS
 

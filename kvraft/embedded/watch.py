@@ -54,7 +54,7 @@ class NodeWatch:
         self._seen = after_index or 0
         self._begun = after_index is not None
         self._resync = INITIAL if initial else ""  # why the state has to be read first
-        self._life: Life | None = None
+        self._running_member: Life | None = None
         self._watcher: Watcher | None = None
         self._waiting: asyncio.Future[None] | None = None
         self._closed = False
@@ -88,7 +88,7 @@ class NodeWatch:
         while not self._closed:
             if self._resync:
                 return await self._read_state()
-            event = self._event_at_hand()
+            event = self._pending_event()
             if event is not None:
                 return event
             if self._watcher is None:
@@ -111,7 +111,7 @@ class NodeWatch:
 
     def _begin(self) -> None:
         """Begin at the store's index now."""
-        self._seen = self._node.life.member.store.index
+        self._seen = self._node.running_member.member.store.index
         self._begun = True
         self._register()
 
@@ -120,7 +120,7 @@ class NodeWatch:
         if not self._begun:
             self._begin()
             return
-        life = self._node.life
+        life = self._node.running_member
         try:
             watcher = life.member.store.watch(self._path, self._recursive, True, self._seen + 1)
         except StoreError as error:
@@ -129,10 +129,10 @@ class NodeWatch:
             self._resync = text(error.cause)
             return
         watcher.owner = self
-        self._life, self._watcher = life, watcher
+        self._running_member, self._watcher = life, watcher
         self._node.watches.add(self)
 
-    def _event_at_hand(self) -> WatchEvent | None:
+    def _pending_event(self) -> WatchEvent | None:
         """The next event that has come already."""
         watcher = self._watcher
         if watcher is None:
@@ -143,14 +143,14 @@ class NodeWatch:
                 self._seen = event.index
                 if self._filter.wants(event):
                     return event
-        assert self._life is not None
-        if not self._life.ended:
+        assert self._running_member is not None
+        if not self._running_member.ended:
             if watcher.closed:  # it was over-full: the rest is in the history
                 self._unregister()
             return None
         # All that this life has applied has been looked at: nothing else was for this watch.
         if not watcher.closed:
-            self._seen = max(self._seen, self._life.member.store.index)
+            self._seen = max(self._seen, self._running_member.member.store.index)
         self._unregister()
         return None
 
@@ -177,12 +177,12 @@ class NodeWatch:
         return Resync(tree, index, reason)
 
     def _unregister(self) -> None:
-        watcher, life = self._watcher, self._life
+        watcher, life = self._watcher, self._running_member
         if watcher is not None and life is not None:
             watcher.owner = None
             life.member.store.unwatch(watcher)
             self._node.watches.discard(self)
-        self._watcher = self._life = None
+        self._watcher = self._running_member = None
 
     def _wake(self) -> None:
         if self._waiting is not None and not self._waiting.done():

@@ -28,7 +28,7 @@ class AddressBook:
         self._hints: dict[int, tuple[str, ...]] = {}
         self._records: dict[int, tuple[str, ...]] = {}
 
-    def note(self, member: int, urls: Sequence[str]) -> bool:
+    def add_hint(self, member: int, urls: Sequence[str]) -> bool:
         """Note URLs that a member has told. Returns whether they are new."""
         try:
             checked = parse_urls(urls)

@@ -38,19 +38,19 @@ class Announcer:
         self._published: MemberInfo | None = None
         self._removed = False
 
-    def look(self) -> bool:
+    def log_changes(self) -> bool:
         """Log what has changed. Returns whether the leader is another one. Raises Downgrade."""
-        leader_changed = self._leadership()
+        leader_changed = self._log_leadership()
         members = self._replica.members
         if members is not self._members:
-            self._changes(self._members, members)
+            self._log_member_changes(self._members, members)
             self._members = members
-            self._publication(members.get(self._own_id))
-        self._promotions()
-        self._cluster_version()
+            self._log_publication(members.get(self._own_id))
+        self._log_promotions()
+        self._log_cluster_version()
         return leader_changed
 
-    def removal(self) -> None:
+    def log_removal(self) -> None:
         """Log, once, that this member has been removed."""
         if not self._removed:
             from kvraft.server.bootstrap.runningcluster import (
@@ -60,7 +60,7 @@ class Announcer:
             self._removed = True
             log_removal()
 
-    def _leadership(self) -> bool:
+    def _log_leadership(self) -> bool:
         core = self._replica.core
         term, previous_leader, _ = self._seen
         seen = (core.term, core.leader, core.role)
@@ -80,7 +80,9 @@ class Announcer:
         _raft_log.info("%s elected leader %s at term %d", self._own, format_id(leader), term)
         return True
 
-    def _changes(self, before: Mapping[int, MemberInfo], after: Mapping[int, MemberInfo]) -> None:
+    def _log_member_changes(
+        self, before: Mapping[int, MemberInfo], after: Mapping[int, MemberInfo]
+    ) -> None:
         for member_id, info in after.items():
             name = format_id(member_id)
             local = "local " if member_id == self._own_id else ""
@@ -97,24 +99,27 @@ class Announcer:
             name = format_id(member_id)
             _log.log(NOTICE, "removed member %s from cluster %s", name, self._cluster)
 
-    def _promotions(self) -> None:
+    def _log_promotions(self) -> None:
         voters, learners = self._replica.core.membership
         for member in self._learners.intersection(voters):
             _log.info("member %s has caught up and takes part in votes", format_id(member))
         self._learners = frozenset(learners)
 
-    def _publication(self, own: MemberInfo | None) -> None:
+    def _log_publication(self, own: MemberInfo | None) -> None:
         if own is None or not own.client_urls:
             return
-        told = self._published
-        if told is None or (told.name, told.client_urls) != (own.name, own.client_urls):
+        published = self._published
+        if published is None or (published.name, published.client_urls) != (
+            own.name,
+            own.client_urls,
+        ):
             urls = " ".join(own.client_urls)
             _log.info(
                 "published {Name:%s ClientURLs:[%s]} to cluster %s", own.name, urls, self._cluster
             )
         self._published = own
 
-    def _cluster_version(self) -> None:
+    def _log_cluster_version(self) -> None:
         record = self._replica.store.get_record(membership.VERSION_RECORD)
         if record is None:
             if self._replica.core.role is Role.LEADER and not self._setting_up:

@@ -68,7 +68,7 @@ class OnlineBackup:
         self._view.close()
 
 
-class Directory(NamedTuple):
+class DataDirState(NamedTuple):
     """The state that a data directory holds."""
 
     recovered: Recovered
@@ -76,15 +76,17 @@ class Directory(NamedTuple):
     left_out: int  # entries after these, which may be committed or not
 
 
-def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> Directory:
+def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
     """Read a data directory, whose member may be running, and apply its log.
 
     Raises Corrupt, ForeignData or DiskFailed.
     """
-    return reread_if_damaged(partial(_open_directory, files, data_dir, wal_dir))
+    return retry_on_corruption(partial(_open_directory, files, data_dir, wal_dir))
 
 
-def backup_file(files: Files, data_dir: str, wal_dir: str | None, output: OutputFile) -> Directory:
+def backup_file(
+    files: Files, data_dir: str, wal_dir: str | None, output: OutputFile
+) -> DataDirState:
     """Make a backup out of a data directory. Raises as `open_directory`, and OutputError."""
     found = open_directory(files, data_dir, wal_dir)
     copy = OnlineBackup(found.recovered.identity, found.replica, int(time.time()))
@@ -95,7 +97,7 @@ def backup_file(files: Files, data_dir: str, wal_dir: str | None, output: Output
 
 
 @contextmanager
-def building(files: PosixFiles, data_dir: str) -> Iterator[None]:
+def mark_incomplete(files: PosixFiles, data_dir: str) -> Iterator[None]:
     """Mark a data directory as incomplete until the block has created its member.
 
     However the command ends, no member bootstraps an empty cluster there. Only if the source is
@@ -158,12 +160,12 @@ def backup_directory(
             restoring=True,
         ).close()
 
-    with building(files, backup_dir):
-        reread_if_damaged(copy)
+    with mark_incomplete(files, backup_dir):
+        retry_on_corruption(copy)
     return identity
 
 
-def reread_if_damaged(attempt: Callable[[], T]) -> T:
+def retry_on_corruption(attempt: Callable[[], T]) -> T:
     """Read what a running member may be replacing: damage counts only if it is found twice."""
     last = ""
     for number in range(_ATTEMPTS):
@@ -177,7 +179,7 @@ def reread_if_damaged(attempt: Callable[[], T]) -> T:
     raise AssertionError("unreachable")
 
 
-def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> Directory:
+def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
     recovered = datadirstatus.read(files, data_dir, wal_dir)
     store = Store()
     if recovered.snapshot is not None:
@@ -187,4 +189,4 @@ def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> Directo
         store = bootstrap.restore_store(chunks)
     commit = committed_index(recovered, store)
     replica = replay(recovered, store, commit)
-    return Directory(recovered, replica, last_index(recovered) - commit)
+    return DataDirState(recovered, replica, last_index(recovered) - commit)

@@ -45,7 +45,7 @@ def ahead_s(there: datetime, began: datetime, ended: datetime, took_s: float) ->
     """
     first = min(began, ended)
     last = max(began + timedelta(seconds=took_s), ended)
-    if (last - first).total_seconds() > limits.PROBE_WAITED_S:
+    if (last - first).total_seconds() > limits.MAX_PROBE_ROUND_TRIP_S:
         return None
     return (there - first - (last - first) / 2).total_seconds()
 

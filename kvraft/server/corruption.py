@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from kvraft.server.metrics import Metrics
 
 _log = logger("etcdserver")
-_SHOWN_DIGITS = 16
+_LOGGED_DIGITS = 16
 
 
 class Diverged(StorageError):
@@ -44,13 +44,13 @@ class Diverged(StorageError):
     def __init__(self, at: int, own: bytes, majority: bytes) -> None:
         super().__init__(
             f"the data of this member differs from that of the majority after log entry {at} "
-            f"(digest {_shown(own)}, theirs {_shown(majority)}): it stops rather than serve it; "
+            f"(digest {_abbreviate(own)}, theirs {_abbreviate(majority)}): it stops rather than serve it; "
             "remove this member from the cluster, put its data directory aside, and add it again; "
             "check memory and disk of this machine"
         )
 
 
-class _Round:
+class _Comparison:
     """One comparison of this member as the leader."""
 
     def __init__(self, number: int, term: int, expected: Set[int]) -> None:
@@ -62,7 +62,7 @@ class _Round:
         self._begun = asyncio.Event()
         self._complete = asyncio.Event()
 
-    def take(self, report: CheckReport) -> None:
+    def add_report(self, report: CheckReport) -> None:
         if report.sender in self.expected:
             self.reports[report.sender] = report
             self._begun.set()
@@ -77,7 +77,7 @@ class _Round:
         """Wait until all have reported, but not for long if a member has ended meanwhile."""
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
-        ends_s = began_s + limits.CHECK_PATIENCE_S
+        ends_s = began_s + limits.CHECK_TIMEOUT_S
         with contextlib.suppress(TimeoutError):  # late members are not compared
             async with asyncio.timeout_at(ends_s) as timeout:
                 await self._begun.wait()
@@ -109,7 +109,7 @@ class CorruptionCheck:
         self._on_fatal = on_fatal
         self._own_id = replica.core.member_id
         self._random = random.SystemRandom()
-        self._round: _Round | None = None
+        self._comparison: _Comparison | None = None
         self._digesting: asyncio.Task[None] | None = None
         self._timer: asyncio.Task[None] | None = None
         self._latest: CheckReport | None = None  # the own one
@@ -138,29 +138,29 @@ class CorruptionCheck:
         core = self._replica.core
         members = {*core.membership.voters, *core.membership.learners}
         expected = {self._own_id, *(members & self._connected())}
-        if core.role is not Role.LEADER or len(expected) < 2 or self._round is not None:
+        if core.role is not Role.LEADER or len(expected) < 2 or self._comparison is not None:
             return None
         number = self._random.getrandbits(63)
-        round_ = self._round = _Round(number, core.term, expected)
+        comparison = self._comparison = _Comparison(number, core.term, expected)
         try:
             if not self._replica.propose_check(number):
                 return None
             self._wake()
-            await round_.wait()
+            await comparison.wait()
         finally:
-            self._round = None
-        if core.role is not Role.LEADER or core.term != round_.term:
+            self._comparison = None
+        if core.role is not Role.LEADER or core.term != comparison.term:
             return None
-        return self._conclude(round_)
+        return self._conclude(comparison)
 
-    def _conclude(self, round_: _Round) -> DigestJudgement | None:
-        own = round_.reports.get(self._own_id)
+    def _conclude(self, comparison: _Comparison) -> DigestJudgement | None:
+        own = comparison.reports.get(self._own_id)
         if own is None:
             return None
         # The same data may look different to another version of this program.
         digests = {
             member: report.digest
-            for member, report in round_.reports.items()
+            for member, report in comparison.reports.items()
             if report.at == own.at and report.version == own.version
         }
         if len(digests) < 2:
@@ -173,20 +173,22 @@ class CorruptionCheck:
             _log.debug("%d members have the same data after log entry %d", len(digests), own.at)
         else:
             self._metrics.check_failures += 1
-            self._report(judgement, digests, own.at)
+            self._log_mismatch(judgement, digests, own.at)
         if judgement.majority is not None:
-            self._tell(judgement, own, judgement.majority)
+            self._send_verdicts(judgement, own, judgement.majority)
         return judgement
 
-    def _report(self, judgement: DigestJudgement, digests: dict[int, bytes], at: int) -> None:
-        told = ", ".join(f"{format_id(m)} has {_shown(d)}" for m, d in sorted(digests.items()))
+    def _log_mismatch(self, judgement: DigestJudgement, digests: dict[int, bytes], at: int) -> None:
+        listing = ", ".join(
+            f"{format_id(m)} has {_abbreviate(d)}" for m, d in sorted(digests.items())
+        )
         if judgement.majority is None:
             _log.critical(
                 "the members' data differs after log entry %d, and no digest has a majority: %s; "
                 "all go on, as nobody knows who is right: decide which member to trust, remove "
                 "the others and add them again with empty data directories",
                 at,
-                told,
+                listing,
             )
             return
         for member in judgement.deviating:
@@ -196,10 +198,10 @@ class CorruptionCheck:
                 "directory",
                 format_id(member),
                 at,
-                told,
+                listing,
             )
 
-    def _tell(self, judgement: DigestJudgement, own: CheckReport, majority: bytes) -> None:
+    def _send_verdicts(self, judgement: DigestJudgement, own: CheckReport, majority: bytes) -> None:
         term = self._replica.core.term
         for member in (*judgement.agreeing, *judgement.deviating):
             agrees = member in judgement.agreeing
@@ -226,9 +228,11 @@ class CorruptionCheck:
 
     def leader_changed(self) -> None:
         core = self._replica.core
-        round_ = self._round
-        if round_ is not None and (core.role is not Role.LEADER or core.term != round_.term):
-            round_.end()
+        comparison = self._comparison
+        if comparison is not None and (
+            core.role is not Role.LEADER or core.term != comparison.term
+        ):
+            comparison.end()
 
     async def _digest(self, number: int, at: int, view: SnapshotView) -> None:
         total = sha256()
@@ -252,8 +256,8 @@ class CorruptionCheck:
 
     def received(self, frame: CheckFrame) -> None:
         if isinstance(frame, CheckReport):
-            if self._round is not None and frame.number == self._round.number:
-                self._round.take(frame)
+            if self._comparison is not None and frame.number == self._comparison.number:
+                self._comparison.add_report(frame)
             return
         core = self._replica.core
         own = self._latest
@@ -268,5 +272,5 @@ class CorruptionCheck:
             self._on_fatal(Diverged(own.at, own.digest, frame.digest))
 
 
-def _shown(digest: bytes) -> str:
-    return digest.hex()[:_SHOWN_DIGITS]
+def _abbreviate(digest: bytes) -> str:
+    return digest.hex()[:_LOGGED_DIGITS]

@@ -15,7 +15,7 @@ from collections import deque
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvraft.server.limits import DELAY_NOTED_S, DELAYS_KEPT
+from kvraft.server.limits import DELAYS_KEPT, MIN_DELAY_S
 
 _MIN_SHARE: Final = 0.3  # of a request's time, to be called its reason
 
@@ -46,19 +46,19 @@ class Delays:
         self._past: deque[_Interval] = deque(maxlen=DELAYS_KEPT)
         self._open: dict[DelayCause, float] = {}
 
-    def note(self, cause: DelayCause, began_s: float, ended_s: float) -> None:
+    def record(self, cause: DelayCause, began_s: float, ended_s: float) -> None:
         """Note a delay between these moments, unless it is short."""
-        if ended_s - began_s >= DELAY_NOTED_S:
+        if ended_s - began_s >= MIN_DELAY_S:
             self._past.append(_Interval(cause, began_s, ended_s))
 
-    def set(self, cause: DelayCause, lasts: bool, now_s: float) -> None:
+    def set(self, cause: DelayCause, active: bool, now_s: float) -> None:
         """Note whether a cause lasts at this moment."""
-        if lasts:
+        if active:
             self._open.setdefault(cause, now_s)
             return
         began_s = self._open.pop(cause, None)
         if began_s is not None:
-            self.note(cause, began_s, now_s)
+            self.record(cause, began_s, now_s)
 
     def longest(
         self, began_s: float, ended_s: float, local: bool

@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from kvraft.server.limits import PROMPT_S, THREAD_JOBS_PER_SLOW_S
+from kvraft.server.limits import FAST_SYNC_S, THREAD_JOBS_PER_SLOW_S
 
 if TYPE_CHECKING:
     import asyncio
@@ -58,7 +58,7 @@ MakeQueue = Callable[["asyncio.AbstractEventLoop", str], DiskQueue]
 """Makes the queue of that name for a loop."""
 
 
-class DiskThread(DiskQueue):
+class ThreadQueue(DiskQueue):
     """Runs jobs in a thread of its own.
 
     A plain thread with a C-level queue rather than an executor, as each write pays for the
@@ -105,7 +105,7 @@ class InlineQueue(DiskQueue):
         finished(*_outcome_of(job))
 
 
-class PromptDisk(DiskQueue):
+class AdaptiveQueue(DiskQueue):
     """Runs the log's jobs on the loop itself while the disk answers at once.
 
     A hand-over to a thread and back costs a write about as much as a sync takes on a good disk. But
@@ -116,7 +116,7 @@ class PromptDisk(DiskQueue):
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         super().__init__(loop)
-        self._thread_queue = DiskThread(loop, name)
+        self._thread_queue = ThreadQueue(loop, name)
         self._in_thread = 0  # jobs there that have not ended
         self._on_loop = 0  # jobs in later turns of the loop
         self._for_thread = 0  # of the jobs to come
@@ -139,7 +139,7 @@ class PromptDisk(DiskQueue):
         began_s = monotonic()
         result, error = _outcome_of(job)
         took_s = monotonic() - began_s
-        if took_s > PROMPT_S:
+        if took_s > FAST_SYNC_S:
             self._for_thread = int(took_s * THREAD_JOBS_PER_SLOW_S)
         self._on_loop -= 1
         finished(result, error)

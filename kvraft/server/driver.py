@@ -22,7 +22,7 @@ from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
 from kvraft.server import limits
-from kvraft.server.diskqueue import DiskThread, MakeQueue
+from kvraft.server.diskqueue import MakeQueue, ThreadQueue
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import read_chunks
@@ -76,8 +76,8 @@ class Driver:
         addresses: Callable[[], Mapping[int, Sequence[str]]],
         max_snapshots: int,
         max_wals: int,
-        make_queue: MakeQueue = DiskThread,
-        make_log_queue: MakeQueue = DiskThread,
+        make_queue: MakeQueue = ThreadQueue,
+        make_log_queue: MakeQueue = ThreadQueue,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._replica = replica
@@ -100,7 +100,7 @@ class Driver:
         self._scheduled = False
         self._stopped = False
         self._halted = False  # stopped or paused
-        self._held: list[Callable[[], None]] = []  # arrived during a pause, in order
+        self._deferred: list[Callable[[], None]] = []  # arrived during a pause, in order
         self._backlog = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._sending_snapshots: set[int] = set()
@@ -136,12 +136,12 @@ class Driver:
         while core.role == Role.LEADER and self._loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(self._tick_seconds / 20)
 
-    def end(self) -> None:
+    def abort(self) -> None:
         """Send, write and acknowledge nothing from here on, and refuse all waiting requests."""
         if self._stopped:
             return
         self._stopped = self._halted = True
-        self._held.clear()
+        self._deferred.clear()
         if self._tick_handle is not None:
             self._tick_handle.cancel()
         for task in self._tasks:
@@ -150,7 +150,7 @@ class Driver:
 
     async def stop(self) -> None:
         """End everything, once the disk has done what was submitted."""
-        self.end()
+        self.abort()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._wal_queue.close()
         await self._snapshot_queue.close()
@@ -175,8 +175,8 @@ class Driver:
         if not self._halted or self._stopped:
             return
         self._halted = self._scheduled = False
-        held, self._held = self._held, []
-        for event in held:
+        deferred, self._deferred = self._deferred, []
+        for event in deferred:
             event()
         self._start_ticking()
         self.wake()
@@ -192,8 +192,8 @@ class Driver:
     @_fatal_on_error
     def receive_frames(self, frames: list[Frame]) -> None:
         if self._halted:
-            if not self._stopped and len(self._held) < limits.PAUSED_BATCHES:
-                self._held.append(partial(self.receive_frames, frames))
+            if not self._stopped and len(self._deferred) < limits.PAUSED_BATCHES:
+                self._deferred.append(partial(self.receive_frames, frames))
             return
         self._stats.received(frames)
         receive = self._replica.receive
@@ -206,7 +206,7 @@ class Driver:
         """A snapshot from the leader has arrived whole and is on disk."""
         if self._halted:
             if not self._stopped:
-                self._held.append(partial(self.receive_snapshot, message, store))
+                self._deferred.append(partial(self.receive_snapshot, message, store))
             return
         self._metrics.snapshots_received += 1
         self._replica.receive_snapshot(message, store)
@@ -344,7 +344,7 @@ class Driver:
         """Let the rounds go on, and do the work that follows; during a pause, put both off."""
         if self._halted:
             if not self._stopped:
-                self._held.append(partial(self._step, call, *outcome))
+                self._deferred.append(partial(self._step, call, *outcome))
             return
         call(*outcome)
         self._work()

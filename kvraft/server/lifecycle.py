@@ -34,7 +34,7 @@ from kvraft.server.bootstrap.datadirkind import ProcessKind
 from kvraft.server.bootstrap.discoveryerrors import ClusterFull
 from kvraft.server.bootstrap.initialstate import OpenedMember, open_member
 from kvraft.server.collector import Collector
-from kvraft.server.diskqueue import PromptDisk
+from kvraft.server.diskqueue import AdaptiveQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.webui.routes import add_web_ui
@@ -240,7 +240,7 @@ def _member(
         tls=certificates.peer,
         on_removed=on_removed,
         known_members=opened.known_members,
-        make_log_queue=PromptDisk,
+        make_log_queue=AdaptiveQueue,
     )
     member.max_observers = settings.max_observers
     version = member.cluster_version

@@ -45,7 +45,7 @@ from kvraft.server.bootstrap.peerdocument import CALLERS_PATH, LEADER_PATH
 from kvraft.server.clockprobe import ClockProbe
 from kvraft.server.corruption import CorruptionCheck
 from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
-from kvraft.server.diskqueue import DiskThread, MakeQueue
+from kvraft.server.diskqueue import MakeQueue, ThreadQueue
 from kvraft.server.driver import Driver
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.http.listener import Listener, close_between_calls, listen
@@ -95,8 +95,8 @@ class Member:
         on_removed: Callable[[], None] = lambda: None,
         known_members: Iterable[MemberInfo] = (),
         network: MemoryNetwork | None = None,
-        make_queue: MakeQueue = DiskThread,
-        make_log_queue: MakeQueue = DiskThread,
+        make_queue: MakeQueue = ThreadQueue,
+        make_log_queue: MakeQueue = ThreadQueue,
     ) -> None:
         """`tls`: of the peer side; without it the member neither serves nor dials https.
 
@@ -114,7 +114,7 @@ class Member:
         self._address_book = AddressBook(identity.member_id)
         self._callers: set[int] = set()
         for info in known_members:
-            self._address_book.note(info.id, info.peer_urls)
+            self._address_book.add_hint(info.id, info.peer_urls)
         self._storage = storage
         self._stats = PeerStats(clock)
         self.metrics = Metrics(clock, replica.settings.tick_ms)
@@ -124,7 +124,7 @@ class Member:
             self._stats,
             self.metrics,
             on_fatal=on_fatal,
-            on_change=self._note_changes,
+            on_change=self._on_cluster_change,
             addresses=self._addresses,
             on_removed=on_removed,
             max_snapshots=max_snapshots,
@@ -150,15 +150,15 @@ class Member:
         self._campaigns: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
         self._peer_connections: set[PeerConnection] = set()
-        self._reception: asyncio.Task[object] | None = None
-        self._snapshot_refused = False
+        self._snapshot_receiver: asyncio.Task[object] | None = None
+        self._no_space_logged = False
         self._started = datetime.now(UTC)
         self._leader_started = self._started
 
     def _links(self, identity: Identity, network: MemoryNetwork | None) -> PeerLinks:
         if network is not None:
             return network.join(
-                self, on_unreachable=self._peer_unreachable, on_removed=self._told_of_removal
+                self, on_unreachable=self._peer_unreachable, on_removed=self._on_removal_notice
             )
         hub = PeerHub(
             identity.cluster_id,
@@ -166,7 +166,7 @@ class Member:
             FrameEncoder(FRAME_NUMBERS, OLD_FIELD_COUNTS),
             on_unreachable=self._peer_unreachable,
             on_state=self._peer_state,
-            on_removed=self._told_of_removal,
+            on_removed=self._on_removal_notice,
             context=None if self._tls is None else self._tls.client_context,
         )
         self._clock_probe = ClockProbe(hub, self.metrics, self._other_members)
@@ -233,9 +233,9 @@ class Member:
         self._driver.wake()
         return done
 
-    def end(self) -> None:
+    def abort(self) -> None:
         """Stop taking part, as after a power failure; `stop` is still due."""
-        self._driver.end()
+        self._driver.abort()
 
     async def stop(self) -> None:
         """Leave the network and close the data directory."""
@@ -246,8 +246,8 @@ class Member:
             connection.abort()
         if self._driver.feeds is not None:
             self._driver.feeds.close()
-        if self._reception is not None:
-            await _cancel(self._reception)
+        if self._snapshot_receiver is not None:
+            await _cancel(self._snapshot_receiver)
         if self._clock_probe is not None:
             await self._clock_probe.stop()
         await self.corruption.stop()
@@ -334,7 +334,7 @@ class Member:
     ) -> None:
         """As in `Service`; also logs the reasons that clients are not told."""
 
-        def told(outcome: ChangeOutcome) -> None:
+        def log_outcome(outcome: ChangeOutcome) -> None:
             if isinstance(outcome, MemberChangeError):
                 if outcome.reason is ChangeRefusal.NOT_SAFE:
                     _log.warning("%s", outcome.text)
@@ -344,7 +344,7 @@ class Member:
                 )
             done(outcome)
 
-        self._replica.change_membership(change, told, judge)
+        self._replica.change_membership(change, log_outcome, judge)
         self._driver.wake()
 
     def leader(self) -> MemberInfo | None:
@@ -424,15 +424,15 @@ class Member:
 
         To bound the memory, a newer snapshot cancels the one before: its sender has given that up.
         """
-        previous, self._reception = self._reception, asyncio.current_task()
+        previous, self._snapshot_receiver = self._snapshot_receiver, asyncio.current_task()
         if previous is not None:
             await _cancel(previous)
         try:
             message, store = await self._read_snapshot(parts)
         except DiskFull as error:
-            if not self._snapshot_refused:
+            if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
-            self._snapshot_refused = True
+            self._no_space_logged = True
             await asyncio.sleep(
                 replica_limits.SNAPSHOT_RETRY_S
             )  # it is sent again once this one has ended
@@ -444,9 +444,9 @@ class Member:
             self._driver.fail(error)
             return False
         finally:
-            if self._reception is asyncio.current_task():
-                self._reception = None
-        self._snapshot_refused = False
+            if self._snapshot_receiver is asyncio.current_task():
+                self._snapshot_receiver = None
+        self._no_space_logged = False
         self._driver.receive_snapshot(message, store)
         return True
 
@@ -495,7 +495,7 @@ class Member:
     def called_by(self, hello: Hello) -> None:
         self._callers &= self._replica.members.keys()  # so that they cannot be many
         self._callers.add(hello.sender)
-        if self._address_book.note(hello.sender, hello.peer_urls):
+        if self._address_book.add_hint(hello.sender, hello.peer_urls):
             self._driver.follow_membership()
 
     def feed(
@@ -520,7 +520,7 @@ class Member:
     def _addresses(self) -> dict[int, tuple[str, ...]]:
         return self._address_book.addresses(self._replica.members, self._replica.is_removed)
 
-    def _note_changes(self) -> None:
+    def _on_cluster_change(self) -> None:
         try:
             if self._announcer.look():
                 self._leader_started = datetime.now(UTC)
@@ -536,7 +536,7 @@ class Member:
         if self._replica.removals.own_ns is not None:
             self._announcer.removal()
 
-    def _told_of_removal(self, by: int) -> None:
+    def _on_removal_notice(self, by: int) -> None:
         self._replica.told_of_removal(by)
         self._announcer.removal()
 

@@ -129,17 +129,17 @@ def families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
 # --- helpers ------------------------------------------------------------------------------
 
 
-def _gauge(name: str, meaning: str, value: float) -> Metric:
-    return GaugeMetricFamily(name, meaning, value=value)
+def _gauge(name: str, help_text: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, help_text, value=value)
 
 
-def _counter(name: str, meaning: str, value: float) -> Metric:
-    return CounterMetricFamily(name, meaning, value=value)
+def _counter(name: str, help_text: str, value: float) -> Metric:
+    return CounterMetricFamily(name, help_text, value=value)
 
 
-def _histogram(name: str, meaning: str, histogram: Histogram) -> Metric:
+def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
     buckets, total = _buckets(histogram)
-    return HistogramMetricFamily(name, meaning, buckets=buckets, sum_value=total)
+    return HistogramMetricFamily(name, help_text, buckets=buckets, sum_value=total)
 
 
 def _buckets(histogram: Histogram) -> tuple[list[tuple[str, float]], float]:
@@ -223,7 +223,7 @@ def _http(http: HttpMetrics) -> Iterator[Metric]:
     )
     for (kind, status), count in sorted(http.failed.items()):
         failed.add_metric((COUNTED[kind], str(status)), count)
-    yield from _used(received, durations, failed)
+    yield from _with_samples(received, durations, failed)
 
 
 def _sent(parts: MemberParts) -> Iterator[Metric]:
@@ -244,7 +244,7 @@ def _sent(parts: MemberParts) -> Iterator[Metric]:
                 latency.add_metric(labels, *_buckets(sent.latency))
             if sent.failed:
                 failed.add_metric(labels, sent.failed)
-    yield from _used(latency, failed)
+    yield from _with_samples(latency, failed)
 
 
 def message_name(kind: type[Any]) -> str:
@@ -278,7 +278,7 @@ def _store(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Iterator[Metr
         count = getattr(stats, f"{name}_success") + getattr(stats, f"{name}_fail")
         if count:
             writes.add_metric((action,), count)
-    yield from _used(reads, writes)
+    yield from _with_samples(reads, writes)
     yield _counter("etcd_store_expires_total", "Keys that have expired.", stats.expire_count)
     yield _counter(
         "etcd_store_watch_requests_total",
@@ -288,7 +288,7 @@ def _store(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Iterator[Metr
     yield _gauge("etcd_store_watchers", "Watches that are open.", store.hub.count)
 
 
-def _used(*metrics: Metric) -> Iterator[Metric]:
+def _with_samples(*metrics: Metric) -> Iterator[Metric]:
     return (metric for metric in metrics if metric.samples)
 
 
@@ -395,7 +395,7 @@ def _own_peers(parts: MemberParts) -> Iterator[Metric]:
             clock.add_metric(label, probe.ahead_s)
         sent.add_metric(label, parts.hub.sent_bytes(member_id))
         received.add_metric(label, parts.metrics.received_bytes.get(member_id, 0))
-    yield from _used(connected, round_trip, clock, sent, received)
+    yield from _with_samples(connected, round_trip, clock, sent, received)
 
 
 def _others(parts: MemberParts) -> list[int]:

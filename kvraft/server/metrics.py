@@ -138,18 +138,18 @@ class Metrics:
             self._leader = leader
             self.leader_changes += 1
 
-    def starting(self, lasts: bool) -> None:
+    def starting(self, active: bool) -> None:
         """Whether requests are still held back after a start; may repeat."""
-        self.delays.set(DelayCause.START, lasts, self.now_s())
+        self.delays.set(DelayCause.START, active, self.now_s())
 
     def ticked(self, lag_s: float, heartbeats: bool) -> None:
         """A tick was this late; `heartbeats`: others wait for what it sends."""
         self.loop_lag.observe(lag_s)
         self.loop_lag_max_s = max(self.loop_lag_max_s, lag_s)
-        if lag_s < limits.DELAY_NOTED_S:
+        if lag_s < limits.MIN_DELAY_S:
             return
         now_s = self.now_s()
-        self.delays.note(DelayCause.LOOP, now_s - lag_s, now_s)
+        self.delays.record(DelayCause.LOOP, now_s - lag_s, now_s)
         if heartbeats and lag_s > self._tick_s and now_s - self._warned_s >= 1:
             self._warned_s = now_s
             exceeded_ms = (lag_s - self._tick_s) * 1000

@@ -73,7 +73,7 @@ class _Follower:
         self.heartbeat_ns: int | None = None  # when the heartbeat left whose answer is waited for
         self.round_trip_s = 0.0  # of the last heartbeat that was answered
 
-    def answered(self, latency_ms: float) -> None:
+    def record_latency(self, latency_ms: float) -> None:
         self.success += 1
         self.current = latency_ms
         delta = latency_ms - self.average
@@ -110,9 +110,9 @@ class PeerStats:
             if isinstance(frame, Append):
                 self._received.add(now_ns, _size(frame))
             elif isinstance(frame, AppendReply):
-                self._answered(frame, now_ns)
+                self._on_append_reply(frame, now_ns)
             elif isinstance(frame, HeartbeatReply):
-                self._heartbeat_answered(frame.sender, now_ns)
+                self._on_heartbeat_reply(frame.sender, now_ns)
 
     def now_ns(self) -> int:
         """The clock by which frames are timed."""
@@ -190,19 +190,19 @@ class PeerStats:
             follower = self._followers[member] = _Follower()
         return follower
 
-    def _heartbeat_answered(self, member: int, now_ns: int) -> None:
+    def _on_heartbeat_reply(self, member: int, now_ns: int) -> None:
         follower = self._followers.get(member)
         if follower is not None and follower.heartbeat_ns is not None:
             follower.round_trip_s = (now_ns - follower.heartbeat_ns) / 1e9
             follower.heartbeat_ns = None
 
-    def _answered(self, reply: AppendReply, now_ns: int) -> None:
+    def _on_append_reply(self, reply: AppendReply, now_ns: int) -> None:
         follower = self._followers.get(reply.sender)
         if follower is None or follower.sample is None or not reply.ok:
             return
         index, sent_ns = follower.sample
         if reply.index >= index:
-            follower.answered((now_ns - sent_ns) / 1e6)
+            follower.record_latency((now_ns - sent_ns) / 1e6)
             follower.sample = None
 
 

@@ -140,7 +140,7 @@ class AsyncCluster:
         self._cluster: EmbeddedCluster | None = None
         self._nodes: dict[str, Node] = {}
         self._observers: dict[str, Observer] = {}
-        self._cut: set[tuple[str, str]] = set()
+        self._blocked: set[tuple[str, str]] = set()
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -208,7 +208,7 @@ class AsyncCluster:
         if name in self._observers:
             state, term = OBSERVER, self._observers[name].raft_term
         else:
-            core = self._nodes[name].life.replica.core
+            core = self._nodes[name].running_member.replica.core
             state, term = _STATES.get(core.role, "candidate"), core.term
         state = "paused" if node.paused else state
         return MemberStatus(name, url, state, term, node.raft_index)
@@ -258,7 +258,7 @@ class AsyncCluster:
         await self._admit_observers()
         name = f"o{len(self._observers) + 1}"
         (url,) = self._reserved.take([port])
-        observer = Observer(name, url, self._ui, partial(self._reached, name))
+        observer = Observer(name, url, self._ui, partial(self._reachable_members, name))
         await observer.start()
         self._observers[name] = observer
         await self.wait_observers()
@@ -275,13 +275,13 @@ class AsyncCluster:
             async with asyncio.timeout(timeout_s):
                 while self._observers and self._has_majority():
                     leader = self._nodes[await self.wait_leader(timeout_s)]
-                    last = leader.life.replica.core.log.last
+                    last = leader.running_member.replica.core.log.last
                     while self._leading() is leader:
                         behind = [
                             name
                             for name, observer in self._observers.items()
-                            if self._is_awake(observer)
-                            and self._hear(observer, leader)
+                            if self._is_active(observer)
+                            and self._are_connected(observer, leader)
                             and observer.raft_index < last
                         ]
                         if not behind:
@@ -291,22 +291,22 @@ class AsyncCluster:
             late = ", ".join(behind)
             raise ControlError(f"not up to date within {timeout_s:g} s: {late}") from None
 
-    def _reached(self, name: str) -> list[Node]:
+    def _reachable_members(self, name: str) -> list[Node]:
         """The members that an observer is not cut off from."""
-        return [node for node in self._nodes.values() if (name, node.name) not in self._cut]
+        return [node for node in self._nodes.values() if (name, node.name) not in self._blocked]
 
     async def _admit_observers(self) -> None:
         for node in self._nodes.values():
             if node.running:
-                await node.life.admit_observers(limits.MAX_OBSERVERS)
+                await node.running_member.admit_observers(limits.MAX_OBSERVERS)
 
-    async def _tell_observers(self) -> None:
+    async def _refresh_observers(self) -> None:
         """Let observers notice at once that they reach other members than before."""
         if self._observers:
             await self._admit_observers()
         for observer in self._observers.values():
-            if self._is_awake(observer):
-                await observer.look_again()
+            if self._is_active(observer):
+                await observer.refresh_sources()
 
     # --- members and observers -----------------------------------------------------------------
 
@@ -345,7 +345,7 @@ class AsyncCluster:
         if name in self._observers:
             await self.wait_observers()
         else:
-            await self._tell_observers()
+            await self._refresh_observers()
 
     async def pause(self, name: str | None = None) -> str:
         """Let a member, else the leader, stand still as a process does that got SIGSTOP.
@@ -361,8 +361,8 @@ class AsyncCluster:
     async def resume(self, name: str | None = None) -> tuple[str, ...]:
         """Let a paused member go on, first of all with what has arrived meanwhile; all if none is
         named. Returns who was paused."""
-        asked = self._all().values() if name is None else [self._running(name)]
-        paused = [node for node in asked if node.paused]
+        targets = self._all().values() if name is None else [self._running(name)]
+        paused = [node for node in targets if node.paused]
         for node in paused:
             await node.resume()
         return tuple(sorted(node.name for node in paused))
@@ -383,22 +383,22 @@ class AsyncCluster:
             self._node(name)
         if len(set(named)) < len(named):
             raise ControlError("a member can be in one group only")
-        everybody = self._all()
-        rest = tuple(name for name in everybody if name not in named)
+        nodes = self._all()
+        rest = tuple(name for name in nodes if name not in named)
         sides = tuple(group for group in (*wanted, rest) if group)
         side_of = {name: side for side in sides for name in side}
         assert self._cluster is not None, "started"
         self._cluster.links.partition(*([n for n in side if n in self._nodes] for side in sides))
-        self._cut = {(a, b) for a in everybody for b in everybody if side_of[a] != side_of[b]}
-        await self._tell_observers()
+        self._blocked = {(a, b) for a in nodes for b in nodes if side_of[a] != side_of[b]}
+        await self._refresh_observers()
         return sides
 
     async def heal(self) -> None:
         """Let all members hear each other again."""
-        self._cut.clear()
+        self._blocked.clear()
         if self._cluster is not None:
             self._cluster.links.heal()
-        await self._tell_observers()
+        await self._refresh_observers()
 
     # --- time ----------------------------------------------------------------------------------
 
@@ -424,15 +424,16 @@ class AsyncCluster:
         leader = self._leading()
         if leader is None:
             return False
-        replica = leader.life.replica
+        replica = leader.running_member.replica
         while leader.running:
             # Also if it knows of no TTL: a new leader may not have applied its whole log.
-            if not leader.life.member.expire_now():
+            if not leader.running_member.member.expire_now():
                 return False
             last = replica.core.log.last
             # The leader's own ticks stamp, too: the others have to be as far as it is.
             while not all(
-                node.raft_index >= max(last, leader.raft_index) for node in self._hearing(leader)
+                node.raft_index >= max(last, leader.raft_index)
+                for node in self._connected_members(leader)
             ):
                 await asyncio.sleep(_POLL_S / 4)
                 if self._leading() is not leader:
@@ -490,23 +491,24 @@ class AsyncCluster:
             raise ControlError(f"{name} does not run")
         return node
 
-    def _is_awake(self, one: Node | Observer) -> bool:
+    def _is_active(self, one: Node | Observer) -> bool:
         return one.running and not one.paused
 
-    def _awake(self) -> list[Node]:
-        return [node for node in self._nodes.values() if self._is_awake(node)]
+    def _active_members(self) -> list[Node]:
+        return [node for node in self._nodes.values() if self._is_active(node)]
 
-    def _hear(self, one: Node | Observer, other: Node) -> bool:
+    def _are_connected(self, one: Node | Observer, other: Node) -> bool:
         pair = (one.name, other.name)
-        return pair not in self._cut and pair[::-1] not in self._cut
+        return pair not in self._blocked and pair[::-1] not in self._blocked
 
-    def _hearing(self, leader: Node) -> list[Node]:
+    def _connected_members(self, leader: Node) -> list[Node]:
         """Its members that are awake and hear it, if only soon after its election; itself too."""
-        voters, learners = leader.life.replica.core.membership
+        voters, learners = leader.running_member.replica.core.membership
         return [
             node
-            for node in self._awake()
-            if self._hear(leader, node) and node.life.replica.core.member_id in (*voters, *learners)
+            for node in self._active_members()
+            if self._are_connected(leader, node)
+            and node.running_member.replica.core.member_id in (*voters, *learners)
         ]
 
     def _leading(self) -> Node | None:
@@ -514,11 +516,12 @@ class AsyncCluster:
 
     def _has_majority(self) -> bool:
         """Whether some members that are awake and hear each other could elect one of them."""
-        awake = [node for node in self._awake() if not self._is_removed(node)]
+        active = [node for node in self._active_members() if not self._is_removed(node)]
         return any(
-            2 * sum(self._hear(one, other) for other in awake) > _voters(one) for one in awake
+            2 * sum(self._are_connected(one, other) for other in active) > _voters(one)
+            for one in active
         )
 
 
 def _voters(node: Node) -> int:
-    return len(node.life.replica.core.membership.voters)
+    return len(node.running_member.replica.core.membership.voters)

@@ -39,7 +39,7 @@ from kvraft.client.requests import KEYS, Request, Value
 from kvraft.testing.virtual import now
 
 LATENCY_S = 0.01
-PATIENCE_S = 1.0  # after which a caller without an answer gets an error
+CALLER_TIMEOUT_S = 1.0  # after which a caller without an answer gets an error
 LATE_S = 2.5  # how late a request may come to be carried out
 
 
@@ -72,7 +72,7 @@ class FakeKeys(KeyMethods):
         self.events: list[WatchEvent] = []
         self.down = False
         self._due_s = math.inf  # nothing expires before
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._late: set[asyncio.Task[None]] = set()
 
     # --- faults ---------------------------------------------------------------------------------
@@ -83,27 +83,27 @@ class FakeKeys(KeyMethods):
         fault = self.faults.get(number)
         await asyncio.sleep(LATENCY_S)
         if self.down or fault is Fault.REFUSED:
-            await asyncio.sleep(PATIENCE_S)
+            await asyncio.sleep(CALLER_TIMEOUT_S)
             raise DidNotHappen("no server") if changes else ReadFailed("no server")
         if fault in (Fault.LOST, Fault.LATE):
             if fault is Fault.LATE and changes:
                 self._later(action)
-            await asyncio.sleep(PATIENCE_S)
+            await asyncio.sleep(CALLER_TIMEOUT_S)
             raise OutcomeUnknown("no answer") if changes else ReadFailed("no answer")
         if fault is Fault.SLOW:
-            await asyncio.sleep(PATIENCE_S / 2)
+            await asyncio.sleep(CALLER_TIMEOUT_S / 2)
         self.expire()
         result = action()
         if fault is Fault.UNANSWERED:
-            await asyncio.sleep(PATIENCE_S)
+            await asyncio.sleep(CALLER_TIMEOUT_S)
             raise OutcomeUnknown("no answer") if changes else ReadFailed("no answer")
         if fault is Fault.SLOW:
-            await asyncio.sleep(PATIENCE_S / 2)
+            await asyncio.sleep(CALLER_TIMEOUT_S / 2)
         await asyncio.sleep(LATENCY_S)
         return result
 
     def _later(self, action: Callable[[], Result]) -> None:
-        async def carry_out() -> None:
+        async def apply_late() -> None:
             await asyncio.sleep(LATE_S)
             self.expire()
             try:
@@ -111,7 +111,7 @@ class FakeKeys(KeyMethods):
             except (KeyNotFound, KeyExists, CompareFailed):
                 pass
 
-        task = asyncio.create_task(carry_out())
+        task = asyncio.create_task(apply_late())
         self._late.add(task)
         task.add_done_callback(self._late.discard)
 
@@ -176,8 +176,8 @@ class FakeKeys(KeyMethods):
         return Result("delete", node, previous, self.index)
 
     def _wake(self) -> None:
-        self._news.set()
-        self._news = asyncio.Event()
+        self._changed.set()
+        self._changed = asyncio.Event()
 
     def _find(self, key: str) -> KeyNode | None:
         return self._existing(key) if key in self.nodes else None
@@ -279,7 +279,7 @@ class FakeKeys(KeyMethods):
         """Until something has changed, or something is due."""
         try:
             async with asyncio.timeout_at(None if self._due_s == math.inf else self._due_s):
-                await self._news.wait()
+                await self._changed.wait()
         except TimeoutError:
             pass
 
@@ -303,7 +303,7 @@ class FakeWatch:
         await asyncio.sleep(LATENCY_S)
         if self._initial:
             while self._keys.down:  # noqa: ASYNC110 - tests just set it
-                await asyncio.sleep(PATIENCE_S)
+                await asyncio.sleep(CALLER_TIMEOUT_S)
             self._initial = False
             return self.resync("initial")
         while True:

@@ -18,21 +18,23 @@ if TYPE_CHECKING:
     from kvraft.embedded.node import Node
     from kvraft.lib.http.pool import Pool
 
-Reached = Callable[[], Sequence["Node"]]
+ReachableMembers = Callable[[], Sequence["Node"]]
 """Returns the members that are not cut off, running or not."""
 
 
 class Observer:
     """One observer, with what the operations on a member use of a `Node`."""
 
-    def __init__(self, name: str, client_url: str, ui: str, reached: Reached) -> None:
+    def __init__(
+        self, name: str, client_url: str, ui: str, reachable_members: ReachableMembers
+    ) -> None:
         self.name = name
         self.client_url = client_url
         self.failed: BaseException | None = None
         """The error that ended it."""
         self.paused = False
         self._settings = _settings(name, client_url, ui)
-        self._reached = reached
+        self._reachable_members = reachable_members
         self._server: _Server | None = None
 
     @property
@@ -56,15 +58,17 @@ class Observer:
     @property
     def source(self) -> str | None:
         """The name of the member that it follows; None: it looks for one."""
-        url = self._running().following.search.url
-        return next((node.name for node in self._reached() if url and _url(node) == url), None)
+        url = self._running().follower.search.url
+        return next(
+            (node.name for node in self._reachable_members() if url and _url(node) == url), None
+        )
 
     async def start(self) -> None:
         """Start with nothing, as an observer does that was ended. Raises OSError."""
         await self.kill()
         self.failed = None
         self.paused = False
-        server = _Server(self._settings, self._fail, self._reached)
+        server = _Server(self._settings, self._fail, self._reachable_members)
         await server.start()
         self._server = server
 
@@ -89,9 +93,9 @@ class Observer:
         self.paused = False
         await self._running().resume()
 
-    async def look_again(self) -> None:
+    async def refresh_sources(self) -> None:
         """Take notice that other members can be reached than before."""
-        await self._running().look_again()
+        await self._running().refresh_sources()
 
     def _running(self) -> _Server:
         assert self._server is not None, "it runs"
@@ -107,26 +111,31 @@ class _Server(ObserverServer):
     """One life of an observer."""
 
     def __init__(
-        self, settings: ServerSettings, on_fatal: Callable[[BaseException], None], reached: Reached
+        self,
+        settings: ServerSettings,
+        on_fatal: Callable[[BaseException], None],
+        reachable_members: ReachableMembers,
     ) -> None:
         super().__init__(settings, (), on_fatal)
-        self._reached = reached
+        self._reachable_members = reachable_members
 
     async def _open_directory(self) -> None:
         """See `ProxyServer._open_directory`; the cluster knows what would stand there."""
 
     async def _refresh(self, upstream: Pool) -> None:
-        self._director.refresh(node.client_url for node in self._reached() if node.client_url)
+        self._director.refresh(
+            node.client_url for node in self._reachable_members() if node.client_url
+        )
 
     def _sources(self) -> list[str]:
-        urls = [url for node in self._reached() if (url := _url(node))]
+        urls = [url for node in self._reachable_members() if (url := _url(node))]
         return random.sample(urls, len(urls))
 
-    async def look_again(self) -> None:
-        """See `Observer.look_again`; a source that is still there is kept."""
+    async def refresh_sources(self) -> None:
+        """See `Observer.refresh_sources`; a source that is still there is kept."""
         assert self._upstream is not None, "started"
         await self._refresh(self._upstream)
-        if self.following.search.url not in self._sources():
+        if self.follower.search.url not in self._sources():
             await self._stop_following()
             self._follow()
 
@@ -140,23 +149,23 @@ class _Server(ObserverServer):
 
     def pause(self) -> None:
         assert self._port is not None, "started"
-        assert self._following_task is not None, "started"
+        assert self._follower_task is not None, "started"
         for listener in self._listeners:
             listener.pause()
         self._port.pause()
-        self._following_task.cancel()
+        self._follower_task.cancel()
 
     async def resume(self) -> None:
         assert self._port is not None, "started"
         for listener in self._listeners:
             await listener.resume()
-        await self.look_again()
+        await self.refresh_sources()
         self._port.resume()
 
 
 def _url(node: Node) -> str:
     """The URL at which a member can be followed; empty if it does not run."""
-    return node.life.observed_url if node.running else ""
+    return node.running_member.observed_url if node.running else ""
 
 
 def _settings(name: str, client_url: str, ui: str) -> ServerSettings:

@@ -14,7 +14,7 @@ from kvraft.client.claim import Claim
 from kvraft.client.errors import LockLost, LockTimeout
 from kvraft.client.heldlock import Exclusive
 from kvraft.client.lock import Lock
-from kvraft.testing.fakekeys import PATIENCE_S, FakeKeys, Fault, each_fault
+from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now, run
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
@@ -169,7 +169,7 @@ async def test_giving_back_takes_a_bounded_time(kind: str) -> None:
     keys.down = True
     began_s = now()
     await place.release()
-    assert now() - began_s < TTL + PATIENCE_S
+    assert now() - began_s < TTL + CALLER_TIMEOUT_S
     assert not place.held
 
 

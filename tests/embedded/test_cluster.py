@@ -100,16 +100,16 @@ async def test_a_follower_that_was_away_for_long_gets_a_snapshot() -> None:
     async with Cluster(3, snapshot_count=20) as cluster:
         leader = cluster.leader()
         away = next(node for node in cluster.nodes if node is not leader)
-        leader.life.replica.settings = leader.life.replica.settings._replace(
+        leader.running_member.replica.settings = leader.running_member.replica.settings._replace(
             snapshot_keep_entries=0
         )
         await away.kill()
         for number in range(60):
             await leader.set("/a", str(number))
-        await until(lambda: leader.life.replica.core.log.first >= 40)
+        await until(lambda: leader.running_member.replica.core.log.first >= 40)
         await cluster.restart(away)
         await until(lambda: away.raft_index == leader.raft_index)
-        assert away.life.member.metrics.snapshots_received == 1
+        assert away.running_member.member.metrics.snapshots_received == 1
         assert (await away.get("/a")).value == "59"
 
 
@@ -174,7 +174,9 @@ def test_members_come_and_go(run: Run, peer_sockets: bool) -> None:
                 assert (await added.get("/a", quorum=True)).value == "1"
                 assert len(await added.members()) == size
             await cluster.wait_ready(10)
-            await until(lambda: len(cluster.leader().life.replica.core.membership.voters) == 3)
+            await until(
+                lambda: len(cluster.leader().running_member.replica.core.membership.voters) == 3
+            )
             old = cluster.leader()
             await cluster.remove(old)
             assert old not in cluster.nodes

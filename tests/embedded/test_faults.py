@@ -125,7 +125,7 @@ def test_nothing_acknowledged_is_lost_and_no_event_missed(run: Run, snapshot_cou
             assert set(found) <= set(campaign.acknowledged) | campaign.uncertain
             for node in cluster.nodes:
                 await node.get("/", quorum=True)
-            digests = {node.life.member.store.digest() for node in cluster.nodes}
+            digests = {node.running_member.member.store.digest() for node in cluster.nodes}
             assert len(digests) == 1
             expected = sorted(found.items(), key=lambda pair: pair[1])
             campaign.last_index = expected[-1][1]

@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from kvraft.embedded.limits import PIPE_HIGH_WATER_BYTES
-from kvraft.embedded.pipe import PipeEnd, join
+from kvraft.embedded.pipe import PipeEnd, connect_protocols
 
 pytestmark = pytest.mark.asyncio
 
@@ -41,7 +41,7 @@ class Recorder(asyncio.Protocol):
 
 async def pair(half_open: bool = False) -> tuple[Recorder, Recorder]:
     one, other = Recorder(half_open), Recorder(half_open)
-    join(asyncio.get_running_loop(), one, other)
+    connect_protocols(asyncio.get_running_loop(), one, other)
     return one, other
 
 

@@ -139,7 +139,7 @@ async def test_ending_a_watch_ends_a_pending_wait() -> None:
             await anext(watch)
         await watch.aclose()
         assert await waiting is None
-        assert node.life.member.store.hub.count == 0
+        assert node.running_member.member.store.hub.count == 0
 
 
 async def test_a_cancelled_wait_loses_nothing() -> None:

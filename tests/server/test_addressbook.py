@@ -21,8 +21,8 @@ def nobody(_: int) -> bool:
 
 def test_callers_count_until_the_log_names_them() -> None:
     book = AddressBook()
-    assert book.note(1, A)
-    assert not book.note(1, A), "no news"
+    assert book.add_hint(1, A)
+    assert not book.add_hint(1, A), "no news"
     assert book.addresses({}, nobody) == {1: A}
     assert book.addresses({1: info(1, A)}, nobody) == {1: A}
     assert book.addresses({1: info(1, B)}, nobody) == {1: B}, "the log has moved on"
@@ -32,8 +32,8 @@ def test_the_urls_in_the_log_come_first() -> None:
     book = AddressBook()
     members = {1: info(1, A)}
     assert book.addresses(members, nobody) == {1: A}
-    assert not book.note(1, A)
-    assert book.note(1, B)
+    assert not book.add_hint(1, A)
+    assert book.add_hint(1, B)
     assert book.addresses(members, nobody) == {1: A + B}
     assert book.addresses({1: info(1, B)}, nobody) == {1: B}
     assert book.addresses(members, nobody) == {1: A}
@@ -41,26 +41,26 @@ def test_the_urls_in_the_log_come_first() -> None:
 
 def test_removed_members_are_forgotten() -> None:
     book = AddressBook()
-    book.note(1, A)
+    book.add_hint(1, A)
     assert book.addresses({}, lambda member: member == 1) == {}
     assert book.addresses({}, nobody) == {}
 
 
 @pytest.mark.parametrize("urls", [(), ("nonsense",), ("ftp://a:1",), ("http://a",)])
 def test_nonsense_is_no_address(urls: tuple[str, ...]) -> None:
-    assert not AddressBook().note(1, urls)
+    assert not AddressBook().add_hint(1, urls)
 
 
 def test_there_is_a_bound() -> None:
     book = AddressBook()
     for member in range(limits.MAX_ADDRESS_HINTS):
-        assert book.note(member, A)
-    assert not book.note(limits.MAX_ADDRESS_HINTS, A)
-    assert book.note(0, B), "a known one may move"
+        assert book.add_hint(member, A)
+    assert not book.add_hint(limits.MAX_ADDRESS_HINTS, A)
+    assert book.add_hint(0, B), "a known one may move"
 
 
 def test_the_own_urls_outlast_the_replay_of_earlier_moves() -> None:
     book = AddressBook(own_id=1)
-    book.note(1, A)
+    book.add_hint(1, A)
     assert book.addresses({1: info(1, A)}, nobody) == {1: A}
     assert book.addresses({1: info(1, B)}, nobody) == {1: B + A}

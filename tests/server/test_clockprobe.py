@@ -50,7 +50,7 @@ def metrics() -> Metrics:
 
 @pytest_asyncio.fixture
 async def peer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scripted]:
-    monkeypatch.setattr(limits, "PROBE_WAITED_S", 60)  # a busy machine may take a while
+    monkeypatch.setattr(limits, "MAX_PROBE_ROUND_TRIP_S", 60)  # a busy machine may take a while
     async with Scripted() as peer:
         yield peer
     assert {*map(str, peer.seen)} == {"GET /raft/probing"}

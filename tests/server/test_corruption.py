@@ -162,13 +162,13 @@ async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.Mon
 async def test_a_leader_that_steps_down_stops_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_limits, "CHECK_GRACE_S", server_limits.CHECK_PATIENCE_S)
+    monkeypatch.setattr(server_limits, "CHECK_GRACE_S", server_limits.CHECK_TIMEOUT_S)
     async with steady(3, tmp_path) as cluster:
         leader = await filled(cluster)
         comparing = asyncio.create_task(leader.member.corruption.compare())
         for member in cluster.others(leader):
             await member.stop()
-        assert await asyncio.wait_for(comparing, server_limits.CHECK_PATIENCE_S / 4) is None
+        assert await asyncio.wait_for(comparing, server_limits.CHECK_TIMEOUT_S / 4) is None
 
 
 async def test_other_versions_are_not_compared(cluster: Cluster) -> None:

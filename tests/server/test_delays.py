@@ -22,27 +22,27 @@ def longest(
 
 
 def test_the_cause_is_the_one_that_covers_most(delays: Delays) -> None:
-    delays.note(DelayCause.DISK, 10.0, 10.4)
-    delays.note(DelayCause.LOOP, 10.4, 10.5)
-    delays.note(DelayCause.DISK, 10.5, 10.9)
+    delays.record(DelayCause.DISK, 10.0, 10.4)
+    delays.record(DelayCause.LOOP, 10.4, 10.5)
+    delays.record(DelayCause.DISK, 10.5, 10.9)
     assert longest(delays, 10.0, 11.0, local=False) == (DelayCause.DISK, 0.8)
 
 
 def test_only_the_time_of_the_request_counts(delays: Delays) -> None:
-    delays.note(DelayCause.DISK, 0.0, 10.3)
-    delays.note(DelayCause.LEADER, 10.4, 99.0)
+    delays.record(DelayCause.DISK, 0.0, 10.3)
+    delays.record(DelayCause.LEADER, 10.4, 99.0)
     assert longest(delays, 10.0, 11.0, local=False) == (DelayCause.LEADER, 0.6)
 
 
 def test_a_short_delay_explains_nothing(delays: Delays) -> None:
-    delays.note(DelayCause.DISK, 10.0, 10.1)
+    delays.record(DelayCause.DISK, 10.0, 10.1)
     assert delays.longest(10.0, 11.0, local=False) is None
     assert delays.longest(20.0, 21.0, local=False) is None
 
 
 def test_other_members_do_not_delay_a_local_read(delays: Delays) -> None:
-    delays.note(DelayCause.LEADER, 10.0, 11.0)
-    delays.note(DelayCause.LOOP, 10.0, 10.6)
+    delays.record(DelayCause.LEADER, 10.0, 11.0)
+    delays.record(DelayCause.LOOP, 10.0, 10.6)
     assert longest(delays, 10.0, 11.0, local=True) == (DelayCause.LOOP, 0.6)
 
 
@@ -56,10 +56,10 @@ def test_a_cause_that_still_lasts_counts(delays: Delays) -> None:
 
 
 def test_short_and_old_ones_are_forgotten(delays: Delays) -> None:
-    delays.note(DelayCause.DISK, 1.0, 2.0)
+    delays.record(DelayCause.DISK, 1.0, 2.0)
     for _ in range(10 * DELAYS_KEPT):
-        delays.note(DelayCause.LOOP, 3.0, 3.01)
+        delays.record(DelayCause.LOOP, 3.0, 3.01)
     assert delays.longest(1.0, 2.0, local=False) is not None
     for _ in range(DELAYS_KEPT):
-        delays.note(DelayCause.LOOP, 3.0, 4.0)
+        delays.record(DelayCause.LOOP, 3.0, 4.0)
     assert delays.longest(1.0, 2.0, local=False) is None

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from kvraft.server import diskqueue
-from kvraft.server.diskqueue import DiskQueue, DiskThread, InlineQueue, PromptDisk
+from kvraft.server.diskqueue import AdaptiveQueue, DiskQueue, InlineQueue, ThreadQueue
 
 pytestmark = pytest.mark.asyncio
 
@@ -34,7 +34,7 @@ def watch(monkeypatch: pytest.MonkeyPatch) -> Watch:
     return Watch(monkeypatch)
 
 
-@pytest_asyncio.fixture(params=[DiskThread, InlineQueue, PromptDisk])
+@pytest_asyncio.fixture(params=[ThreadQueue, InlineQueue, AdaptiveQueue])
 async def disk(request: pytest.FixtureRequest) -> AsyncIterator[DiskQueue]:
     queue = request.param(asyncio.get_running_loop(), "test-disk")
     yield queue
@@ -42,8 +42,8 @@ async def disk(request: pytest.FixtureRequest) -> AsyncIterator[DiskQueue]:
 
 
 @pytest_asyncio.fixture
-async def prompt(watch: Watch) -> AsyncIterator[PromptDisk]:
-    queue = PromptDisk(asyncio.get_running_loop(), "test-disk")
+async def prompt(watch: Watch) -> AsyncIterator[AdaptiveQueue]:
+    queue = AdaptiveQueue(asyncio.get_running_loop(), "test-disk")
     yield queue
     await queue.close()
 
@@ -53,7 +53,7 @@ async def test_jobs_run_and_are_reported_in_order(disk: DiskQueue) -> None:
     reported: list[int] = []
     for number in range(100):
         disk.submit(partial(ran.append, number), lambda *_, n=number: reported.append(n))
-    assert ran == [] or type(disk) is DiskThread, "never within `submit`"
+    assert ran == [] or type(disk) is ThreadQueue, "never within `submit`"
     assert reported == []
     await disk.close()
     assert ran == reported == list(range(100))
@@ -76,7 +76,7 @@ async def test_errors_are_reported_and_end_nothing(disk: DiskQueue, watch: Watch
     assert await disk.run(lambda: 7) == 7
 
 
-@pytest.mark.parametrize("disk", [DiskThread], indirect=True)
+@pytest.mark.parametrize("disk", [ThreadQueue], indirect=True)
 async def test_a_thread_runs_jobs_and_the_loop_reports_them(disk: DiskQueue) -> None:
     names: list[str] = []
 
@@ -88,7 +88,7 @@ async def test_a_thread_runs_jobs_and_the_loop_reports_them(disk: DiskQueue) -> 
     assert names == ["test-disk", threading.main_thread().name]
 
 
-@pytest.mark.parametrize("disk", [DiskThread], indirect=True)
+@pytest.mark.parametrize("disk", [ThreadQueue], indirect=True)
 async def test_a_caller_may_give_up_waiting(disk: DiskQueue) -> None:
     gate = threading.Event()
     task = asyncio.create_task(disk.run(gate.wait))
@@ -103,14 +103,14 @@ async def test_a_caller_may_give_up_waiting(disk: DiskQueue) -> None:
 # --- a prompt disk ------------------------------------------------------------------------
 
 
-async def test_a_quick_disk_needs_no_thread(prompt: PromptDisk, watch: Watch) -> None:
+async def test_a_quick_disk_needs_no_thread(prompt: AdaptiveQueue, watch: Watch) -> None:
     places = {await prompt.run(lambda: watch.job(0.0001)) for _ in range(100)}
     assert places == {threading.main_thread().name}
 
 
 @pytest.mark.parametrize("slow_s", [0.001, 0.01, 1.0])
 async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
-    prompt: PromptDisk, watch: Watch, slow_s: float
+    prompt: AdaptiveQueue, watch: Watch, slow_s: float
 ) -> None:
     places = [await prompt.run(lambda: watch.job(slow_s)) for _ in range(2000)]
     on_loop = places.count(threading.main_thread().name)
@@ -120,7 +120,7 @@ async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
 
 
 async def test_one_slow_sync_among_quick_ones_is_soon_forgotten(
-    prompt: PromptDisk, watch: Watch
+    prompt: AdaptiveQueue, watch: Watch
 ) -> None:
     await prompt.run(lambda: watch.job(0.004))
     places = [await prompt.run(lambda: watch.job(0.0001)) for _ in range(1000)]
@@ -128,7 +128,9 @@ async def test_one_slow_sync_among_quick_ones_is_soon_forgotten(
     assert places[-1] == threading.main_thread().name
 
 
-async def test_jobs_stay_in_order_when_the_place_changes(prompt: PromptDisk, watch: Watch) -> None:
+async def test_jobs_stay_in_order_when_the_place_changes(
+    prompt: AdaptiveQueue, watch: Watch
+) -> None:
     order: list[int] = []
     takes_s = [0.0001, 0.002, 0.0001, 0.0001] * 50
 

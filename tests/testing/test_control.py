@@ -281,7 +281,7 @@ async def test_time_advances_for_one_that_has_not_heard_of_the_leader_yet() -> N
         leader = await cluster.wait_leader()
         late = (await others(cluster, leader))[0]
         await until_holds(cluster, late, "/a", "1")
-        replica = cluster._nodes[late].life.replica
+        replica = cluster._nodes[late].running_member.replica
         cluster._cluster.links.block(leader, late)
         become_follower(replica.core, replica.core.term, 0)
         advancing = asyncio.ensure_future(cluster.advance(6))

@@ -20,7 +20,7 @@ from kvraft.layers.fleet.requirements import expand
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.settings import parse as parse_options
 from kvraft.layers.fleet.unitfile import UnitFile, parse
-from kvraft.testing.fakekeys import PATIENCE_S, FakeKeys, FakeWatch
+from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, FakeKeys, FakeWatch
 from kvraft.testing.virtual import now
 
 DEAD = RunState("loaded", "inactive", "dead")
@@ -197,7 +197,7 @@ class Link:
     def __getattr__(self, name: str) -> Any:
         async def request(*args: object, **more: object) -> object:
             if self.cut:
-                await asyncio.sleep(PATIENCE_S)
+                await asyncio.sleep(CALLER_TIMEOUT_S)
                 raise DidNotHappen("the link is cut")
             return await getattr(self.store, name)(*args, **more)
 

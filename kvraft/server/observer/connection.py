@@ -32,7 +32,7 @@ class ObserverConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Take its reports about itself and those that follow it."""
         try:
-            self._feeds.hear(self._feed, data, asyncio.get_running_loop().time())
+            self._feeds.receive_report(self._feed, data, asyncio.get_running_loop().time())
         except (MalformedFrame, ValueError) as error:
             _log.warning("closing the connection of an observer: %s", error)
             self._feed.link.abort()

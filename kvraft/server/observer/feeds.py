@@ -26,7 +26,7 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.server.observer.history import UNKNOWN, log_checksum
 from kvraft.server.observer.limits import AHEAD_MARGIN_S, SOURCE_SILENCE_S
 from kvraft.server.observer.notices import FRAME_NUMBERS, Notice, NoticeKind
-from kvraft.server.observer.tree import Branch, Tree, joined
+from kvraft.server.observer.tree import Branch, Tree, merge_trees
 from kvraft.server.transport.codec import FrameEncoder, record_header
 
 if TYPE_CHECKING:
@@ -145,16 +145,16 @@ class Feeds:
         else:
             self._send_piece_soon(feed)
 
-    def hear(self, feed: Feed, data: bytes, now_s: float) -> None:
-        """Take an observer's report; see `Branch.take`."""
-        clock_ns = feed.branch.take(data, self._replica.applied_index, now_s)
+    def receive_report(self, feed: Feed, data: bytes, now_s: float) -> None:
+        """Take an observer's report; see `Branch.receive`."""
+        clock_ns = feed.branch.receive(data, self._replica.applied_index, now_s)
         if clock_ns is not None:
             feed.clock_offset_ns = clock_ns - self._now_ns()
 
     def tree(self, now_s: float) -> Tree:
         """All observers that follow, directly or through others."""
         applied = self._replica.applied_index
-        return joined(feed.branch.tree(applied, now_s) for feed in self._feeds)
+        return merge_trees(feed.branch.tree(applied, now_s) for feed in self._feeds)
 
     def close(self) -> None:
         """Let all observers look for another source."""

@@ -11,17 +11,17 @@ from kvraft.lib import limits as shared_limits
 from kvraft.server.observer.history import UNKNOWN
 from kvraft.server.observer.limits import CLOCK_INTERVAL_S
 from kvraft.server.observer.notices import Notice, NoticeKind, encode_clock, frame_from_wire
-from kvraft.server.observer.replica import ClusterReplaced, UselessSource
+from kvraft.server.observer.replica import ClusterReplaced, UnusableSource
 from kvraft.server.transport.codec import RecordDecoder, frame_of
 
 if TYPE_CHECKING:
-    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.replica import ObserverState
 
 
 class SourceFrames:
     """The bytes of one connection, taken over by the state of an observer."""
 
-    def __init__(self, state: ObservedState, send: Callable[[bytes], None] | None = None) -> None:
+    def __init__(self, state: ObserverState, send: Callable[[bytes], None] | None = None) -> None:
         """`send`: writes to the source."""
         self._state = state
         self._send = send
@@ -46,9 +46,9 @@ class SourceFrames:
             if self._restorer is None or self._message is None:
                 frame = frame_of(body, frame_from_wire)
                 if type(frame) is Notice:
-                    self._take_notice(frame)
+                    self._on_notice(frame)
                 else:
-                    self._take_frame(frame)
+                    self._on_frame(frame)
             elif body:
                 self._restorer.feed(body)
             else:
@@ -57,14 +57,14 @@ class SourceFrames:
                 self._state.install(self._message, store)
         return complete
 
-    def _take_frame(self, frame: Any) -> None:
+    def _on_frame(self, frame: Any) -> None:
         state = self._state
         if type(frame) is InstallSnapshot:
             state.expect(frame)
         term = state.replica.core.term
         if frame.term < term:
             if not self._verifies:
-                raise UselessSource("it has not heard of the latest leader")
+                raise UnusableSource("it has not heard of the latest leader")
             frame = frame._replace(term=term)  # the later leader left no entry in this history
         if type(frame) is InstallSnapshot:
             self._message, self._restorer = frame, Restorer()
@@ -73,7 +73,7 @@ class SourceFrames:
             state.confirm(self._now_ns(), proven=False)
         state.receive(frame)
 
-    def _take_notice(self, notice: Notice) -> None:
+    def _on_notice(self, notice: Notice) -> None:
         self._verifies = True
         if notice.kind == NoticeKind.REPLACED:
             raise ClusterReplaced.at(notice.value, self._state.replica.applied_index)

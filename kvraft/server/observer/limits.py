@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 FEED_UNSENT_BYTES: Final = 4 << 20  # of an observer that reads slowly; then it waits in the log
-MAX_NAMED: Final = 16  # other sources that a full one may name
+MAX_SUGGESTED: Final = 16  # other sources that a full one may name
 SOURCE_SILENCE_S: Final = 3  # a source is replaced if silent or stale: longer than an election
 AHEAD_MARGIN_S: Final = 1  # before an observer ahead of its source is rejected: clocks drift
 CLOCK_INTERVAL_S: Final = 1  # between clock readings for the source: no drift accumulates
@@ -16,7 +16,7 @@ MAX_DISTANCE: Final = 64  # observers between one and the members: a tree has so
 KEPT_ENTRIES: Final = 5000  # of the applied ones, for observers that follow this one
 OWN_WRITE_S: Final = 3  # a write waits so long to be applied here; clients time out after 5 s
 OWN_WRITE_CUT_OFF_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
-BEHIND_SHOWN_S: Final = 1  # of staleness; beyond it, responses report their age
+REPORTED_STALENESS_S: Final = 1  # of staleness; beyond it, responses report their age
 
 # --- reports of observers -----------------------------------------------------------------
 REPORT_S: Final = 1  # between two reports of an observer, so that many cost a source little

@@ -21,11 +21,11 @@ from kvraft.server.bootstrap import addresses, bootstrap
 from kvraft.server.http.listener import listen
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.observer.peers import ObserverPeers
-from kvraft.server.observer.replica import ObservedState
+from kvraft.server.observer.replica import ObserverState
 from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
 from kvraft.server.observer.source import SourceFollower
-from kvraft.server.observer.tree import own_entry, report_of
+from kvraft.server.observer.tree import encode_report, own_entry
 from kvraft.server.observer.upstream import ObserverUpstream
 from kvraft.server.proxy.limits import MAX_BODY_BYTES
 from kvraft.server.proxy.main import MemberUrls, ProxyServer, guards_of, urls_of
@@ -43,9 +43,9 @@ _log = logs.logger("observer")
 class ObserverServer(ProxyServer):
     """See the module's description."""
 
-    state: ObservedState
-    following: SourceFollower
-    _following_task: asyncio.Task[None] | None = None
+    state: ObserverState
+    follower: SourceFollower
+    _follower_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
     _reclaiming: asyncio.Task[None] | None = None
 
@@ -71,7 +71,7 @@ class ObserverServer(ProxyServer):
     def _port_for(self, parts: ProxyContext) -> Port:
         replica_settings = bootstrap.replica_settings(self._settings)
         own_id = secrets.randbits(63) + 1
-        self.state = state = ObservedState(replica_settings, own_id, random.Random(), SystemClock())
+        self.state = state = ObserverState(replica_settings, own_id, random.Random(), SystemClock())
         state.serves_unconfirmed = not self._settings.max_behind_s
         search = SourceSearch(self._sources)
         if self.listen_peer_urls:
@@ -79,15 +79,15 @@ class ObserverServer(ProxyServer):
             advertised = self._settings.initial_advertise_peer_urls
             search.own_urls = advertised if given else self.listen_peer_urls
         context = self.certificates.peer.client_context
-        self.following = following = SourceFollower(
+        self.follower = follower = SourceFollower(
             state, search, context, partial(self._report, state)
         )
-        self._peers = ObserverPeers(state, following, self._settings.max_observers)
+        self._peers = ObserverPeers(state, follower, self._settings.max_observers)
         self._follow()
-        metrics = ObserverMetrics(state, following)
-        service = ObserverService(state, following, metrics)
+        metrics = ObserverMetrics(state, follower)
+        service = ObserverService(state, follower, metrics)
         upstream = ObserverUpstream(
-            state, following, parts._replace(metrics=metrics), self._settings.max_behind_s
+            state, follower, parts._replace(metrics=metrics), self._settings.max_behind_s
         )
         loop = asyncio.get_running_loop()
         port = ClientPort(service, loop, guards_of(self._settings), upstream)
@@ -96,14 +96,14 @@ class ObserverServer(ProxyServer):
         return port
 
     def _follow(self) -> None:
-        self._following_task = asyncio.create_task(self.following.run())
-        self._following_task.add_done_callback(self._ended)
+        self._follower_task = asyncio.create_task(self.follower.run())
+        self._follower_task.add_done_callback(self._ended)
 
     async def _stop_following(self) -> None:
         """Disconnect from the source, if there is one."""
-        if self._following_task is not None:
-            self._following_task.cancel()
-            await asyncio.wait([self._following_task])
+        if self._follower_task is not None:
+            self._follower_task.cancel()
+            await asyncio.wait([self._follower_task])
 
     def _sources(self) -> list[str]:
         """The peer ports of the members in any order, so that observers spread."""
@@ -116,11 +116,11 @@ class ObserverServer(ProxyServer):
 
     def _known_members(self) -> MemberUrls | None:
         """See `ProxyServer._known_members`: those in the log, while it is current."""
-        if self._following_task is None or not self.state.is_healthy():
+        if self._follower_task is None or not self.state.is_healthy():
             return None
         return self._members_in_log()
 
-    def _report(self, state: ObservedState) -> bytes:
+    def _report(self, state: ObserverState) -> bytes:
         """The report of this observer to its source, about itself and those that follow it."""
         settings, port = self._settings, self._port
         advertised = "advertise-client-urls" in settings.given
@@ -131,21 +131,21 @@ class ObserverServer(ProxyServer):
             clients=0 if port is None else len(port.connections),
         )
         below = self._peers.feeds.tree(asyncio.get_running_loop().time())
-        return report_of(state.replica.applied_index, own, below)
+        return encode_report(state.replica.applied_index, own, below)
 
     def ready(self) -> bool:
         """See `ProxyServer.ready`: once it has a copy, without which it answers no reads."""
         return self.state.accepting()
 
     def status(self) -> str:
-        source = self.following.search.url
+        source = self.follower.search.url
         if not source:
             return "looking for a member to follow"
         return f"{'answering reads' if self.ready() else 'catching up'}, following {source}"
 
     async def stop(self) -> None:
         await self._stop_following()
-        if self._following_task is not None:
+        if self._follower_task is not None:
             self._peers.feeds.close()
         if self._reclaiming is not None:
             self._reclaiming.cancel()

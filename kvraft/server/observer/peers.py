@@ -14,7 +14,7 @@ from kvraft.server.observer.feeds import Feeds
 from kvraft.server.transport.listener import Document
 
 if TYPE_CHECKING:
-    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.source import SourceFollower
     from kvraft.server.transport.handshake import Hello
 
@@ -24,21 +24,21 @@ _log = logs.logger("observer")
 class ObserverPeers:
     """Implements `transport.listener.PeerPort` for other observers."""
 
-    def __init__(self, state: ObservedState, following: SourceFollower, max_observers: int) -> None:
+    def __init__(self, state: ObserverState, follower: SourceFollower, max_observers: int) -> None:
         self._state = state
-        self._following = following
+        self._follower = follower
         self.member_id = state.replica.core.member_id
         soon = asyncio.get_running_loop().call_soon
         self.feeds = state.feeds = Feeds(state.replica, max_observers, soon)
 
     @property
     def cluster_id(self) -> int:
-        return self._following.cluster_id
+        return self._follower.cluster_id
 
     def feed(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
-        if not self._following.search.url:
+        if not self._follower.search.url:
             return ()  # the caller would take old data for news
         return admit(self.feeds, index, term, urls, verify)
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kvraft.server.observer.feeds import Feeds
 
 
-class UselessSource(ValueError):
+class UnusableSource(ValueError):
     """A source knows nothing that is new here, and has no way to it."""
 
 
@@ -50,7 +50,7 @@ class ClusterReplaced(StorageError):
         )
 
 
-class IgnoringMachine:
+class NullMachine:
     """In place of a program's own state machine, of which an observer shows nothing."""
 
     def apply(self, command: bytes, index: int) -> None:
@@ -63,7 +63,7 @@ class IgnoringMachine:
         """See `Machine`."""
 
 
-class ObservedState:
+class ObserverState:
     """See the module's description."""
 
     def __init__(
@@ -79,7 +79,7 @@ class ObservedState:
             applied=0,
         )
         nameless = settings._replace(name="")  # so it publishes nothing
-        self.replica = Replica(nameless, core, Store(), clock, 1, IgnoringMachine())
+        self.replica = Replica(nameless, core, Store(), clock, 1, NullMachine())
         self._waiting: dict[Callable[[], None], tuple[int, int]] = {}
         self.feeds: Feeds | None = None  # of observers that follow this one
         self.confirmed = False  # it has been current at least once
@@ -133,7 +133,7 @@ class ObservedState:
         if type(frame) is Heartbeat and self.feeds is not None:
             # In a circle each heartbeat comes back, from farther away each time.
             if frame.read_round >= MAX_DISTANCE:
-                raise UselessSource("it has no way to the members, or one that is too long")
+                raise UnusableSource("it has no way to the members, or one that is too long")
             self.feeds.distance = frame.read_round + 1
             self.feeds.tick()
 
@@ -163,12 +163,12 @@ class ObservedState:
     def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:
         """Call as soon as this shows the entry of the log at `index`, and the keys as they were at
         `key_index`."""
-        if self._shows(index, key_index):
+        if self._has_applied(index, key_index):
             call()
         else:
             self._waiting[call] = index, key_index
 
-    def _shows(self, index: int, key_index: int) -> bool:
+    def _has_applied(self, index: int, key_index: int) -> bool:
         return index <= self.replica.applied_index and key_index <= self.replica.store.index
 
     def forget(self, call: Callable[[], None]) -> None:
@@ -189,7 +189,7 @@ class ObservedState:
         if self.feeds is not None:
             self.feeds.advance()
         self._drop_old_entries()
-        for call in [call for call, wanted in self._waiting.items() if self._shows(*wanted)]:
+        for call in [call for call, wanted in self._waiting.items() if self._has_applied(*wanted)]:
             del self._waiting[call]
             call()
 

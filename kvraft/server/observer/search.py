@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from kvraft.server.observer.limits import MAX_NAMED, MAX_RETRY_S, RETRY_S
+from kvraft.server.observer.limits import MAX_RETRY_S, MAX_SUGGESTED, RETRY_S
 
 
 class SourceSearch:
@@ -63,10 +63,10 @@ class SourceSearch:
         self.url = self._last_url = url
         self.followed = True
 
-    def lost(self, named: Sequence[str] = ()) -> None:
-        """The source cannot be followed, or not any more. `named`: other sources that it names."""
+    def lost(self, suggested: Sequence[str] = ()) -> None:
+        """The source cannot be followed, or not any more. `suggested`: other sources that it names."""
         self.url = ""
-        self._untried.extend(named[:MAX_NAMED])
+        self._untried.extend(suggested[:MAX_SUGGESTED])
 
     def pause_s(self) -> float:
         """The time to wait before another round."""

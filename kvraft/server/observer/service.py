@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.api.service import BarrierDone, WriteDone
-    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.source import SourceFollower
 
 _FOR_MEMBERS = Unavailable("this is for a member, not for an observer", definite=True)
@@ -32,9 +32,9 @@ _FOR_MEMBERS = Unavailable("this is for a member, not for an observer", definite
 class ObserverMetrics(ProxyMetrics):
     """The metrics of one observer."""
 
-    def __init__(self, state: ObservedState, following: SourceFollower) -> None:
+    def __init__(self, state: ObserverState, follower: SourceFollower) -> None:
         self._state = state
-        self._following = following
+        self._follower = follower
         super().__init__()
 
     def collect(self) -> Iterator[Metric]:
@@ -42,19 +42,19 @@ class ObserverMetrics(ProxyMetrics):
         yield GaugeMetricFamily(
             "kvraft_observer_behind_seconds",
             "Time since this observer last had all committed entries; usually below 1.",
-            self._following.behind_s(),
+            self._follower.behind_s(),
         )
         yield GaugeMetricFamily(
             "kvraft_observer_applied_index",
             "The last entry of the log that shows here.",
             self._state.replica.applied_index,
         )
-        following = GaugeMetricFamily(
+        follower = GaugeMetricFamily(
             "kvraft_observer_following", "Whom it follows.", labels=("source",)
         )
-        if self._following.search.url:
-            following.add_metric((self._following.search.url,), 1)
-        yield following
+        if self._follower.search.url:
+            follower.add_metric((self._follower.search.url,), 1)
+        yield follower
         feeds = self._state.feeds
         yield GaugeMetricFamily(
             "kvraft_observers", "Observers that follow this one.", len(feeds) if feeds else 0
@@ -65,16 +65,16 @@ class ObserverService:
     """Implements `api.service.Service` and `api.service.Diagnostics`."""
 
     def __init__(
-        self, state: ObservedState, following: SourceFollower, metrics: ObserverMetrics
+        self, state: ObserverState, follower: SourceFollower, metrics: ObserverMetrics
     ) -> None:
         self._state = state
-        self._following = following
+        self._follower = follower
         self._metrics = metrics
 
     @property
     def cluster_id_hex(self) -> bytes:
         """See `Service.cluster_id_hex`; empty until a source has reported it."""
-        cluster_id = self._following.cluster_id
+        cluster_id = self._follower.cluster_id
         return format_id(cluster_id).encode() if cluster_id else b""
 
     # --- the copy ------------------------------------------------------------------------

@@ -30,7 +30,7 @@ from kvraft.server.transport.handshake import (
 from kvraft.server.transport.peer import context_for
 
 if TYPE_CHECKING:
-    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.search import SourceSearch
     from kvraft.server.transport.tls import ContextSource
 
@@ -47,15 +47,15 @@ class SourceFollower:
 
     def __init__(
         self,
-        state: ObservedState,
+        state: ObserverState,
         search: SourceSearch,
         context: ContextSource | None,
         report: Callable[[], bytes],
     ) -> None:
-        """`report`: makes the report of this observer to its source, see `tree.report_of`."""
+        """`report`: makes the report of this observer to its source, see `tree.encode_report`."""
         self.search = search
         self.cluster_id = 0  # once a source has told it
-        self._complaint = ""  # the last warning about sources that cannot be followed
+        self._last_warning = ""  # the last warning about sources that cannot be followed
         self._state = state
         self._context = context
         self._report = report
@@ -71,36 +71,36 @@ class SourceFollower:
             while (url := search.next()) is not None:
                 if problem := await self._try(url):
                     problems[url] = problem
-            told = "; ".join(sorted(f"{url}: {_explained(why)}" for url, why in problems.items()))
+            reasons = "; ".join(sorted(f"{url}: {_describe(why)}" for url, why in problems.items()))
             if search.found_other_cluster() and self._state.replica.current_ns == current_ns:
-                raise ClusterReplaced(f"another cluster has taken the place of this one: {told}")
-            self._complain("" if search.followed else told)
+                raise ClusterReplaced(f"another cluster has taken the place of this one: {reasons}")
+            self._warn_once("" if search.followed else reasons)
             await asyncio.sleep(search.pause_s())
 
     async def _try(self, url: str) -> Exception | None:
         """Follow one source as long as it is there. Returns why it never was."""
         problem = None
-        named: list[str] = []
+        suggested: list[str] = []
         try:
             await self._follow(url)
         except _FAILURES as error:
-            named = _named(error)
+            suggested = _suggested_sources(error)
             if self.search.url:
-                _log.warning("lost %s, which this observer followed: %s", url, _explained(error))
+                _log.warning("lost %s, which this observer followed: %s", url, _describe(error))
             else:
                 problem = error
         finally:
-            self.search.lost(named)
+            self.search.lost(suggested)
         return problem
 
-    def _complain(self, told: str) -> None:
+    def _warn_once(self, reasons: str) -> None:
         """Log once why no source can be followed."""
-        if told and told != self._complaint:
-            _log.warning("nobody can be followed: %s", told)
-        self._complaint = told
+        if reasons and reasons != self._last_warning:
+            _log.warning("nobody can be followed: %s", reasons)
+        self._last_warning = reasons
 
     def behind_s(self) -> float:
-        """See `ObservedState.behind_s`."""
+        """See `ObserverState.behind_s`."""
         return self._state.behind_s()
 
     async def _follow(self, url: str) -> None:
@@ -122,14 +122,14 @@ class SourceFollower:
             checksum, clock_ns = self._state.verification(last_resort=self.search.rounds > 1)
             verify = f"{VERIFY}: {checksum}-{clock_ns}"
             writer.write(upgrade_request(OBSERVE_PATH, address.header, hello, position, verify))
-            await self._listen(url, cluster_id, reader, writer.write)
+            await self._receive(url, cluster_id, reader, writer.write)
         finally:
             writer.close()
 
-    async def _listen(
+    async def _receive(
         self, url: str, cluster_id: int, reader: asyncio.StreamReader, send: Callable[[bytes], None]
     ) -> None:
-        answer = HandshakeParser()
+        response = HandshakeParser()
         accepted = False
         stream = SourceFrames(self._state, send)
         reporter = Reporter(self._report, send)
@@ -139,7 +139,7 @@ class SourceFollower:
             if not data:
                 raise ConnectionError("the connection was closed")
             if not accepted:
-                rest = answer.feed(data)
+                rest = response.feed(data)
                 if rest is None:
                     continue
                 accepted, data = True, rest
@@ -147,17 +147,17 @@ class SourceFollower:
                 self.search.accepted(url)
                 _log.info("following %s", url)
             if stream.feed(data):
-                reporter.tell(self._now_s())
+                reporter.send_if_due(self._now_s())
 
 
-def _named(error: Exception) -> list[str]:
+def _suggested_sources(error: Exception) -> list[str]:
     """The other sources that a full one names."""
     if not isinstance(error, HandshakeError) or error.status != _FULL:
         return []
     return [word for word in str(error).split() if word.startswith(("http://", "https://"))]
 
 
-def _explained(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     if isinstance(error, HandshakeError) and error.status == _UNKNOWN:
         return "a member of an earlier version, which feeds no observers"
     if isinstance(error, TimeoutError):

@@ -53,14 +53,14 @@ class Tree(NamedTuple):
         return {"observers": observers, "more": self.more}
 
 
-def joined(trees: Iterable[Tree]) -> Tree:
+def merge_trees(trees: Iterable[Tree]) -> Tree:
     """Those that follow one source, by name."""
     trees = sorted(trees, key=lambda tree: [each.name for each in tree.observers[:1]])
     observers = [observer for tree in trees for observer in tree.observers]
-    return _bounded(observers, sum(tree.more for tree in trees))
+    return _truncate(observers, sum(tree.more for tree in trees))
 
 
-def _bounded(observers: Sequence[Observer], more: int) -> Tree:
+def _truncate(observers: Sequence[Observer], more: int) -> Tree:
     """Leave out the farthest if they are too many, so that all others still have their source."""
     excess = len(observers) - MAX_REPORTED
     if excess <= 0:
@@ -78,7 +78,7 @@ class Reporter:
         self._last = b""
         self._due_s = -math.inf
 
-    def tell(self, now_s: float) -> None:
+    def send_if_due(self, now_s: float) -> None:
         """Called often; see `_pause_s`."""
         if now_s < self._due_s:
             return
@@ -101,9 +101,9 @@ def own_entry(name: str, client_urls: Iterable[str], watchers: int, clients: int
     return Observer(0, short, urls[:MAX_URLS], 0, watchers, clients)
 
 
-def report_of(applied: int, own: Observer, below: Tree) -> bytes:
+def encode_report(applied: int, own: Observer, below: Tree) -> bytes:
     """The report of an observer that has applied the log up to this entry."""
-    tree = _bounded([own, *below.observers], below.more)
+    tree = _truncate([own, *below.observers], below.more)
     return json.dumps({"applied": applied, **tree.document()}).encode()
 
 
@@ -116,7 +116,7 @@ class Branch:
         self._applied = self._applied_above = 0
         self._next_s = -math.inf  # when another report should have come
 
-    def take(self, data: bytes, applied: int, now_s: float) -> int | None:
+    def receive(self, data: bytes, applied: int, now_s: float) -> int | None:
         """Read reports; `applied`: the last entry of the source. Raises as the module says.
 
         Returns the last clock reading between the reports, if there is one.
@@ -126,7 +126,7 @@ class Branch:
             if (reading_ns := decode_clock(body)) is not None:
                 clock_ns = reading_ns
                 continue
-            self._applied, self._tree = _read(body)
+            self._applied, self._tree = _decode_report(body)
             self._applied_above, self._next_s = applied, now_s + 2 * _pause_s(body)
         return clock_ns
 
@@ -143,7 +143,7 @@ class Branch:
         return Tree(observers, self._tree.more)
 
 
-def _read(body: bytes) -> tuple[int, Tree]:
+def _decode_report(body: bytes) -> tuple[int, Tree]:
     """The last entry that the observer has applied, and its tree."""
     try:
         found = json.loads(body)

@@ -12,19 +12,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
-from kvraft.server.observer.limits import BEHIND_SHOWN_S, OWN_WRITE_CUT_OFF_S, OWN_WRITE_S
+from kvraft.server.observer.limits import OWN_WRITE_CUT_OFF_S, OWN_WRITE_S, REPORTED_STALENESS_S
 from kvraft.server.proxy.forwarder import SAFE, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
-    from kvraft.server.observer.replica import ObservedState
+    from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.source import SourceFollower
     from kvraft.server.proxy.forwarder import ProxyContext
 
 _KEYS: Final = b"/v2/keys"
-_ANSWERED_HERE: Final = frozenset((b"/health", b"/metrics"))
+_LOCAL_PATHS: Final = frozenset((b"/health", b"/metrics"))
 _LINEARIZABLE: Final = re.compile(rb"(?:^|&)quorum=(?!false)").search
 _RAFT_INDEX: Final = re.compile(rb"X-Raft-Index: (\d+)\r\n").search
 _ETCD_INDEX: Final = re.compile(rb"X-Etcd-Index: (\d+)\r\n").search
@@ -36,50 +36,50 @@ class ObserverUpstream:
 
     def __init__(
         self,
-        state: ObservedState,
-        following: SourceFollower,
+        state: ObserverState,
+        follower: SourceFollower,
         parts: ProxyContext,
         max_behind_s: int,
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
-        self._following = following
+        self._follower = follower
         self._max_behind_s = max_behind_s or math.inf
         self._members = ReverseProxy(
-            parts, readonly=False, forwarding=partial(_AwaitedForwarding, state, following)
+            parts, readonly=False, forwarding=partial(_ReadYourWritesForwarding, state, follower)
         )
 
     def forward(self, exchange: Exchange) -> None:
         exchange.path, _, exchange.query = exchange.target.partition(b"?")
-        if not self._refuses(exchange):
+        if not self._reject_if_stale(exchange):
             self._members.forward(exchange)
 
     def takes(self, exchange: Exchange) -> bool:
         path = exchange.path
-        if path in _ANSWERED_HERE:
+        if path in _LOCAL_PATHS:
             return False
         if path == CONFIG_PATH:
             self._members.serve(exchange)
         elif not _is_read(exchange):
             self._members.forward(exchange)
         else:
-            return self._refuses(exchange)
+            return self._reject_if_stale(exchange)
         return True
 
-    def _refuses(self, exchange: Exchange) -> bool:
+    def _reject_if_stale(self, exchange: Exchange) -> bool:
         """Answer a read that would be too old."""
         if self.is_current() or not _is_read(exchange):
             return False
-        behind_s = self._following.behind_s()
+        behind_s = self._follower.behind_s()
         text = f"this observer is {behind_s:.0f} s behind the cluster, beyond --max-behind"
         exchange.respond_message(503, text)
         return True
 
     def is_current(self) -> bool:
-        return self._following.behind_s() <= self._max_behind_s
+        return self._follower.behind_s() <= self._max_behind_s
 
     def age_header(self) -> bytes:
-        behind_s = self._following.behind_s()
-        return b"X-Kvraft-Behind: %d\r\n" % behind_s if behind_s > BEHIND_SHOWN_S else b""
+        behind_s = self._follower.behind_s()
+        return b"X-Kvraft-Behind: %d\r\n" % behind_s if behind_s > REPORTED_STALENESS_S else b""
 
 
 def _is_read(exchange: Exchange) -> bool:
@@ -89,38 +89,40 @@ def _is_read(exchange: Exchange) -> bool:
     return about_keys and exchange.method in SAFE and not _LINEARIZABLE(exchange.query)
 
 
-class _AwaitedForwarding(ForwardedRequest):
+class _ReadYourWritesForwarding(ForwardedRequest):
     """A request that a member answers. The answer waits until all that it tells of shows here, so
     that a client sees what it has written, and what it reads next is never older."""
 
-    _patience: asyncio.TimerHandle  # while an answer waits
+    _timeout: asyncio.TimerHandle  # while an answer waits
 
     def __init__(
         self,
-        state: ObservedState,
-        following: SourceFollower,
+        state: ObserverState,
+        follower: SourceFollower,
         parts: ProxyContext,
         exchange: Exchange,
         to: list[str],
     ) -> None:
         super().__init__(parts, exchange, to)
         self._state = state
-        self._following = following
-        self._answer: Callable[[], None] | None = None  # waits until this shows what it tells
-        self._asking: asyncio.Task[None] | None = None
+        self._follower = follower
+        self._held_response: Callable[[], None] | None = (
+            None  # waits until this shows what it tells
+        )
+        self._index_query: asyncio.Task[None] | None = None
 
     def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
-        answer = partial(super().on_headers, status, headers, sized, body, complete)
+        response = partial(super().on_headers, status, headers, sized, body, complete)
         raft_index, key_index = _RAFT_INDEX(headers), _ETCD_INDEX(headers)
-        told = raft_index is not None or key_index is not None
+        has_index = raft_index is not None or key_index is not None
         # A change of users or members is answered without an index.
-        if not told and (status[:1] != b"2" or self._exchange.method in SAFE):
-            answer()
+        if not has_index and (status[:1] != b"2" or self._exchange.method in SAFE):
+            response()
             return
         self._end_wait()
-        self._answer = answer
+        self._held_response = response
         connection = self.connection
         assert connection is not None, "it has just answered"
         if complete:
@@ -128,52 +130,52 @@ class _AwaitedForwarding(ForwardedRequest):
         else:
             connection.pause()
         loop = asyncio.get_running_loop()
-        self._patience = loop.call_later(self._patience_s(), self._go_on_with_answer)
-        if told:
+        self._timeout = loop.call_later(self._timeout_s(), self._release_response)
+        if has_index:
             self._state.once_applied(
                 int(raft_index[1]) if raft_index else 0,
-                self._go_on_with_answer,
+                self._release_response,
                 key_index=int(key_index[1]) if key_index else 0,
             )
         else:
-            self._asking = loop.create_task(self._ask_index(connection.endpoint))
+            self._index_query = loop.create_task(self._query_commit_index(connection.endpoint))
 
-    def _patience_s(self) -> float:
+    def _timeout_s(self) -> float:
         """How long the response may wait: the write has succeeded even if it is not applied here,
         so the client must not time out."""
-        if not self._following.search.url:
+        if not self._follower.search.url:
             return OWN_WRITE_CUT_OFF_S
-        elapsed_s = max(time.perf_counter() - self._start_s, self._following.behind_s())
+        elapsed_s = max(time.perf_counter() - self._start_s, self._follower.behind_s())
         return max(OWN_WRITE_S - elapsed_s, OWN_WRITE_CUT_OFF_S)
 
-    async def _ask_index(self, endpoint: str) -> None:
+    async def _query_commit_index(self, endpoint: str) -> None:
         """Wait for the commit index of the member that responded; if unknown, for the timeout.
 
         The route needs no credentials, since the change may have invalidated those of the client.
         """
         with suppress(ConnectError, ConnectionLost):
             reply = await get(self._parts.upstream, endpoint, "/debug/vars", OWN_WRITE_S)
-            if (commit := _COMMIT_INDEX(reply.body)) and self._answer is not None:
-                self._state.once_applied(int(commit[1]), self._go_on_with_answer)
+            if (commit := _COMMIT_INDEX(reply.body)) and self._held_response is not None:
+                self._state.once_applied(int(commit[1]), self._release_response)
 
-    def _go_on_with_answer(self) -> None:
-        answer = self._answer
-        if answer is not None:
-            self._drop_answer()
-            answer()
+    def _release_response(self) -> None:
+        response = self._held_response
+        if response is not None:
+            self._drop_response()
+            response()
             if not self._exchange.paused and self.connection is not None:
                 self.connection.resume()
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self._drop_answer()
+        self._drop_response()
         super().on_error(error)
 
     def abandon(self) -> None:
-        self._drop_answer()
+        self._drop_response()
         super().abandon()
 
-    def _drop_answer(self) -> None:
-        if self._answer is not None:
-            self._answer = None
-            self._patience.cancel()
-            self._state.forget(self._go_on_with_answer)
+    def _drop_response(self) -> None:
+        if self._held_response is not None:
+            self._held_response = None
+            self._timeout.cancel()
+            self._state.forget(self._release_response)

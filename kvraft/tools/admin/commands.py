@@ -32,12 +32,12 @@ from kvraft.lib.go.quoting import without_credentials
 from kvraft.lib.net.tls import command_context
 from kvraft.lib.outputfile import OutputError, OutputFile
 from kvraft.server.backup import (
-    Directory,
+    DataDirState,
     backup_directory,
     backup_file,
-    building,
+    mark_incomplete,
     open_directory,
-    reread_if_damaged,
+    retry_on_corruption,
 )
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
@@ -306,7 +306,7 @@ def _backup_directory(flags: argparse.Namespace) -> int:
     return 0
 
 
-def _uncommitted_entries(found: Directory) -> str:
+def _uncommitted_entries(found: DataDirState) -> str:
     return (
         f"the last {found.left_out} of the log's entries, which this member alone cannot know to be"
         " committed; a backup of the running cluster has them if they are"
@@ -338,7 +338,7 @@ def _verify_file(path: str) -> int:
 
 def _verify_directory(path: str, wal_dir: str | None) -> int:
     files = PosixFiles()
-    found = reread_if_damaged(lambda: datadirstatus.read_status(files, path, wal_dir))
+    found = retry_on_corruption(lambda: datadirstatus.read_status(files, path, wal_dir))
     state = open_directory(files, path, wal_dir)
     recovered, replica = state.recovered, state.replica
     member, cluster = (format_id(number) for number in recovered.identity)
@@ -394,7 +394,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     files = PosixFiles()
     if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
         return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
-    with building(files, flags.data_dir):
+    with mark_incomplete(files, flags.data_dir):
         verified = newcluster.verify_backup(files, flags.file)
         founding = newcluster.restored_cluster(
             verified, settings.initial_cluster, settings.initial_cluster_token, settings.name

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.client.errors import ClientError
 from kvraft.lib.go.durations import parse_seconds, parse_whole
 from kvraft.testing.control import OBSERVER, ControlError
-from kvraft.tools.dev.keys import Answer, Keys, Tell
+from kvraft.tools.dev.keys import CommandResult, KeyCommands, Notify
 
 if TYPE_CHECKING:
     from kvraft.testing.control import AsyncCluster
 
 QUIT: Final = ("quit", "exit", "q")
-_NOBODY: Final = "Nobody leads: there is no majority, or the election is not over yet."
+_NO_LEADER: Final = "Nobody leads: there is no majority, or the election is not over yet."
 _TTL: Final = "--ttl"
 
 
@@ -27,7 +27,7 @@ class Command(NamedTuple):
 
     arguments: str
     summary: str
-    run: Callable[[Console, Sequence[str]], Awaitable[Answer]]
+    run: Callable[[Console, Sequence[str]], Awaitable[CommandResult]]
 
 
 class UsageError(Exception):
@@ -37,31 +37,31 @@ class UsageError(Exception):
 class Console:
     """A cluster that takes commands, one at a time."""
 
-    def __init__(self, cluster: AsyncCluster, tell: Tell | None = None) -> None:
-        """`tell`: see `Keys`."""
+    def __init__(self, cluster: AsyncCluster, notify: Notify | None = None) -> None:
+        """`notify`: see `KeyCommands`."""
         self.cluster = cluster
-        self.keys = Keys(cluster, tell)
+        self.keys = KeyCommands(cluster, notify)
 
-    async def execute(self, line: str) -> Answer:
+    async def execute(self, line: str) -> CommandResult:
         """Carry out one line. The answer also tells of failures."""
         try:
             words = shlex.split(line)
         except ValueError as error:
-            return Answer(f"{error}: {line}")
+            return CommandResult(f"{error}: {line}")
         if not words:
-            return Answer("", {})
+            return CommandResult("", {})
         name, *arguments = words
         command = COMMANDS.get(name)
         if command is None:
-            return Answer(f'There is no command "{name}"; "help" lists them.')
+            return CommandResult(f'There is no command "{name}"; "help" lists them.')
         try:
             return await command.run(self, arguments)
         except UsageError as error:
-            return Answer(f"{error} Usage: {name} {command.arguments}".rstrip())
+            return CommandResult(f"{error} Usage: {name} {command.arguments}".rstrip())
         except (ControlError, ClientError) as error:
-            return Answer(str(error))
+            return CommandResult(str(error))
         except Exception as error:  # the disk of a member, or a defect: the others go on
-            return Answer(f"{line.strip()}: {str(error) or type(error).__name__}")
+            return CommandResult(f"{line.strip()}: {str(error) or type(error).__name__}")
 
     def complete(self, text: str) -> Sequence[str]:
         """Complete the last word of a line to a command, a member, or a key seen before."""
@@ -87,113 +87,114 @@ class Console:
 # --- the cluster -------------------------------------------------------------------------------
 
 
-async def _status(console: Console, arguments: Sequence[str]) -> Answer:
+async def _status(console: Console, arguments: Sequence[str]) -> CommandResult:
     _no_argument(arguments)
     return status(console.cluster)
 
 
-def status(cluster: AsyncCluster) -> Answer:
+def status(cluster: AsyncCluster) -> CommandResult:
     """The status of all members and observers; the text has a line for each."""
-    members = [_facts(cluster, name) for name in cluster.members]
+    members = [_status_fields(cluster, name) for name in cluster.members]
     observers = [
-        {**_facts(cluster, name), "source": cluster.source(name)} for name in cluster.observers
+        {**_status_fields(cluster, name), "source": cluster.source(name)}
+        for name in cluster.observers
     ]
-    rows = [_row(facts) for facts in (*members, *observers)]
+    rows = [_row(fields) for fields in (*members, *observers)]
     if cluster.leader is None:
-        rows.append(f"  {_NOBODY}")
-    facts = {"leader": cluster.leader, "members": members, "observers": observers}
-    return Answer("\n".join(rows), facts)
+        rows.append(f"  {_NO_LEADER}")
+    fields = {"leader": cluster.leader, "members": members, "observers": observers}
+    return CommandResult("\n".join(rows), fields)
 
 
-def _facts(cluster: AsyncCluster, name: str) -> dict[str, object]:
+def _status_fields(cluster: AsyncCluster, name: str) -> dict[str, object]:
     one = cluster.status(name)
     index = cluster.index(name) if one.running else 0
     return {"name": name, "url": one.url, "state": one.state, "term": one.term, "index": index}
 
 
-def _row(facts: Mapping[str, object]) -> str:
-    row = f"  {facts['name']}  {facts['url']:<24}  {facts['state']:<10}"
-    if facts["term"]:
-        row += f" term {facts['term']}, index {facts['index']}"
-    if facts["state"] == OBSERVER:
-        row += f", follows {facts['source'] or 'nobody'}"
+def _row(fields: Mapping[str, object]) -> str:
+    row = f"  {fields['name']}  {fields['url']:<24}  {fields['state']:<10}"
+    if fields["term"]:
+        row += f" term {fields['term']}, index {fields['index']}"
+    if fields["state"] == OBSERVER:
+        row += f", follows {fields['source'] or 'nobody'}"
     return row.rstrip()
 
 
-async def _stop(console: Console, arguments: Sequence[str]) -> Answer:
+async def _stop(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = _one_argument(arguments)
     await console.cluster.stop(name)
-    return Answer(f'{name} has stopped; "start {name}" brings it back.', {"member": name})
+    return CommandResult(f'{name} has stopped; "start {name}" brings it back.', {"member": name})
 
 
-async def _kill(console: Console, arguments: Sequence[str]) -> Answer:
+async def _kill(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = await console.cluster.kill(_optional_argument(arguments))
-    return Answer(
+    return CommandResult(
         f'{name} is dead, as after kill -9; "start {name}" brings it back.', {"member": name}
     )
 
 
-async def _start(console: Console, arguments: Sequence[str]) -> Answer:
+async def _start(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = _one_argument(arguments)
     if console.cluster.status(name).running:
-        return Answer(f"{name} runs already", {"member": name})
+        return CommandResult(f"{name} runs already", {"member": name})
     await console.cluster.restart(name)
-    return Answer(f"{name} is back at {console.cluster.url(name)}.", {"member": name})
+    return CommandResult(f"{name} is back at {console.cluster.url(name)}.", {"member": name})
 
 
-async def _pause(console: Console, arguments: Sequence[str]) -> Answer:
+async def _pause(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = await console.cluster.pause(_optional_argument(arguments))
-    return Answer(
+    return CommandResult(
         f'{name} stands still, as after SIGSTOP; "resume {name}" lets it go on.', {"member": name}
     )
 
 
-async def _resume(console: Console, arguments: Sequence[str]) -> Answer:
+async def _resume(console: Console, arguments: Sequence[str]) -> CommandResult:
     resumed = await console.cluster.resume(_optional_argument(arguments))
     text = f"{', '.join(resumed)} {'goes' if len(resumed) == 1 else 'go'} on."
-    return Answer(text if resumed else "Nobody was paused.", {"members": resumed})
+    return CommandResult(text if resumed else "Nobody was paused.", {"members": resumed})
 
 
-async def _partition(console: Console, arguments: Sequence[str]) -> Answer:
+async def _partition(console: Console, arguments: Sequence[str]) -> CommandResult:
     groups = await console.cluster.partition(*(word.split(",") for word in arguments))
     sides = " | ".join(" ".join(group) for group in groups)
-    return Answer(
+    return CommandResult(
         f'Cut: {sides}; clients still reach every member. "heal" joins them again.',
         {"groups": groups},
     )
 
 
-async def _heal(console: Console, arguments: Sequence[str]) -> Answer:
+async def _heal(console: Console, arguments: Sequence[str]) -> CommandResult:
     _no_argument(arguments)
     await console.cluster.heal()
-    return Answer("All members reach each other.", {})
+    return CommandResult("All members reach each other.", {})
 
 
-async def _advance(console: Console, arguments: Sequence[str]) -> Answer:
+async def _advance(console: Console, arguments: Sequence[str]) -> CommandResult:
     word = _one_argument(arguments)
     try:
         seconds = parse_seconds(word)
     except ValueError as error:
         raise UsageError(f"Invalid time {word!r}: {error}.") from None
     await console.cluster.advance(seconds)
-    return Answer(f"{seconds:.15g} seconds have passed for keys with a TTL.", {})
+    return CommandResult(f"{seconds:.15g} seconds have passed for keys with a TTL.", {})
 
 
-async def _wait(console: Console, arguments: Sequence[str]) -> Answer:
+async def _wait(console: Console, arguments: Sequence[str]) -> CommandResult:
     _no_argument(arguments)
     leader = await console.cluster.wait_leader()
     await console.cluster.wait_observers()
-    return Answer(f"{leader} leads.", {"leader": leader})
+    return CommandResult(f"{leader} leads.", {"leader": leader})
 
 
 # --- keys --------------------------------------------------------------------------------------
 
 
-async def _get(console: Console, arguments: Sequence[str]) -> Answer:
+async def _get(console: Console, arguments: Sequence[str]) -> CommandResult:
     return await console.keys.get(_one_argument(arguments))
 
 
-async def _set(console: Console, arguments: Sequence[str]) -> Answer:
+async def _set(console: Console, arguments: Sequence[str]) -> CommandResult:
     ttl = None
     if _TTL in arguments[-2:-1]:
         *arguments, _, number = arguments
@@ -206,15 +207,15 @@ async def _set(console: Console, arguments: Sequence[str]) -> Answer:
     return await console.keys.set(arguments[0], arguments[1], ttl)
 
 
-async def _ls(console: Console, arguments: Sequence[str]) -> Answer:
+async def _ls(console: Console, arguments: Sequence[str]) -> CommandResult:
     return await console.keys.ls(_optional_argument(arguments) or "/")
 
 
-async def _watch(console: Console, arguments: Sequence[str]) -> Answer:
+async def _watch(console: Console, arguments: Sequence[str]) -> CommandResult:
     return await console.keys.watch(_optional_argument(arguments))
 
 
-async def _help(_console: Console, arguments: Sequence[str]) -> Answer:
+async def _help(_console: Console, arguments: Sequence[str]) -> CommandResult:
     _no_argument(arguments)
     rows = [
         (f"{name} {command.arguments}".rstrip(), command.summary)
@@ -223,7 +224,7 @@ async def _help(_console: Console, arguments: Sequence[str]) -> Answer:
     rows.append((QUIT[0], "stop the cluster; so does Ctrl-C"))
     width = max(len(usage) for usage, _ in rows)
     text = "\n".join(f"  {usage:<{width}}  {summary}" for usage, summary in rows)
-    return Answer(text, {"commands": dict(rows)})
+    return CommandResult(text, {"commands": dict(rows)})
 
 
 COMMANDS: Final[Mapping[str, Command]] = {

@@ -15,20 +15,20 @@ from kvraft.tools.dev import limits
 from kvraft.tools.dev.console import QUIT, Console
 from kvraft.tools.dev.editor import Editor
 from kvraft.tools.dev.keyboard import Keyboard
-from kvraft.tools.dev.keys import Answer
+from kvraft.tools.dev.keys import CommandResult
 
 if TYPE_CHECKING:
     from kvraft.testing.control import AsyncCluster
     from kvraft.tools.dev.screen import Screen
 
-WATCH_S: Final = 0.1
+POLL_S: Final = 0.1
 """Until a new leader is reported."""
-PATIENCE_S: Final = 2.0
+PROGRESS_NOTE_S: Final = 2.0
 """A user who waits longer is told why, again and again."""
 _STDIN: Final = 0
 
 
-class Front(Protocol):
+class Frontend(Protocol):
     """Takes commands from one source."""
 
     async def run(self) -> None:
@@ -38,13 +38,13 @@ class Front(Protocol):
         """Give back the terminal as it was."""
 
 
-class TerminalFront:
+class TerminalFrontend:
     """Takes typed commands, and reports what happens to the members."""
 
     def __init__(self, cluster: AsyncCluster, screen: Screen, stdin: TextIO | None) -> None:
         self._cluster = cluster
         self._screen = screen
-        self._console = Console(cluster, self._tell)
+        self._console = Console(cluster, self._notify)
         self._lines: asyncio.Queue[str] = asyncio.Queue()
         self._output_lock = asyncio.Lock()
         """Held until a command has its answer, so that news come after it."""
@@ -66,9 +66,9 @@ class TerminalFront:
     async def run(self) -> None:
         self._keyboard.start()
         async with asyncio.TaskGroup() as tasks:
-            news = tasks.create_task(self._tell_news())
+            reporting = tasks.create_task(self._report_changes())
             await self._run_commands()
-            news.cancel()
+            reporting.cancel()
 
     async def close(self) -> None:
         self._keyboard.stop()
@@ -102,33 +102,33 @@ class TerminalFront:
             async with self._output_lock:
                 explaining = asyncio.create_task(self._explain_wait(line))
                 try:
-                    answer = await self._console.execute(line)
+                    result = await self._console.execute(line)
                 finally:
                     explaining.cancel()
-                if answer.text:
-                    self._screen.line(answer.text)
+                if result.text:
+                    self._screen.line(result.text)
             if self._lines.empty():
                 self._screen.prompt()
 
     async def _explain_wait(self, line: str) -> None:
         while True:
-            await asyncio.sleep(PATIENCE_S)
+            await asyncio.sleep(PROGRESS_NOTE_S)
             why = "" if self._cluster.leader else ": nobody leads a majority"
             self._screen.note(f'still at "{line.strip()}"{why}')
 
-    async def _tell(self, text: str) -> None:
+    async def _notify(self, text: str) -> None:
         async with self._output_lock:
             self._screen.line(text)
 
-    async def _tell_news(self) -> None:
+    async def _report_changes(self) -> None:
         """Poll: the members announce no changes, and a look ten times a second costs nothing."""
         cluster = self._cluster
         leader = cluster.leader
-        everybody = (*cluster.members, *cluster.observers)
-        failures = {name: cluster.failure(name) for name in everybody}
+        names = (*cluster.members, *cluster.observers)
+        failures = {name: cluster.failure(name) for name in names}
         sources = {name: cluster.source(name) for name in cluster.observers}
         while True:
-            await asyncio.sleep(WATCH_S)
+            await asyncio.sleep(POLL_S)
             async with self._output_lock:
                 for name, known in failures.items():
                     failures[name] = now = cluster.failure(name)
@@ -148,7 +148,7 @@ class TerminalFront:
                     self._screen.line(f"{leader} leads in term {cluster.status(leader).term}")
 
 
-class PipeFront:
+class PipeFrontend:
     """Says how the cluster is, then takes a command a line and answers each with a line of JSON."""
 
     def __init__(self, cluster: AsyncCluster, screen: Screen, stdin: int = _STDIN) -> None:
@@ -157,41 +157,41 @@ class PipeFront:
         self._screen = screen
         self._stdin = stdin
         self._lines: asyncio.Queue[bytes] = asyncio.Queue()
-        self._answered = threading.Semaphore()
+        self._responded = threading.Semaphore()
         self._over = False
 
     async def run(self) -> None:
-        self._say(await self._console.execute("status"))
+        self._respond(await self._console.execute("status"))
         loop = asyncio.get_running_loop()
         # Only a thread can wait for a file; as a daemon it does not delay the end.
         threading.Thread(target=self._read, args=(loop,), name="kvraft-dev", daemon=True).start()
         while line := await self._lines.get():
             command = line.decode("utf-8", "replace").strip()
             if len(line) >= limits.LINE_MAX_BYTES:
-                self._say(Answer(f"a line has {limits.LINE_MAX_BYTES} bytes or more"))
+                self._respond(CommandResult(f"a line has {limits.LINE_MAX_BYTES} bytes or more"))
                 return
             if command in QUIT:
-                self._say(Answer("", {}))
+                self._respond(CommandResult("", {}))
                 return
-            self._say(await self._console.execute(command))
-            self._answered.release()
+            self._respond(await self._console.execute(command))
+            self._responded.release()
 
     async def close(self) -> None:
         self._over = True
-        self._answered.release()
+        self._responded.release()
         await self._console.close()
 
-    def _say(self, answer: Answer) -> None:
-        facts = answer.facts
-        told = {"ok": False, "error": answer.text} if facts is None else {"ok": True, **facts}
-        self._screen.line(json.dumps(told))
+    def _respond(self, result: CommandResult) -> None:
+        fields = result.fields
+        response = {"ok": False, "error": result.text} if fields is None else {"ok": True, **fields}
+        self._screen.line(json.dumps(response))
 
     def _read(self, loop: asyncio.AbstractEventLoop) -> None:
         """Hand over one line after the other, each when the one before has its answer."""
         with open(self._stdin, "rb", closefd=False) as stdin:
             line = b"\n"
             while line:
-                self._answered.acquire()
+                self._responded.acquire()
                 if self._over:
                     return
                 line = stdin.readline(limits.LINE_MAX_BYTES)

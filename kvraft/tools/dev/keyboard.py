@@ -17,7 +17,7 @@ import termios
 from collections.abc import Callable
 from typing import Any, Final, TextIO
 
-LOOK_AGAIN_S: Final = 0.5
+FOREGROUND_POLL_S: Final = 0.5
 _READ_BYTES: Final = 4096
 _LOCAL_MODES: Final = 3  # where `tcgetattr` has them
 
@@ -70,7 +70,7 @@ class Keyboard:
         self._stop_reading()
         if self._on_keys is not None:
             self._loop.remove_signal_handler(signal.SIGCONT)
-        if self._modes is not None and self._is_ours():
+        if self._modes is not None and self._in_foreground():
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(self._fd, termios.TCSADRAIN, self._modes)
 
@@ -78,16 +78,16 @@ class Keyboard:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._is_ours():
+        if self._in_foreground():
             self._reading = True
-            self._ask_for_keys()
+            self._enter_cbreak_mode()
             self._loop.add_reader(self._fd, self._read)
             self._on_ready()
         else:
             self._stop_reading()
-            self._timer = self._loop.call_later(LOOK_AGAIN_S, self._check_foreground)
+            self._timer = self._loop.call_later(FOREGROUND_POLL_S, self._check_foreground)
 
-    def _ask_for_keys(self) -> None:
+    def _enter_cbreak_mode(self) -> None:
         """Set the terminal to hand over every key, if `on_keys` wants them."""
         if self._on_keys is None:
             return
@@ -103,14 +103,14 @@ class Keyboard:
             self._reading = False
             self._loop.remove_reader(self._fd)
 
-    def _is_ours(self) -> bool:
+    def _in_foreground(self) -> bool:
         try:
             return os.tcgetpgrp(self._fd) == os.getpgrp()
         except OSError:
             return False  # the terminal is gone, or not the one that controls us
 
     def _read(self) -> None:
-        if not self._is_ours():
+        if not self._in_foreground():
             self._check_foreground()
             return
         try:

@@ -16,59 +16,61 @@ if TYPE_CHECKING:
     from kvraft.client.operations import Watching
     from kvraft.testing.control import AsyncCluster
 
-Tell = Callable[[str], Awaitable[None]]
+Notify = Callable[[str], Awaitable[None]]
 TIMEOUT_S: Final = 5.0
 """For an operation, and for a watch to begin: the next command waits."""
 SEEN_KEYS: Final = 1000
 """More are hard to find by completion."""
 
 
-class Answer(NamedTuple):
+class CommandResult(NamedTuple):
     """The answer to a command: a text for people, and facts for programs."""
 
     text: str
-    facts: Mapping[str, object] | None = None
+    fields: Mapping[str, object] | None = None
     """None: it was refused, or failed; the text says why."""
 
 
-class Keys:
+class KeyCommands:
     """Reads, writes, and one watch; connects with the first of them."""
 
-    def __init__(self, cluster: AsyncCluster, tell: Tell | None) -> None:
-        """`tell` is given the events of the watch, one a line; None: there can be no watch."""
+    def __init__(self, cluster: AsyncCluster, notify: Notify | None) -> None:
+        """`notify` is given the events of the watch, one a line; None: there can be no watch."""
         self._cluster = cluster
-        self._tell = tell
+        self._notify = notify
         self._shared: Client | None = None
         self._watch: Watching | None = None
-        self._telling: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
         self.seen: list[str] = []
         """Keys that were shown or written here, the last first; for completion."""
 
-    async def get(self, key: str) -> Answer:
+    async def get(self, key: str) -> CommandResult:
         result = await self._client().get(key)
         if result.node.dir:
-            return Answer(f'{result.key} is a directory; "ls {result.key}" lists it.')
-        return self._answer(result)
+            return CommandResult(f'{result.key} is a directory; "ls {result.key}" lists it.')
+        return self._describe_key(result)
 
-    async def set(self, key: str, value: str, ttl: int | None) -> Answer:
+    async def set(self, key: str, value: str, ttl: int | None) -> CommandResult:
         """Set a key; with a TTL, for so many seconds."""
-        return self._answer(await self._client().set(key, value, ttl=ttl))
+        return self._describe_key(await self._client().set(key, value, ttl=ttl))
 
-    async def ls(self, key: str) -> Answer:
+    async def ls(self, key: str) -> CommandResult:
         """All keys below one, in order; directories end with a slash."""
         top = (await self._client().get(key, recursive=True, sorted=True)).node
         keys = [node.key + "/" * node.dir for node in top.walk() if node is not top or not node.dir]
-        self._see(*keys)
-        return Answer("\n".join(map(visible, keys)) or f"{top.key} is empty.", {"keys": keys})
+        self._remember(*keys)
+        return CommandResult(
+            "\n".join(map(visible, keys)) or f"{top.key} is empty.", {"keys": keys}
+        )
 
-    async def watch(self, key: str | None) -> Answer:
+    async def watch(self, key: str | None) -> CommandResult:
         """Report all changes at a key and below it from now on; None: no more."""
-        if self._tell is None:
-            return Answer("watch is for terminals: programs watch at one of the URLs")
+        if self._notify is None:
+            return CommandResult("watch is for terminals: programs watch at one of the URLs")
         watched = self._watch is not None
         await self._unwatch()
         if key is None:
-            return Answer(
+            return CommandResult(
                 "It tells of no changes any more." if watched else "Nothing is watched.", {}
             )
         watch = self._client().watch(key, recursive=True)
@@ -76,9 +78,11 @@ class Keys:
             async with asyncio.timeout(TIMEOUT_S):
                 self._watch = await watch.__aenter__()
         except TimeoutError:
-            return Answer("No member could say from where on: is there a majority?")
-        self._telling = asyncio.create_task(self._follow(self._watch, self._tell))
-        return Answer(f'It tells of changes at {key} and below; "watch" alone ends that.', {})
+            return CommandResult("No member could say from where on: is there a majority?")
+        self._watch_task = asyncio.create_task(self._follow(self._watch, self._notify))
+        return CommandResult(
+            f'It tells of changes at {key} and below; "watch" alone ends that.', {}
+        )
 
     async def close(self) -> None:
         await self._unwatch()
@@ -92,28 +96,28 @@ class Keys:
 
     async def _unwatch(self) -> None:
         watch, self._watch = self._watch, None
-        if watch is not None and self._telling is not None:
+        if watch is not None and self._watch_task is not None:
             await watch.aclose()
-            self._telling.cancel()  # it may wait until the present command has its answer
-            await asyncio.wait((self._telling,))
+            self._watch_task.cancel()  # it may wait until the present command has its answer
+            await asyncio.wait((self._watch_task,))
 
-    async def _follow(self, watch: Watching, tell: Tell) -> None:
+    async def _follow(self, watch: Watching, notify: Notify) -> None:
         try:
             async for event in watch:
                 if not isinstance(event, Resync):
-                    self._see(event.key)
-                await tell(_describe(event))
+                    self._remember(event.key)
+                await notify(_describe(event))
         except ClientError as error:
-            await tell(f"The watch has ended: {error}")
+            await notify(f"The watch has ended: {error}")
 
-    def _see(self, *keys: str) -> None:
+    def _remember(self, *keys: str) -> None:
         self.seen = list(dict.fromkeys((*keys, *self.seen)))[:SEEN_KEYS]
 
-    def _answer(self, result: Result) -> Answer:
+    def _describe_key(self, result: Result) -> CommandResult:
         node = result.node
-        self._see(node.key)
-        facts = {"key": node.key, "value": node.value, "modified_index": node.modified_index}
-        return Answer(visible(node.value or ""), facts)
+        self._remember(node.key)
+        fields = {"key": node.key, "value": node.value, "modified_index": node.modified_index}
+        return CommandResult(visible(node.value or ""), fields)
 
 
 def _describe(event: WatchEvent | Resync) -> str:

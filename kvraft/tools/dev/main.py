@@ -25,10 +25,10 @@ from kvraft.lib.program.daemon import SHUTDOWN_SIGNALS, Server, Shutdown
 from kvraft.lib.program.refusal import StartRefused
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev.console import status
-from kvraft.tools.dev.fronts import PATIENCE_S, Front, PipeFront, TerminalFront
-from kvraft.tools.dev.ports import listener_at, port_is_free, usual_ports
+from kvraft.tools.dev.fronts import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend
+from kvraft.tools.dev.ports import default_ports, listener_at, port_is_free
 from kvraft.tools.dev.screen import Screen
-from kvraft.tools.dev.settings import USUAL_NODES, DevSettings, parse
+from kvraft.tools.dev.settings import DEFAULT_NODES, DevSettings, parse
 
 TICK_MS: Final = 50
 """Elections within a second, and hardly any work while the cluster is idle."""
@@ -48,7 +48,9 @@ def main(argv: Sequence[str]) -> None:
 async def _start(
     settings: DevSettings, screen: Screen, stdin: TextIO | None, shutdown: Shutdown
 ) -> DevServer:
-    slow = asyncio.get_running_loop().call_later(PATIENCE_S, screen.note, "The members start ...")
+    slow = asyncio.get_running_loop().call_later(
+        PROGRESS_NOTE_S, screen.note, "The members start ..."
+    )
     try:
         cluster = await start_cluster(settings)
     except (KvraftError, OSError) as error:
@@ -58,13 +60,13 @@ async def _start(
         raise StartRefused(code=1) from error
     finally:
         slow.cancel()
-    front: Front
+    frontend: Frontend
     if settings.json:
-        front = PipeFront(cluster, screen)
+        frontend = PipeFrontend(cluster, screen)
     else:
-        show(cluster, settings, screen)
-        front = TerminalFront(cluster, screen, stdin)
-    server = DevServer(cluster, front, shutdown)
+        print_banner(cluster, settings, screen)
+        frontend = TerminalFrontend(cluster, screen, stdin)
+    server = DevServer(cluster, frontend, shutdown)
     server.start()
     return server
 
@@ -72,7 +74,7 @@ async def _start(
 async def start_cluster(settings: DevSettings) -> AsyncCluster:
     """Start at the chosen ports. Raises KvraftError or OSError."""
     count = _member_count(settings)
-    ports = usual_ports(settings.client_port, count + settings.observers)
+    ports = default_ports(settings.client_port, count + settings.observers)
     for port in filter(None, ports):
         if not port_is_free(port):
             raise KvraftError(
@@ -101,7 +103,7 @@ def _member_count(settings: DevSettings) -> int:
     if settings.data_dir is not None:
         while os.path.isdir(os.path.join(settings.data_dir, f"m{found + 1}")):
             found += 1
-    wanted = settings.nodes or found or USUAL_NODES
+    wanted = settings.nodes or found or DEFAULT_NODES
     if found and wanted != found:
         raise KvraftError(
             f"{settings.data_dir} holds a cluster of {found}: leave --nodes out, or name another "
@@ -110,7 +112,7 @@ def _member_count(settings: DevSettings) -> int:
     return wanted
 
 
-def show(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -> None:
+def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -> None:
     """Print the URLs of members and observers, and the first commands to try."""
     count = len(cluster.members)
     members = _counted(count, "member")
@@ -145,15 +147,15 @@ def _counted(count: int, what: str) -> str:
 class DevServer(Server):
     """The cluster and its front."""
 
-    def __init__(self, cluster: AsyncCluster, front: Front, shutdown: Shutdown) -> None:
+    def __init__(self, cluster: AsyncCluster, frontend: Frontend, shutdown: Shutdown) -> None:
         self._cluster = cluster
-        self._front = front
+        self._frontend = frontend
         self._shutdown = shutdown
         self._serving: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Begin to take commands; the cluster ends when its user wants no more of it."""
-        self._serving = asyncio.create_task(self._front.run())
+        self._serving = asyncio.create_task(self._frontend.run())
         self._serving.add_done_callback(self._served)
 
     def _served(self, task: asyncio.Task[None]) -> None:
@@ -175,5 +177,5 @@ class DevServer(Server):
         if self._serving is not None:
             self._serving.cancel()
             await asyncio.wait((self._serving,))
-        await self._front.close()
+        await self._frontend.close()
         await self._cluster.close()

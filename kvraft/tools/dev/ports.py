@@ -16,7 +16,7 @@ _HOSTS: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 _LISTENING: Final = "0A"  # the state of a socket in /proc/net/tcp
 
 
-def usual_ports(first: int, count: int) -> list[int]:
+def default_ports(first: int, count: int) -> list[int]:
     """The first port, and those that add 20000, 30000, ... to it.
 
     0 stands for any free one: for all if the first is 0, and beyond the last port there is.

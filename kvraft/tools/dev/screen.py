@@ -63,15 +63,15 @@ class Screen:
             self._write("\n")
 
     def bold(self, text: str) -> str:
-        return self._painted("1", text)
+        return self._styled("1", text)
 
     def dim(self, text: str) -> str:
-        return self._painted("2", text)
+        return self._styled("2", text)
 
     def red(self, text: str) -> str:
-        return self._painted("31", text)
+        return self._styled("31", text)
 
-    def _painted(self, code: str, text: str) -> str:
+    def _styled(self, code: str, text: str) -> str:
         return f"\x1b[{code}m{text}\x1b[0m" if self._colour else text
 
     def _input(self) -> str:

@@ -10,8 +10,8 @@ from kvraft.lib.go.urls import MAX_PORT
 
 MAX_NODES: Final = 9  # more make every write slower and no experiment better
 MAX_OBSERVERS: Final = 9  # more show nothing new, and slow down all that is in this process
-USUAL_NODES: Final = 3
-USUAL_PORT: Final = 2379
+DEFAULT_NODES: Final = 3
+DEFAULT_PORT: Final = 2379
 
 _DESCRIPTION: Final = """\
 Start a cluster on this machine, all of it in this one process.
@@ -57,7 +57,7 @@ def parse(argv: Sequence[str]) -> DevSettings:
         "--nodes",
         type=_number_from(1, MAX_NODES),
         metavar="N",
-        help=f"how many members, from 1 to {MAX_NODES} (default: {USUAL_NODES})",
+        help=f"how many members, from 1 to {MAX_NODES} (default: {DEFAULT_NODES})",
     )
     parser.add_argument(
         "--observers",
@@ -70,11 +70,11 @@ def parse(argv: Sequence[str]) -> DevSettings:
     parser.add_argument(
         "--client-port",
         type=_number_from(0, MAX_PORT),
-        default=USUAL_PORT,
+        default=DEFAULT_PORT,
         metavar="PORT",
         help="where the first member serves clients; the others and then the observers add "
         "20000, 30000, ...; "
-        f"0: free ports for all (default: {USUAL_PORT})",
+        f"0: free ports for all (default: {DEFAULT_PORT})",
     )
     parser.add_argument(
         "--data-dir",

@@ -29,7 +29,7 @@ class Server(Node):
 
     async def pass_time(self, seconds: float) -> None:
         self.clock.advance(round(seconds * 1e9))
-        self.life.member.expire_now()
+        self.running_member.member.expire_now()
         await self.get("/", quorum=True)  # what was due has gone
 
     async def _perform(self, request: Request) -> Result:

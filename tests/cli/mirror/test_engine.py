@@ -266,7 +266,7 @@ async def test_a_cleared_history_is_a_resync_and_loses_nothing(pair):
     await pair.source.set("/gone/soon", "x")
     async with pair.live():
         # no other task runs meanwhile, so the watch is left behind
-        store = pair.source.life.member.store
+        store = pair.source.running_member.member.store
         for number in range(1100):
             store.apply(StoreRequest(Op.SET, b"/k/%d" % (number % 50), b"%d" % number))
         await pair.source.delete("/gone", recursive=True)

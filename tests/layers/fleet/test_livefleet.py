@@ -11,7 +11,7 @@ from kvraft.layers.fleet.livefleet import LiveFleet
 from kvraft.layers.fleet.model import Machine, Wanted
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unitfile import parse
-from kvraft.testing.fakekeys import PATIENCE_S
+from kvraft.testing.fakekeys import CALLER_TIMEOUT_S
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
@@ -65,7 +65,7 @@ async def test_a_store_that_is_away_changes_nothing(store, live):
     assert live.connected
     assert live.age_s() <= SILENCE_S + 1
     store.down = True
-    await asyncio.sleep(2 * SILENCE_S + PATIENCE_S)
+    await asyncio.sleep(2 * SILENCE_S + CALLER_TIMEOUT_S)
     assert not live.connected
     await asyncio.sleep(300)
     assert live.age_s() >= 300
@@ -87,7 +87,7 @@ async def test_an_outage_is_logged_by_a_new_watch(store, live, monkeypatch):
     await live.reached(0)
     monkeypatch.setattr(store, "watch", counted)
     store.down = True
-    await asyncio.sleep(2 * SILENCE_S + PATIENCE_S)
+    await asyncio.sleep(2 * SILENCE_S + CALLER_TIMEOUT_S)
     assert begun == [True]
 
 

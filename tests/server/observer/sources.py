@@ -16,7 +16,7 @@ from kvraft.server.bootstrap import bootstrap
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.observer.frames import SourceFrames
-from kvraft.server.observer.replica import ObservedState
+from kvraft.server.observer.replica import ObserverState
 
 
 class Turns:
@@ -47,7 +47,7 @@ class Turns:
 class Wire:
     """Gives an observer what its source writes, as long as it reads."""
 
-    def __init__(self, state: ObservedState) -> None:
+    def __init__(self, state: ObserverState) -> None:
         self._frames = SourceFrames(state)
 
     def write(self, data: bytes) -> None:
@@ -60,7 +60,7 @@ class Wire:
 class SlowWire(Wire):
     """Gives it to the observer in the next turn."""
 
-    def __init__(self, state: ObservedState, turns: Turns) -> None:
+    def __init__(self, state: ObserverState, turns: Turns) -> None:
         super().__init__(state)
         self._turns = turns
 
@@ -116,7 +116,7 @@ class Member:
         replica.core.compact(meta.index)
 
 
-def follow(source: Member | ObservedState, state: ObservedState, wire: Wire | None = None) -> Feed:
+def follow(source: Member | ObserverState, state: ObserverState, wire: Wire | None = None) -> Feed:
     """Have the observer follow from where it is."""
     replica = state.replica
     assert source.feeds is not None
@@ -126,14 +126,14 @@ def follow(source: Member | ObservedState, state: ObservedState, wire: Wire | No
     return feed
 
 
-def assert_same(state: ObservedState, member: Member) -> None:
+def assert_same(state: ObserverState, member: Member) -> None:
     own, original = state.replica, member.replica
     assert own.applied_index == original.applied_index
     assert own.store.digest() == original.store.digest()
     assert own.members == original.members
 
 
-def observed() -> ObservedState:
+def observed() -> ObserverState:
     settings = parse([], {})
     assert isinstance(settings, ServerSettings)
-    return ObservedState(bootstrap.replica_settings(settings), 7, random.Random(1), ManualClock())
+    return ObserverState(bootstrap.replica_settings(settings), 7, random.Random(1), ManualClock())

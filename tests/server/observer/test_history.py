@@ -12,24 +12,24 @@ from kvraft.server.observer.frames import SourceFrames
 from kvraft.server.observer.history import UNKNOWN, log_checksum
 from kvraft.server.observer.limits import AHEAD_MARGIN_S, CLOCK_INTERVAL_S, SOURCE_SILENCE_S
 from kvraft.server.observer.notices import FRAME_NUMBERS, frame_from_wire
-from kvraft.server.observer.replica import ClusterReplaced, ObservedState
+from kvraft.server.observer.replica import ClusterReplaced, ObserverState
 from kvraft.server.transport.codec import FrameEncoder
 from tests.server.observer.sources import Member, Turns, assert_same, follow, observed
 
-Source = Member | ObservedState
+Source = Member | ObserverState
 
 
 class Link:
     """A connection in both directions, which can hold back what the source writes."""
 
-    def __init__(self, source: Source, state: ObservedState, *, last_resort: bool = False) -> None:
+    def __init__(self, source: Source, state: ObserverState, *, last_resort: bool = False) -> None:
         assert source.feeds is not None
         feeds, replica = source.feeds, state.replica
         verify = state.verification(last_resort=last_resort)
         feed = feeds.admit(replica.applied_index, replica.applied_term, (), verify)
         assert isinstance(feed, Feed)
         self._feeds, self._feed = feeds, feed
-        self._frames = SourceFrames(state, lambda data: feeds.hear(feed, data, 0))
+        self._frames = SourceFrames(state, lambda data: feeds.receive_report(feed, data, 0))
         self._unread = b""
         self.stalled = self.aborted = False
         feeds.begin(feed, self)
@@ -63,7 +63,7 @@ class Site:
             member.put(f"/{number}", value)
         return member
 
-    def observer(self) -> ObservedState:
+    def observer(self) -> ObserverState:
         state = observed()
         state.feeds = Feeds(state.replica, 2, self._turns.soon)
         self._processes.append(state)
@@ -71,7 +71,7 @@ class Site:
         state.replica.current_ns = state.replica.clock.monotonic_ns()
         return state
 
-    def copy_of(self, member: Member) -> ObservedState:
+    def copy_of(self, member: Member) -> ObserverState:
         """An observer that has followed this member, and has lost it."""
         state = self.observer()
         link = Link(member, state)

@@ -11,8 +11,8 @@ from tests.server.observer.sources import observed
 
 @pytest.mark.asyncio
 async def test_an_observer_feeds_others_only_while_it_follows_a_source():
-    following = SimpleNamespace(search=SimpleNamespace(url=""))
-    peers = ObserverPeers(observed(), following, 1)
+    follower = SimpleNamespace(search=SimpleNamespace(url=""))
+    peers = ObserverPeers(observed(), follower, 1)
     assert peers.feed(0, 0, []) == ()
-    following.search.url = "http://a:1"
+    follower.search.url = "http://a:1"
     assert isinstance(peers.feed(0, 0, []), ObserverConnection)

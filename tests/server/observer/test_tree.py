@@ -20,9 +20,9 @@ from kvraft.server.observer.tree import (
     Observer,
     Reporter,
     Tree,
-    joined,
+    encode_report,
+    merge_trees,
     own_entry,
-    report_of,
 )
 from kvraft.server.transport.codec import MalformedFrame, record_header
 
@@ -36,7 +36,7 @@ def sealed(report: bytes) -> bytes:
 
 def told(report: bytes, applied: int = 10, now_s: float = 0) -> Branch:
     branch = Branch()
-    branch.take(sealed(report), applied, now_s)
+    branch.receive(sealed(report), applied, now_s)
     return branch
 
 
@@ -45,9 +45,9 @@ def own(name: str) -> Observer:
 
 
 def test_a_member_knows_direct_and_indirect_followers() -> None:
-    lowest = told(report_of(7, own("c"), NOBODY), applied=9).tree(9, 0)
-    middle = [told(report_of(9, own("b"), lowest)), told(report_of(10, own("a"), NOBODY))]
-    tree = joined(branch.tree(10, 0) for branch in middle)
+    lowest = told(encode_report(7, own("c"), NOBODY), applied=9).tree(9, 0)
+    middle = [told(encode_report(9, own("b"), lowest)), told(encode_report(10, own("a"), NOBODY))]
+    tree = merge_trees(branch.tree(10, 0) for branch in middle)
     assert tree.document() == {
         "observers": [
             {
@@ -65,11 +65,11 @@ def test_a_member_knows_direct_and_indirect_followers() -> None:
 
 
 def test_an_observer_of_an_earlier_release_is_counted() -> None:
-    assert joined([Branch().tree(10, 0)]) == Tree([], 1)
+    assert merge_trees([Branch().tree(10, 0)]) == Tree([], 1)
 
 
 def test_only_an_observer_that_has_stopped_falls_behind_between_two_reports() -> None:
-    branch = told(report_of(10, own("a"), NOBODY), applied=10, now_s=5)
+    branch = told(encode_report(10, own("a"), NOBODY), applied=10, now_s=5)
     assert branch.tree(500, 5 + REPORT_S).observers[0].behind == 0
     assert branch.tree(500, 5 + 2 * REPORT_S).observers[0].behind == 490
 
@@ -79,7 +79,7 @@ def test_changes_are_told_once_in_a_while() -> None:
     written: list[bytes] = []
     reporter = Reporter(lambda: reports.pop(0), written.append)
     for tenths in range(31):
-        reporter.tell(tenths / 10 * REPORT_S)
+        reporter.send_if_due(tenths / 10 * REPORT_S)
     assert written == [sealed(each) for each in (b"a", b"b", b"c")]
 
 
@@ -88,34 +88,36 @@ def test_long_reports_come_less_often() -> None:
     written: list[bytes] = []
     reporter = Reporter(lambda: long + b"%d" % len(written), written.append)
     for now_s in range(10):
-        reporter.tell(now_s * REPORT_S)
+        reporter.send_if_due(now_s * REPORT_S)
     assert len(written) == 3
 
 
 def test_the_farthest_are_left_out_first() -> None:
-    pair = told(report_of(10, own("x"), told(report_of(10, own("y"), NOBODY)).tree(10, 0)))
-    tree = joined([pair.tree(10, 0)] * 200)
+    pair = told(encode_report(10, own("x"), told(encode_report(10, own("y"), NOBODY)).tree(10, 0)))
+    tree = merge_trees([pair.tree(10, 0)] * 200)
     assert len(tree.observers) == MAX_REPORTED
     assert [each.name for each in tree.observers].count("x") == 200
     assert tree.more == 400 - MAX_REPORTED
-    assert told(report_of(10, own("z"), tree)).tree(10, 0).more == tree.more + 1
+    assert told(encode_report(10, own("z"), tree)).tree(10, 0).more == tree.more + 1
 
 
 def test_the_longest_report_is_taken() -> None:
     long = "http://" + "\0" * (MAX_TEXT_BYTES - 7)
     longest = own_entry("\0" * 1000, [long] * 9, 1 << 60, 1 << 60)._replace(level=1, behind=1 << 60)
-    report = report_of(1 << 60, longest._replace(level=0), Tree([longest] * MAX_REPORTED, 1 << 60))
+    report = encode_report(
+        1 << 60, longest._replace(level=0), Tree([longest] * MAX_REPORTED, 1 << 60)
+    )
     assert len(report) < MAX_REPORT_BYTES
     assert len(told(report).tree(10, 0).observers) == MAX_REPORTED
 
 
 def test_a_name_of_undecodable_bytes_is_told() -> None:
-    (observer,) = told(report_of(1, own("caf\udce9"), NOBODY)).tree(1, 0).observers
+    (observer,) = told(encode_report(1, own("caf\udce9"), NOBODY)).tree(1, 0).observers
     assert observer.name == "caf?"
 
 
 GOOD: dict[str, Any] = json.loads(
-    report_of(1, own("a"), told(report_of(1, own("b"), NOBODY)).tree(1, 0))
+    encode_report(1, own("a"), told(encode_report(1, own("b"), NOBODY)).tree(1, 0))
 )
 
 
@@ -169,14 +171,14 @@ def test_damaged_and_endless_reports_are_refused(seed: int) -> None:
         damaged = bytearray(whole)
         damaged[rng.randrange(len(whole))] ^= 1 << rng.randrange(8)
         with pytest.raises(MalformedFrame):
-            Branch().take(bytes(damaged), 1, 0)
+            Branch().receive(bytes(damaged), 1, 0)
     with pytest.raises(MalformedFrame):
-        Branch().take(record_header(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
+        Branch().receive(record_header(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
 
 
 def test_numbers_grow_no_longer_on_their_way_up() -> None:
     huge = {**GOOD, "more": 10**300, "applied": 0}
     tree = told(json.dumps(huge).encode()).tree(1, 0)
     for _ in range(3):
-        tree = told(report_of(1, own("a"), joined([tree] * 9))).tree(1, 0)
+        tree = told(encode_report(1, own("a"), merge_trees([tree] * 9))).tree(1, 0)
     assert tree.more < 1 << 53

@@ -61,11 +61,11 @@ async def test_changes_of_auth_are_enforced_once_they_are_acknowledged(observed,
 async def test_a_write_that_is_not_applied_is_acknowledged_in_time(observed, monkeypatch, source):
     observer, url = observed
     await observer._stop_following()
-    observer.following.search.url = source
+    observer.follower.search.url = source
     waits_s = []
-    patience_s = upstream._AwaitedForwarding._patience_s
+    patience_s = upstream._ReadYourWritesForwarding._patience_s
     monkeypatch.setattr(
-        upstream._AwaitedForwarding,
+        upstream._ReadYourWritesForwarding,
         "_patience_s",
         lambda forwarding: waits_s.append(patience_s(forwarding)) or 0,
     )

@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster.members import call, take_port
-from kvraft.tools.dev.ports import usual_ports
+from kvraft.tools.dev.ports import default_ports
 from tests.system.integration import ctl
 
 pytestmark = pytest.mark.timeout(120)
@@ -100,7 +100,7 @@ def first_port() -> int:
     """One with which the ports of the two other members are free, too. They are below those that
     the system gives to outgoing connections, of which other tests make thousands."""
     candidates = random.SystemRandom().sample(range(1100, 2700), 100)
-    return next(port for port in candidates if all(map(take_port, usual_ports(port, 3))))
+    return next(port for port in candidates if all(map(take_port, default_ports(port, 3))))
 
 
 def test_start_use_and_stop() -> None:

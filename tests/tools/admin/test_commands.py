@@ -641,11 +641,11 @@ def test_damage_counts_only_if_it_is_found_twice(monkeypatch):
             raise outcome
         return outcome
 
-    assert backup.reread_if_damaged(attempt) == 7
+    assert backup.retry_on_corruption(attempt) == 7
     outcomes += [Corrupt("/a", 1, "bad", ""), Corrupt("/a", 1, "bad", ""), 7]
     with pytest.raises(Corrupt, match="bad"):
-        backup.reread_if_damaged(attempt)
+        backup.retry_on_corruption(attempt)
     assert outcomes == [7]
     outcomes[:0] = [Corrupt("/a", number, "moves on", "") for number in range(1, 9)]
     with pytest.raises(Corrupt, match="moves on"):
-        backup.reread_if_damaged(attempt)
+        backup.retry_on_corruption(attempt)

@@ -11,16 +11,16 @@ import pytest
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev import keys
 from kvraft.tools.dev.console import COMMANDS, Console
-from kvraft.tools.dev.keys import Tell
+from kvraft.tools.dev.keys import Notify
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
 
 
 @asynccontextmanager
-async def console(size: int, tell: Tell | None = None) -> AsyncIterator[Console]:
+async def console(size: int, notify: Notify | None = None) -> AsyncIterator[Console]:
     async with AsyncCluster(size) as cluster:
-        console = Console(cluster, tell)
+        console = Console(cluster, notify)
         try:
             yield console
         finally:
@@ -88,8 +88,8 @@ async def test_observers_take_the_commands_of_members() -> None:
         assert await say("set /a 1") == "1"
         assert await say("wait") == "m1 leads."
         status = await mended.execute("status")
-        assert status.facts is not None
-        assert status.facts["observers"] == [
+        assert status.fields is not None
+        assert status.fields["observers"] == [
             {
                 "name": "o1",
                 "url": cluster.url("o1"),
@@ -142,8 +142,8 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
         assert told.empty()
         status = await using.execute("status")
         assert status.text.endswith("index 7")
-        assert status.facts is not None
-        (member,) = status.facts["members"]
+        assert status.fields is not None
+        (member,) = status.fields["members"]
         assert member == {
             "name": "m1",
             "url": using.cluster.url("m1"),

@@ -13,7 +13,7 @@ import pytest
 
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev import fronts, limits
-from kvraft.tools.dev.fronts import PipeFront, TerminalFront
+from kvraft.tools.dev.fronts import PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.screen import Screen
 from tests.support.loops import until
 from tests.tools.dev.test_screen import Terminal
@@ -26,19 +26,19 @@ class _SlowToKill(AsyncCluster):
 
     async def kill(self, name: str | None = None) -> str:
         killed = await super().kill(name)
-        await asyncio.sleep(20 * fronts.WATCH_S)
+        await asyncio.sleep(20 * fronts.POLL_S)
         return killed
 
 
 @asynccontextmanager
 async def typing(cluster: AsyncCluster, out: io.StringIO) -> AsyncIterator[Callable[[str], None]]:
     """A front whose user types lines; at the end it has been told to quit."""
-    front = TerminalFront(cluster, Screen(out, {}), None)
-    running = asyncio.create_task(front.run())
-    yield front._lines.put_nowait
-    front._lines.put_nowait("quit")
+    frontend = TerminalFrontend(cluster, Screen(out, {}), None)
+    running = asyncio.create_task(frontend.run())
+    yield frontend._lines.put_nowait
+    frontend._lines.put_nowait("quit")
     await running
-    await front.close()
+    await frontend.close()
 
 
 async def shown(out: io.StringIO, text: str) -> None:
@@ -48,7 +48,7 @@ async def shown(out: io.StringIO, text: str) -> None:
 async def test_news_come_after_the_answer_that_explains_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(fronts, "WATCH_S", 0.001)
+    monkeypatch.setattr(fronts, "POLL_S", 0.001)
     out = io.StringIO()
     async with _SlowToKill(3) as cluster, typing(cluster, out) as say:
         say("kill")
@@ -57,7 +57,7 @@ async def test_news_come_after_the_answer_that_explains_them(
 
 
 async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fronts, "WATCH_S", 0.001)
+    monkeypatch.setattr(fronts, "POLL_S", 0.001)
     out = io.StringIO()
     async with AsyncCluster(3) as cluster:
         await cluster.add_observer()
@@ -69,7 +69,7 @@ async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatc
 
 
 async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fronts, "PATIENCE_S", 0.005)
+    monkeypatch.setattr(fronts, "PROGRESS_NOTE_S", 0.005)
     out = Terminal()
     async with AsyncCluster(3) as cluster, typing(cluster, out) as say:
         await cluster.kill("m2")
@@ -117,9 +117,9 @@ async def test_commands_are_answered_until_there_are_no_more(
         os.write(write, given)
         os.close(write)
         async with AsyncCluster(1) as cluster, asyncio.timeout(60):
-            front = PipeFront(cluster, Screen(out, {}), read)
-            await front.run()
-            await front.close()
+            frontend = PipeFrontend(cluster, Screen(out, {}), read)
+            await frontend.run()
+            await frontend.close()
     first, *rest = map(json.loads, out.getvalue().splitlines())
     assert (first["leader"], len(first["members"])) == ("m1", 1)
     assert rest == answers

@@ -104,7 +104,7 @@ async def test_keys_are_taken_as_they_come_and_the_terminal_is_left_as_it_was(
 async def test_nothing_is_read_in_the_background(
     typist: Typist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keyboard, "LOOK_AGAIN_S", 0.005)
+    monkeypatch.setattr(keyboard, "FOREGROUND_POLL_S", 0.005)
     foreground = [False]
     group = os.getpgrp()
     monkeypatch.setattr(os, "tcgetpgrp", lambda handle: group if foreground[0] else group + 1)

@@ -10,15 +10,15 @@ import pytest
 
 from kvraft.errors import KvraftError
 from kvraft.tools.dev import main
-from kvraft.tools.dev.ports import listener_at, port_is_free, usual_ports
+from kvraft.tools.dev.ports import default_ports, listener_at, port_is_free
 from kvraft.tools.dev.settings import parse
 
 
 def test_the_usual_ports() -> None:
-    assert usual_ports(2379, 1) == [2379]
-    assert usual_ports(2379, 4) == [2379, 22379, 32379, 42379]
-    assert usual_ports(40000, 4) == [40000, 60000, 0, 0]
-    assert usual_ports(0, 3) == [0, 0, 0]
+    assert default_ports(2379, 1) == [2379]
+    assert default_ports(2379, 4) == [2379, 22379, 32379, 42379]
+    assert default_ports(40000, 4) == [40000, 60000, 0, 0]
+    assert default_ports(0, 3) == [0, 0, 0]
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "", "::1"])
@@ -41,6 +41,6 @@ async def test_any_port_that_is_taken_is_in_the_way(
         port = other.getsockname()[1]
         ports = [0, 0, 0, 0]  # the last one is for the observer
         ports[taken] = port
-        monkeypatch.setattr(main, "usual_ports", lambda first, count: ports)
+        monkeypatch.setattr(main, "default_ports", lambda first, count: ports)
         with pytest.raises(KvraftError, match=rf"port {port} .*process {os.getpid()}.*-port 0"):
             await main.start_cluster(parse(["--observers", "1"]))

@@ -144,7 +144,7 @@ async def test_without_its_store_it_serves_its_own_machine_only(monkeypatch):
 async def test_a_change_that_fails_says_whether_it_may_have_happened(
     world, fault, message, monkeypatch
 ):
-    monkeypatch.setattr("kvraft.testing.fakekeys.PATIENCE_S", 0.0)
+    monkeypatch.setattr("kvraft.testing.fakekeys.CALLER_TIMEOUT_S", 0.0)
     await world.live.reached(0)
     world.store.faults = {len(world.store.calls) + 1: fault}  # after a read
     status, text = await world.submit()
