@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from jepsen_like.member.failpoints import Failpoints, storage_error
 from kvraft.core.replica.proposals import ProposalTable
 from kvraft.core.replica.replica import Replica
-from kvraft.core.replica.rounds import Rounds
+from kvraft.core.replica.rounds import ReadyLoop
 from kvraft.core.storage import datadir
 from kvraft.core.storage import recover as recovery
 from kvraft.core.storage.datadir import SnapshotWriter, Storage
@@ -48,7 +48,7 @@ WRAPPED: Final = (
     # what one round of work does, in its order
     WrappedCall("save", Storage, "save", fails=True),
     WrappedCall("hard state", Wal, "_put_state", fails=True),
-    WrappedCall("persisted", Rounds, "_persisted"),
+    WrappedCall("persisted", ReadyLoop, "_persisted"),
     WrappedCall("send", Driver, "send"),
     WrappedCall("apply", Replica, "apply"),
     WrappedCall("reply", ProposalTable, "answer", when=_is_own),

@@ -28,7 +28,7 @@ def _commit_before_sync(core: RaftCore) -> None:
     """The commit rule, but the leader's own log counts whether it is synced or not."""
     matches = [progress.match for progress in core.voter_peers] + [core.log.last]
     index = reached_by_majority(matches)
-    if index > core.commit and index >= core.own_first:
+    if index > core.commit and index >= core.term_start_index:
         core.commit = index
         core.send_pending = bool(core.progress)
 
@@ -76,16 +76,16 @@ def _vote_twice() -> list[Patch]:
 
 
 def _vote_for_shorter_log() -> list[Patch]:
-    return [(RaftLog, "is_as_good", lambda log, last_index, last_term: True)]
+    return [(RaftLog, "is_up_to_date", lambda log, last_index, last_term: True)]
 
 
 def _promise_before_sync() -> list[Patch]:
-    return [(RaftCore, "promise", lambda core, message: core.messages.append(message))]
+    return [(RaftCore, "send_after_persist", lambda core, message: core.messages.append(message))]
 
 
 def _known_term_vote_before_sync() -> list[Patch]:
 
-    def promise(core: RaftCore, message: Any) -> None:
+    def send_after_persist(core: RaftCore, message: Any) -> None:
         log = core.log
         durable = (
             log.durable == log.last
@@ -96,7 +96,7 @@ def _known_term_vote_before_sync() -> list[Patch]:
         )
         (core.messages if durable else core.after).append(message)
 
-    return [(RaftCore, "promise", promise)]
+    return [(RaftCore, "send_after_persist", send_after_persist)]
 
 
 def _snapshot_accepted_early() -> list[Patch]:

@@ -16,13 +16,13 @@ DEADLOCK: Final = f"{REGRESSIONS}::test_long_log_of_a_low_term_against_short_log
 
 def _silent_towards(*kinds: type) -> list[Patch]:
     """Messages of these kinds and of a lower term get no answer."""
-    original = election.answer_older_term
+    original = election.reply_to_older_term
 
-    def answer_older_term(core: RaftCore, message: Any) -> None:
+    def reply_to_older_term(core: RaftCore, message: Any) -> None:
         if not isinstance(message, kinds):
             original(core, message)
 
-    return [(election, "answer_older_term", answer_older_term)]
+    return [(election, "reply_to_older_term", reply_to_older_term)]
 
 
 def _lower_term_pre_vote_ignored() -> list[Patch]:

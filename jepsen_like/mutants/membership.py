@@ -29,14 +29,14 @@ def _learner_counts() -> list[Patch]:
 
 def _change_before_own_commit() -> list[Patch]:
 
-    def may_go_on(queue: LeaderChanges) -> bool:
+    def can_proceed(queue: LeaderChanges) -> bool:
         core, waiting = queue._core, queue.queue
         return (
             bool(waiting)
             and core.role is Role.LEADER
             and core.term == queue._term
             and not core.transferee
-            and not waiting[0].asking
+            and not waiting[0].confirming
             and not waiting[0].held
         )
 
@@ -50,7 +50,7 @@ def _change_before_own_commit() -> list[Patch]:
         return index
 
     return [
-        (LeaderChanges, "_may_go_on", may_go_on),
+        (LeaderChanges, "_can_proceed", can_proceed),
         (RaftCore, "propose_conf_change", propose_conf_change),
         (RaftCore, "commit_previous_change", lambda core: None),
     ]
@@ -98,7 +98,7 @@ def _removed_member_counts() -> list[Patch]:
         (RaftCore, "_adopt_membership", adopt_membership),
         (RaftCore, "collect_voter_peers", collect_voter_peers),
         (replication, "advance_commit", _count_all_voter_peers),
-        (Replica, "may_be_told_of_removal", lambda replica, member: False),
+        (Replica, "may_report_removal", lambda replica, member: False),
     ]
 
 
@@ -107,7 +107,7 @@ def _count_all_voter_peers(core: RaftCore) -> None:
     needed = majority(len(core.membership.voters))
     matches = sorted([peer.match for peer in core.voter_peers] + [core.log.durable])
     index = matches[-needed]
-    if index > core.commit and index >= core.own_first:
+    if index > core.commit and index >= core.term_start_index:
         core.commit = index
         core.send_pending = bool(core.progress)
 

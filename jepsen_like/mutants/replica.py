@@ -63,7 +63,7 @@ def _answered_write_proposed() -> list[Patch]:
 
     def take_batch(table: ProposalTable, max_entries: int, max_bytes: int) -> Any:
         for pending in table.queue:
-            pending.answered = False
+            pending.completed = False
         return original(table, max_entries, max_bytes)
 
     return [(ProposalTable, "take_batch", take_batch)]
@@ -114,7 +114,7 @@ def _serve_while_replaying() -> list[Patch]:
 
 
 def _old_judgement_counts() -> list[Patch]:
-    return [(AuthChanges, "since", lambda changes, judgement: 0)]
+    return [(AuthChanges, "since", lambda changes, authorization: 0)]
 
 
 def _inherited_changes_unknown() -> list[Patch]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.mutants.mutant import Mutant, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
-from kvraft.core.replica.rounds import Rounds
+from kvraft.core.replica.rounds import ReadyLoop
 from kvraft.core.storage import Storage
 from kvraft.errors import DiskFull
 
@@ -20,49 +20,49 @@ _STILL: Final = "no 20 writes succeeded"
 
 def _saved_by_submitting() -> list[Patch]:
 
-    def save(rounds: Rounds, persist: Persist) -> None:
-        job = partial(rounds._storage.save, persist.hard_state, persist.entries, True)
-        rounds._around.write_log(job, lambda _, error: None)
-        rounds._persisted(persist)
+    def save(loop: ReadyLoop, persist: Persist) -> None:
+        job = partial(loop._storage.save, persist.hard_state, persist.entries, True)
+        loop._runtime.write_log(job, lambda _, error: None)
+        loop._persisted(persist)
 
-    return [(Rounds, "_save", save)]
+    return [(ReadyLoop, "_save", save)]
 
 
 def _written_without_sync() -> list[Patch]:
-    def save(rounds: Rounds, persist: Persist) -> None:
+    def save(loop: ReadyLoop, persist: Persist) -> None:
         def job() -> float:
             if persist.snapshot is not None:
-                rounds._storage.adopt_received(persist.snapshot)
-            rounds._storage.save(persist.hard_state, persist.entries, False)
+                loop._storage.adopt_received(persist.snapshot)
+            loop._storage.save(persist.hard_state, persist.entries, False)
             return 0.0
 
-        rounds._around.write_log(job, partial(rounds._saved, persist))
+        loop._runtime.write_log(job, partial(loop._saved, persist))
 
-    return [(Rounds, "_save", save)]
+    return [(ReadyLoop, "_save", save)]
 
 
 def _votes_without_sync() -> list[Patch]:
-    original = Rounds._persist
+    original = ReadyLoop._persist
 
-    def persist_some(rounds: Rounds, persist: Persist) -> None:
+    def persist_some(loop: ReadyLoop, persist: Persist) -> None:
         if persist.entries or persist.snapshot is not None:
-            original(rounds, persist)
+            original(loop, persist)
         else:
-            rounds._unsaved = persist.hard_state
-            rounds._persisted(persist)
+            loop._unsaved = persist.hard_state
+            loop._persisted(persist)
 
-    return [(Rounds, "_persist", persist_some)]
+    return [(ReadyLoop, "_persist", persist_some)]
 
 
 def _believed(kind: type[BaseException]) -> list[Patch]:
-    original = Rounds._saved
+    original = ReadyLoop._saved
 
-    def saved(rounds: Rounds, persist: Persist, took: Any, error: BaseException | None) -> None:
+    def saved(loop: ReadyLoop, persist: Persist, took: Any, error: BaseException | None) -> None:
         if isinstance(error, kind):
             took, error = 0.0, None
-        original(rounds, persist, took, error)
+        original(loop, persist, took, error)
 
-    return [(Rounds, "_saved", saved)]
+    return [(ReadyLoop, "_saved", saved)]
 
 
 def _full_disk_believed() -> list[Patch]:
@@ -74,13 +74,13 @@ def _broken_disk_believed() -> list[Patch]:
 
 
 def _given_up_on_a_full_disk() -> list[Patch]:
-    original = Rounds._saved
+    original = ReadyLoop._saved
 
-    def saved(rounds: Rounds, persist: Persist, took: Any, error: BaseException | None) -> None:
+    def saved(loop: ReadyLoop, persist: Persist, took: Any, error: BaseException | None) -> None:
         if not isinstance(error, DiskFull):
-            original(rounds, persist, took, error)
+            original(loop, persist, took, error)
 
-    return [(Rounds, "_saved", saved)]
+    return [(ReadyLoop, "_saved", saved)]
 
 
 def _received_snapshot_not_adopted() -> list[Patch]:
@@ -89,10 +89,10 @@ def _received_snapshot_not_adopted() -> list[Patch]:
 
 def _promises_kept_back() -> list[Patch]:
 
-    def persisted(rounds: Rounds, persist: Persist) -> None:
-        rounds._replica.persisted(persist)
+    def persisted(loop: ReadyLoop, persist: Persist) -> None:
+        loop._replica.persisted(persist)
 
-    return [(Rounds, "_persisted", persisted)]
+    return [(ReadyLoop, "_persisted", persisted)]
 
 
 _FULL: Final = ROUGH._replace(faults=("full disk", "power", "power everywhere"), fault_every_ms=200)

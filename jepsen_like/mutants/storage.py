@@ -18,7 +18,7 @@ from kvraft.lib import files
 
 
 def _cut_at_first_bad_crc() -> list[Patch]:
-    return [(record, "_judge", lambda *_: (record.Tail.TORN, "cut", None))]
+    return [(record, "_classify_tail", lambda *_: (record.Tail.TORN, "cut", None))]
 
 
 def _no_sync() -> list[Patch]:
@@ -58,7 +58,7 @@ def _sync_without_space_believed() -> list[Patch]:
 
 
 def _goes_on_without_its_files() -> list[Patch]:
-    return [(datadir.Storage, "_gone", lambda storage: "")]
+    return [(datadir.Storage, "_missing_path", lambda storage: "")]
 
 
 def _state_before_snapshot() -> list[Patch]:

@@ -10,11 +10,11 @@ from kvraft.core.store import watch
 from kvraft.core.store.event import EXPIRE, Event
 from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
 from kvraft.core.store.store import Restorer, Store
-from kvraft.core.store.watch import Hub
+from kvraft.core.store.watch import WatcherHub
 
 
 def _drop_on_overflow() -> list[Patch]:
-    def deliver(hub: Hub, watcher: Any, event: Any) -> None:
+    def deliver(hub: WatcherHub, watcher: Any, event: Any) -> None:
         if event.index < watcher.since_index:
             return
         if len(watcher.events) < WATCH_QUEUE:
@@ -23,23 +23,23 @@ def _drop_on_overflow() -> list[Patch]:
                 hub.remove(watcher)
         hub.wake(watcher)
 
-    return [(Hub, "_deliver", deliver)]
+    return [(WatcherHub, "_deliver", deliver)]
 
 
 def _future_index_ignored() -> list[Patch]:
-    original = Hub._deliver
+    original = WatcherHub._deliver
 
-    def deliver(hub: Hub, watcher: Any, event: Any) -> None:
+    def deliver(hub: WatcherHub, watcher: Any, event: Any) -> None:
         watcher.since_index = 0
         original(hub, watcher, event)
 
-    return [(Hub, "_deliver", deliver)]
+    return [(WatcherHub, "_deliver", deliver)]
 
 
 def _quiet_watch_cleared() -> list[Patch]:
-    original = Hub._deliver
+    original = WatcherHub._deliver
 
-    def deliver(hub: Hub, watcher: Any, event: Any) -> None:
+    def deliver(hub: WatcherHub, watcher: Any, event: Any) -> None:
         if event.index - watcher.start_index > HISTORY_EVENTS:
             watcher.overflowed = True
             hub.remove(watcher)
@@ -47,7 +47,7 @@ def _quiet_watch_cleared() -> list[Patch]:
         else:
             original(hub, watcher, event)
 
-    return [(Hub, "_deliver", deliver)]
+    return [(WatcherHub, "_deliver", deliver)]
 
 
 def _compare_ignored() -> list[Patch]:
@@ -59,19 +59,19 @@ def _snapshot_without_history() -> list[Patch]:
 
     def finish(restorer: Restorer) -> Any:
         store = original(restorer)
-        store._history.places.clear()
+        store._history.slots.clear()
         return store
 
     return [(Restorer, "finish", finish)]
 
 
 def _expired_directory_unnoticed() -> list[Patch]:
-    original = Store._happened
+    original = Store._commit_event
 
-    def happened(store: Store, event: Event, removed: Any) -> Event:
+    def commit_event(store: Store, event: Event, removed: Any) -> Event:
         return original(store, event, None if event.action is EXPIRE else removed)
 
-    return [(Store, "_happened", happened)]
+    return [(Store, "_commit_event", commit_event)]
 
 
 def _created_again_at_its_end() -> list[Patch]:

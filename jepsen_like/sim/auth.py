@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.model import Change
-from kvraft.core.auth.authversion import basis
+from kvraft.core.auth.authversion import record_bit
 from kvraft.core.auth.model import GUEST, SWITCH, role_record, user_record
 from kvraft.core.raft.entry import EntryKind, decode_conf_change
 from kvraft.core.replica.membership import decode_context
@@ -44,14 +44,14 @@ class WriteJudge:
         self._member = member
         self._life = member.life
         self.records = authority.rng.choice(BASES)
-        self.judged_by = sum(map(basis, self.records))
+        self.auth_records = sum(map(record_bit, self.records))
         self._look()
 
     def _look(self) -> None:
         store = self._member.replica.store
         self.seen = {name: store.get_record(name) for name in self.records}
 
-    def judge_again(self, request: Request | None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
         world = self._member.world
         world.faults["write judged again"] += 1
 

@@ -21,7 +21,7 @@ from jepsen_like.sim.transfer import Receiver, send_snapshot
 from jepsen_like.sim.world import Clock
 from kvraft.core.raft import invariants
 from kvraft.core.raft.message import InstallSnapshot
-from kvraft.core.replica.rounds import Rounds
+from kvraft.core.replica.rounds import ReadyLoop
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import Corrupt, DataLost, DiskFailed, DiskFull, StorageError
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry, SnapshotMeta
     from kvraft.core.raft.ready import Persist
     from kvraft.core.replica.replica import Frame, Replica, SnapshotJob, Work
-    from kvraft.core.replica.rounds import Finished, Hindrance, Job
+    from kvraft.core.replica.rounds import DiskJob, JobDone, SnapshotError
     from kvraft.core.storage.datadir import Storage
     from kvraft.errors import DiskFull
 
@@ -119,13 +119,13 @@ class RoundsListener:
     def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
         """A snapshot is durable."""
 
-    def snapshot_put_off(self, error: Hindrance, *, again: bool) -> None:
+    def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         self._faults["snapshot refused by a full disk"] += 1
 
     def purged(self, paths: list[str]) -> None:
         self._faults["old files removed"] += bool(paths)
 
-    def purge_put_off(self, error: DiskFull) -> None:
+    def purge_deferred(self, error: DiskFull) -> None:
         self._faults["removal refused by a full disk"] += 1
 
 
@@ -215,7 +215,7 @@ class Member:
         self.sending_snapshots = set()
         self.feeds = Feeds(self.replica, self.cluster.shape.feeds_of_member, self._next_turn)
         self._turns = 0
-        self.rounds = Rounds(
+        self.rounds = ReadyLoop(
             Steps(self), self.storage, self, RoundsListener(self),
             max_snapshots=FILES_KEPT, max_wals=FILES_KEPT,
         )  # fmt: skip
@@ -396,8 +396,8 @@ class Member:
             if not (network.connected(own, number) and network.connected(number, own)):
                 continue
             peer.callers.add(own)
-            if peer.replica.may_be_told_of_removal(own):
-                told = partial(self.replica.told_of_removal, number)
+            if peer.replica.may_report_removal(own):
+                told = partial(self.replica.removal_reported, number)
                 self.world.after(MILLISECOND_NS, partial(self.soon, self.life, told))
 
     def receive(self, sender: Member, life: int, sent: bytes | Frame) -> None:
@@ -411,7 +411,7 @@ class Member:
             self.rounds.take_snapshot()
 
     def _received(self, sender: Member, sent: bytes | Frame) -> None:
-        if self.replica.may_be_told_of_removal(sender.number):
+        if self.replica.may_report_removal(sender.number):
             return  # its connection has been cut; when it calls again, it is told why
         frames = self._decoder.feed(sent) if isinstance(sent, bytes) else (sent,)
         for frame in frames:
@@ -422,7 +422,7 @@ class Member:
 
     def work(self) -> None:
         """Do what there is to do; what is left over gets a turn of its own."""
-        backlog = self.rounds.work() or self.replica.holds_back()
+        backlog = self.rounds.work() or self.replica.is_delaying_batch()
         self.feeds.advance()
         if not backlog:
             self._turns = 0
@@ -500,13 +500,13 @@ class Member:
 
     # --- the disk ---------------------------------------------------------------------
 
-    def write_log(self, job: Job, finished: Finished) -> None:
+    def write_log(self, job: DiskJob, finished: JobDone) -> None:
         self.wal_queue.submit(job, partial(self._heard, finished))
 
-    def write_files(self, job: Job, finished: Finished) -> None:
+    def write_files(self, job: DiskJob, finished: JobDone) -> None:
         self.snapshot_queue.submit(job, partial(self._heard, finished))
 
-    def _heard(self, finished: Finished, result: object, error: Exception | None) -> None:
+    def _heard(self, finished: JobDone, result: object, error: Exception | None) -> None:
         """If the rounds raise the job's own error, the process has to end."""
         try:
             finished(result, error)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry
     from kvraft.core.replica.digests import CheckFrame
     from kvraft.core.replica.replica import Replica
-    from kvraft.core.store.node import ShownNode
+    from kvraft.core.store.node import EventNode
     from kvraft.core.store.store import Store
 
 _counters = attrgetter(*LOGGED_COUNTERS)
@@ -122,7 +122,7 @@ class StateComparison:
             )
 
 
-def _expiration_ns(node: ShownNode | None) -> int:
+def _expiration_ns(node: EventNode | None) -> int:
     return 0 if node is None else node.expiration_ns
 
 

@@ -16,12 +16,12 @@ from kvraft.client.model import KeyNode, WatchEvent
 from kvraft.core.store.event import EXPIRE, Event
 from kvraft.core.store.jsontext import remaining_seconds, rfc3339
 from kvraft.core.store.limits import GET_INLINE_NODES
-from kvraft.core.store.node import Directory, File, Node, ShownNode
+from kvraft.core.store.node import Directory, EventNode, File, Node
 from kvraft.server.api.limits import VIEW_SLICE_NODES
 
 if TYPE_CHECKING:
     from kvraft.core.store.store import Store
-    from kvraft.core.store.view import Picture
+    from kvraft.core.store.view import FrozenTree
 
 _SURROGATE: Final = re.compile("[\udc80-\udcff]")
 _UNDERSCORE: Final = ord("_")
@@ -35,7 +35,7 @@ def text(data: bytes) -> str:
 
 
 def key_node(
-    key: str, node: ShownNode | Directory, expiration_ns: int, now_ns: int, nodes: list[KeyNode]
+    key: str, node: EventNode | Directory, expiration_ns: int, now_ns: int, nodes: list[KeyNode]
 ) -> KeyNode:
     """A node as it is shown."""
     ttl = expiration = None
@@ -80,7 +80,7 @@ async def read_tree(
 
     It is read at once if it is small, and does not change while it is read if it is not.
     """
-    node, picture = store.picture(path)
+    node, picture = store.frozen_tree(path)
     if type(node) is File:
         return key_node(text(path), node, node.expiration_ns, now_ns, [])
     assert type(node) is Directory
@@ -115,7 +115,7 @@ class _Level:
 
 
 def _tree(
-    picture: Picture, root: Directory, recursive: bool, sorted_: bool, now_ns: int
+    picture: FrozenTree, root: Directory, recursive: bool, sorted_: bool, now_ns: int
 ) -> Generator[None, None, KeyNode]:
     """Read a tree depth first; yields when it is time to pause."""
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
-from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestJudgement, judge
+from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison, compare_digests
 from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
 from kvraft.lib.program.logs import logger
@@ -133,7 +133,7 @@ class CorruptionCheck:
             await asyncio.sleep(interval_s)
             await self.compare()
 
-    async def compare(self) -> DigestJudgement | None:
+    async def compare(self) -> DigestComparison | None:
         """As the leader, compare the members' data now; None if there is nothing to compare."""
         core = self._replica.core
         members = {*core.membership.voters, *core.membership.learners}
@@ -153,7 +153,7 @@ class CorruptionCheck:
             return None
         return self._conclude(comparison)
 
-    def _conclude(self, comparison: _Comparison) -> DigestJudgement | None:
+    def _conclude(self, comparison: _Comparison) -> DigestComparison | None:
         own = comparison.reports.get(self._own_id)
         if own is None:
             return None
@@ -166,7 +166,7 @@ class CorruptionCheck:
         if len(digests) < 2:
             return None
         voters = self._replica.core.membership.voters
-        judgement = judge(digests, voters)
+        judgement = compare_digests(digests, voters)
         self._metrics.checks += 1
         if not judgement.deviating:
             self._metrics.check_index = own.at
@@ -178,7 +178,9 @@ class CorruptionCheck:
             self._send_verdicts(judgement, own, judgement.majority)
         return judgement
 
-    def _log_mismatch(self, judgement: DigestJudgement, digests: dict[int, bytes], at: int) -> None:
+    def _log_mismatch(
+        self, judgement: DigestComparison, digests: dict[int, bytes], at: int
+    ) -> None:
         listing = ", ".join(
             f"{format_id(m)} has {_abbreviate(d)}" for m, d in sorted(digests.items())
         )
@@ -201,7 +203,9 @@ class CorruptionCheck:
                 listing,
             )
 
-    def _send_verdicts(self, judgement: DigestJudgement, own: CheckReport, majority: bytes) -> None:
+    def _send_verdicts(
+        self, judgement: DigestComparison, own: CheckReport, majority: bytes
+    ) -> None:
         term = self._replica.core.term
         for member in (*judgement.agreeing, *judgement.deviating):
             agrees = member in judgement.agreeing

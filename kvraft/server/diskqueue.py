@@ -18,7 +18,7 @@ from kvraft.server.limits import FAST_SYNC_S, THREAD_JOBS_PER_SLOW_S
 if TYPE_CHECKING:
     import asyncio
 
-    from kvraft.core.replica.rounds import Finished, Job
+    from kvraft.core.replica.rounds import DiskJob, JobDone
 
 
 class DiskQueue:
@@ -27,11 +27,11 @@ class DiskQueue:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
-    def submit(self, job: Job, finished: Finished) -> None:
+    def submit(self, job: DiskJob, finished: JobDone) -> None:
         """Run `job` soon, then call `finished(result, None)` or `finished(None, error)`."""
         raise NotImplementedError
 
-    async def run(self, job: Job) -> Any:
+    async def run(self, job: DiskJob) -> Any:
         """As `submit`, to be awaited."""
         return await self._submitted(job)
 
@@ -39,7 +39,7 @@ class DiskQueue:
         """Finish the jobs that were submitted, and take no more."""
         await self._submitted(lambda: None)
 
-    def _submitted(self, job: Job) -> asyncio.Future[Any]:
+    def _submitted(self, job: DiskJob) -> asyncio.Future[Any]:
         future = self._loop.create_future()
 
         def finished(result: Any, error: BaseException | None) -> None:
@@ -67,11 +67,11 @@ class ThreadQueue(DiskQueue):
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         super().__init__(loop)
-        self._jobs: SimpleQueue[tuple[Job, Finished] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[DiskJob, JobDone] | None] = SimpleQueue()
         self._worker = threading.Thread(target=self._work, name=name, daemon=True)
         self._worker.start()
 
-    def submit(self, job: Job, finished: Finished) -> None:
+    def submit(self, job: DiskJob, finished: JobDone) -> None:
         self._jobs.put((job, finished))
 
     async def close(self) -> None:
@@ -97,11 +97,11 @@ class InlineQueue(DiskQueue):
         """`name` is that of the thread which this one does not need."""
         super().__init__(loop)
 
-    def submit(self, job: Job, finished: Finished) -> None:
+    def submit(self, job: DiskJob, finished: JobDone) -> None:
         self._loop.call_soon(self._do, job, finished)
 
     @staticmethod
-    def _do(job: Job, finished: Finished) -> None:
+    def _do(job: DiskJob, finished: JobDone) -> None:
         finished(*_outcome_of(job))
 
 
@@ -121,7 +121,7 @@ class AdaptiveQueue(DiskQueue):
         self._on_loop = 0  # jobs in later turns of the loop
         self._for_thread = 0  # of the jobs to come
 
-    def submit(self, job: Job, finished: Finished) -> None:
+    def submit(self, job: DiskJob, finished: JobDone) -> None:
         if self._on_loop or not (self._in_thread or self._for_thread):
             self._on_loop += 1
             self._loop.call_soon(self._do, job, finished)
@@ -135,7 +135,7 @@ class AdaptiveQueue(DiskQueue):
         await super().close()
         await self._thread_queue.close()
 
-    def _do(self, job: Job, finished: Finished) -> None:
+    def _do(self, job: DiskJob, finished: JobDone) -> None:
         began_s = monotonic()
         result, error = _outcome_of(job)
         took_s = monotonic() - began_s
@@ -144,12 +144,12 @@ class AdaptiveQueue(DiskQueue):
         self._on_loop -= 1
         finished(result, error)
 
-    def _ended(self, finished: Finished, result: Any, error: BaseException | None) -> None:
+    def _ended(self, finished: JobDone, result: Any, error: BaseException | None) -> None:
         self._in_thread -= 1
         finished(result, error)
 
 
-def _outcome_of(job: Job) -> tuple[Any, BaseException | None]:
+def _outcome_of(job: DiskJob) -> tuple[Any, BaseException | None]:
     try:
         return job(), None
     except BaseException as caught:  # reported on the loop, which decides

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
-from kvraft.core.replica.rounds import Rounds
+from kvraft.core.replica.rounds import ReadyLoop
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
@@ -29,7 +29,7 @@ from kvraft.server.transport.snapshot import read_chunks
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Frame, Replica
-    from kvraft.core.replica.rounds import Finished, Job
+    from kvraft.core.replica.rounds import DiskJob, JobDone
     from kvraft.core.storage import Storage
     from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics
@@ -88,7 +88,7 @@ class Driver:
         self._on_change = on_change
         self._on_removed = on_removed
         self._addresses = addresses
-        self._rounds = Rounds(
+        self._rounds = ReadyLoop(
             replica, storage, self, metrics, max_snapshots=max_snapshots, max_wals=max_wals
         )
         self._hub: PeerLinks | None = None
@@ -237,7 +237,7 @@ class Driver:
         self._tick_handle = self._loop.call_at(self._next_tick, self._tick)
         core = self._replica.core
         self._metrics.ticked(lag_s, core.role is Role.LEADER and len(core.membership.voters) > 1)
-        self._metrics.starting(not self._replica.may_judge())
+        self._metrics.starting(not self._replica.auth_is_current())
         self._replica.learn()
         self._replica.tick()
         self._compare_clocks()
@@ -289,7 +289,7 @@ class Driver:
             return
         self._scheduled = False
         backlog = self._rounds.work()
-        if backlog or self._replica.holds_back():
+        if backlog or self._replica.is_delaying_batch():
             self.wake()
         if self.feeds is not None:
             self.feeds.advance()
@@ -326,10 +326,10 @@ class Driver:
     def now_s(self) -> float:
         return monotonic()
 
-    def write_log(self, job: Job, finished: Finished) -> None:
+    def write_log(self, job: DiskJob, finished: JobDone) -> None:
         self._wal_queue.submit(job, partial(self._step, finished))
 
-    def write_files(self, job: Job, finished: Finished) -> None:
+    def write_files(self, job: DiskJob, finished: JobDone) -> None:
         self._snapshot_queue.submit(job, partial(self._step, finished))
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:

@@ -20,10 +20,10 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import (
+    Authorizer,
     ChangeDone,
     ChangeOutcome,
-    ChangeRefusal,
-    Judge,
+    ChangeRejection,
     MemberChange,
     MemberChangeError,
     MemberInfo,
@@ -294,7 +294,7 @@ class Member:
     def now_ns(self) -> int:
         return self._replica.log_time.now_ns()
 
-    def propose(self, request: Request, done: Done, judge: Judge | None = None) -> None:
+    def propose(self, request: Request, done: Done, judge: Authorizer | None = None) -> None:
         self._replica.propose(request, done, judge)
         self._driver.wake()
 
@@ -324,19 +324,19 @@ class Member:
         return known and self.accepting()
 
     def accepting(self) -> bool:
-        return self._replica.may_judge()
+        return self._replica.auth_is_current()
 
     def members(self) -> list[MemberInfo]:
         return list(self._replica.members.values())
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
     ) -> None:
         """As in `Service`; also logs the reasons that clients are not told."""
 
         def log_outcome(outcome: ChangeOutcome) -> None:
             if isinstance(outcome, MemberChangeError):
-                if outcome.reason is ChangeRefusal.NOT_SAFE:
+                if outcome.reason is ChangeRejection.NOT_SAFE:
                     _log.warning("%s", outcome.text)
             elif isinstance(outcome, Unavailable):
                 _log.error(
@@ -510,7 +510,7 @@ class Member:
         return admit(self._driver.feeds, index, term, urls, verify)
 
     def is_removed(self, member_id: int) -> bool:
-        return self._replica.may_be_told_of_removal(member_id)
+        return self._replica.may_report_removal(member_id)
 
     def warn(self, text: str) -> None:
         _peer_log.warning("%s", text)
@@ -522,7 +522,7 @@ class Member:
 
     def _on_cluster_change(self) -> None:
         try:
-            if self._announcer.look():
+            if self._announcer.log_changes():
                 self._leader_started = datetime.now(UTC)
         except Downgrade as error:
             self._on_fatal(error)
@@ -534,11 +534,11 @@ class Member:
         if self._network is not None:
             self._network.notify_removed(self.member_id, refused)
         if self._replica.removals.own_ns is not None:
-            self._announcer.removal()
+            self._announcer.log_removal()
 
     def _on_removal_notice(self, by: int) -> None:
-        self._replica.told_of_removal(by)
-        self._announcer.removal()
+        self._replica.removal_reported(by)
+        self._announcer.log_removal()
 
     def _peer_unreachable(self, member: int) -> None:
         self._stats.failed(member)

@@ -20,7 +20,7 @@ from kvraft.server.delays import DelayCause, Delays
 if TYPE_CHECKING:
     from kvraft.core.raft.entry import SnapshotMeta
     from kvraft.core.raft.ready import Persist
-    from kvraft.core.replica.rounds import Hindrance
+    from kvraft.core.replica.rounds import SnapshotError
     from kvraft.lib.clock import Clock
 
 DURATION_BOUNDS_S: Final = doubling(0.001, 14)
@@ -112,7 +112,7 @@ class Metrics:
         self.snapshot_saves.observe(took_s)
         _log.info("saved snapshot at index %d", meta.index)
 
-    def snapshot_put_off(self, error: Hindrance, *, again: bool) -> None:
+    def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         self.snapshots_failed += 1
         if not again:
             until = "there is space" if isinstance(error, DiskFull) else "it works"
@@ -122,7 +122,7 @@ class Metrics:
         for path in paths:
             _file_log.info("purged file %s successfully", path)
 
-    def purge_put_off(self, error: DiskFull) -> None:
+    def purge_deferred(self, error: DiskFull) -> None:
         _file_log.warning("cannot remove old files: %s; trying again until it works", error)
 
     # --- news from the driver -------------------------------------------------------------

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestJudgement
+from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.node import File
 from kvraft.server import limits as server_limits
@@ -58,7 +58,7 @@ async def connected(leader: Running, count: int) -> None:
     await until(lambda: len(leader.member._hub.connected()) == count)
 
 
-async def compared(leader: Running) -> DigestJudgement:
+async def compared(leader: Running) -> DigestComparison:
     judgement = await leader.member.corruption.compare()
     assert judgement is not None
     return judgement

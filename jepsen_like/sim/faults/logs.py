@@ -46,7 +46,7 @@ def stranger(cluster: Cluster, *, member: int, sender: int, foreign: bool, terms
 
 def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> None:
     hello = Hello(CLUSTER_ID + 1 if foreign else CLUSTER_ID, sender, member.number)
-    refusal = rejection_of(hello, CLUSTER_ID, member.number, member.replica.may_be_told_of_removal)
+    refusal = rejection_of(hello, CLUSTER_ID, member.number, member.replica.may_report_removal)
     if refusal is not None:
         member.world.faults[f"stranger refused: {refusal[1].partition(' (')[0]}"] += 1
         return

@@ -14,23 +14,23 @@ from zlib import crc32
 
 from kvraft.core.auth.model import GUEST, SWITCH, User, role_record, user_record
 
-BITS: Final = 64
-BY_SWITCH: Final = 1
+RECORD_BITS: Final = 64
+SWITCH_BIT: Final = 1
 """Auth is off: nothing else was looked at."""
 
 
-def basis(record: bytes) -> int:
+def record_bit(record: bytes) -> int:
     """The bit of a record, by its name."""
-    return BY_SWITCH if record == SWITCH else 2 << crc32(record) % (BITS - 1)
+    return SWITCH_BIT if record == SWITCH else 2 << crc32(record) % (RECORD_BITS - 1)
 
 
-BY_GUEST: Final = BY_SWITCH | basis(role_record(GUEST))
+GUEST_BITS: Final = SWITCH_BIT | record_bit(role_record(GUEST))
 """A request without credentials."""
 
 
-def by_user(user: User) -> int:
+def user_bits(user: User) -> int:
     """A request of this user: it rests on the user and all its roles."""
-    rests_on = BY_SWITCH | basis(user_record(user.name))
+    bits = SWITCH_BIT | record_bit(user_record(user.name))
     for role in user.roles or ():
-        rests_on |= basis(role_record(role))
-    return rests_on
+        bits |= record_bit(role_record(role))
+    return bits

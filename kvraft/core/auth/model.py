@@ -103,7 +103,7 @@ _NAMES: Final = _NULLABLE | {"user", "password", "role", "permissions", "kv"}
 _BAD_JSON: Final = "Invalid JSON in request body."
 
 
-def _refuse_constant(name: str) -> object:
+def _reject_constant(name: str) -> object:
     raise ValueError(name)  # NaN or an infinity, which Python would accept
 
 
@@ -133,7 +133,7 @@ def _fill(fields: dict[str, Any], pairs: Iterable[tuple[str, Any]]) -> None:
             fields[folded] = value
 
 
-_decoder: Final = json.JSONDecoder(object_pairs_hook=_fields, parse_constant=_refuse_constant)
+_decoder: Final = json.JSONDecoder(object_pairs_hook=_fields, parse_constant=_reject_constant)
 
 
 def _document(body: bytes) -> dict[str, Any]:

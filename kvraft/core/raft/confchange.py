@@ -16,7 +16,7 @@ from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Membership
 from kvraft.core.raft.errors import Refused
 
 
-def objection(membership: Membership, change: ConfChange) -> str | None:
+def validation_error(membership: Membership, change: ConfChange) -> str | None:
     """Why this change makes no sense for this membership; None if it does."""
     voters, learners = membership
     member = change.member
@@ -37,14 +37,14 @@ def objection(membership: Membership, change: ConfChange) -> str | None:
 
 def check(membership: Membership, change: ConfChange) -> None:
     """Raise Refused if this change makes no sense for this membership."""
-    reason = objection(membership, change)
+    reason = validation_error(membership, change)
     if reason is not None:
         raise Refused(reason)
 
 
 def apply(membership: Membership, change: ConfChange) -> Membership:
     """The membership after this change; the same one if the change makes no sense."""
-    if objection(membership, change) is not None:
+    if validation_error(membership, change) is not None:
         return membership
     voters, learners = set(membership.voters), set(membership.learners)
     kind = change.kind

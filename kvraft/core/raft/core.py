@@ -118,14 +118,14 @@ class RaftCore:
         "_durable_term",
         "_durable_vote",
         "_flush_commit",
-        "_handed_commit",
-        "_handed_term",
-        "_handed_vote",
+        "_persisting_commit",
+        "_persisting_term",
+        "_persisting_vote",
         "_outstanding",
         "_seen",
         "_sync_commit",
         "after",
-        "answered_round",
+        "acknowledged_round",
         "applied",
         "commit",
         "settings",
@@ -142,7 +142,7 @@ class RaftCore:
         "member_id",
         "membership",
         "messages",
-        "own_first",
+        "term_start_index",
         "progress",
         "reads",
         "reads_failed",
@@ -200,7 +200,7 @@ class RaftCore:
 
         self.progress: dict[int, Progress] = {}
         self.voter_peers: list[Progress] = []
-        self.own_first = 0  # a leader's first entry; everything from there on is of its term
+        self.term_start_index = 0  # a leader's first entry; everything from there on is of its term
         self.heartbeat_elapsed = 0
         self.context = 0
         self.transferee = 0
@@ -208,16 +208,16 @@ class RaftCore:
         self.send_pending = False
         self.leader_reads: LeaderReads | None = None
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))
-        self.answered_round = 0
+        self.acknowledged_round = 0
 
         self.messages: list[Message] = []
         self.after: list[Message] = []
         self.reads: list[ReadState] = []
         self.reads_failed: list[int] = []
         self._outstanding: Persist | None = None
-        self._durable_term = self._handed_term = self.term
-        self._durable_vote = self._handed_vote = self.vote
-        self._handed_commit = hard_state.commit
+        self._durable_term = self._persisting_term = self.term
+        self._durable_vote = self._persisting_vote = self.vote
+        self._persisting_commit = hard_state.commit
         self._flush_commit = False
         self._sync_commit = False
         self.state_changed = True
@@ -230,7 +230,7 @@ class RaftCore:
     def tick(self) -> None:
         """One heartbeat interval of real time has passed."""
         self.ticks += 1
-        self._flush_commit = self.commit != self._handed_commit
+        self._flush_commit = self.commit != self._persisting_commit
         if self.role is LEADER:
             replication.tick_leader(self)
             return
@@ -239,13 +239,13 @@ class RaftCore:
             election.timed_out(self)
         elif self.forwarded.sent and self.ticks % self.settings.heartbeat_ticks == 0:
             for number in self.forwarded.sent:
-                self._ask_leader(number)
+                self._send_read_request(number)
 
     def step(self, message: Message) -> None:
         """Take a message from a peer. One that is out of date has no effect."""
         if message.term != self.term:
             if message.term < self.term:
-                election.answer_older_term(self, message)
+                election.reply_to_older_term(self, message)
                 return
             if not election.accept_newer_term(self, message):
                 return
@@ -300,7 +300,7 @@ class RaftCore:
         self._require_open_leader()
         if self.log.configs:
             raise ConfChangePending("an earlier membership change is not applied yet")
-        if self.commit < self.own_first:
+        if self.commit < self.term_start_index:
             raise NoOwnTermCommit("the leader has not committed in its term yet")
         confchange.check(self.membership, change)
         if change.kind == ConfChangeKind.PROMOTE:
@@ -353,13 +353,13 @@ class RaftCore:
                 raise Refused("no other voter can lead")
         self.transferee = progress.member
         self.transfer_elapsed = 0
-        replication.hand_over_if_caught_up(self)
+        replication.transfer_if_caught_up(self)
 
     def read_index(self, ctx: int) -> None:
         """Ask for an index for a linearizable read; the outcome comes with a Ready."""
         reads = self.leader_reads
         if reads is not None:
-            if not self.voter_peers and self.commit >= self.own_first:
+            if not self.voter_peers and self.commit >= self.term_start_index:
                 self.reads.append(ReadState(ctx, self.commit))
             else:
                 reads.add(0, ctx)
@@ -462,7 +462,7 @@ class RaftCore:
 
     # --- output ------------------------------------------------------------------------------
 
-    def promise(self, message: Message) -> None:
+    def send_after_persist(self, message: Message) -> None:
         """Send this once everything in memory is durable."""
         log = self.log
         if (
@@ -487,7 +487,7 @@ class RaftCore:
     def reads_may_start(self) -> bool:
         """On a leader: whether reads wait and the leader is entitled to answer."""
         reads = self.leader_reads
-        return reads is not None and bool(reads.waiting) and self.commit >= self.own_first
+        return reads is not None and bool(reads.waiting) and self.commit >= self.term_start_index
 
     def has_ready(self) -> bool:
         """Whether `ready()` would give anything."""
@@ -495,12 +495,12 @@ class RaftCore:
         if self.messages or self.send_pending or self.state_changed or self.reads:
             return True
         if self._outstanding is None and (
-            log.last > log.handed
+            log.last > log.persisting_index
             or self.after
             or self._flush_commit
             or self._sync_commit
-            or self.term != self._handed_term
-            or self.vote != self._handed_vote
+            or self.term != self._persisting_term
+            or self.vote != self._persisting_vote
             or self.install_pending
         ):
             return True
@@ -529,7 +529,7 @@ class RaftCore:
             if reads.waiting and not reads.rounds and self.reads_may_start():
                 replication.start_read_round(self)
         elif self.forwarded.waiting:
-            self._ask_leader(self.forwarded.batch())
+            self._send_read_request(self.forwarded.batch())
         messages, self.messages = self.messages, []
         persist = self._next_persist() if self._outstanding is None else None
         leader_changed = False
@@ -543,26 +543,28 @@ class RaftCore:
         committed = self._next_committed() if self.delivered < self.commit else []
         return Ready(messages, persist, committed, done, failed, leader_changed)
 
-    def _ask_leader(self, number: int) -> None:
+    def _send_read_request(self, number: int) -> None:
         self.reply(ReadRequest(self.leader, self.member_id, self.term, number))
 
     def _next_persist(self) -> Persist | None:
         """The next write; None if there is nothing worth one."""
         log = self.log
         term, vote, commit = self.term, self.vote, self.commit
-        entries = log.slice(log.handed + 1, log.last) if log.last > log.handed else []
-        state_changed = term != self._handed_term or vote != self._handed_vote
+        entries = (
+            log.slice(log.persisting_index + 1, log.last) if log.last > log.persisting_index else []
+        )
+        state_changed = term != self._persisting_term or vote != self._persisting_vote
         snapshot = self.installing if self.install_pending else None
         sync = state_changed or bool(entries) or snapshot is not None or self._sync_commit
         if not sync and not self.after and not self._flush_commit:
             return None
         hard_state = None
-        if state_changed or commit != self._handed_commit or self._sync_commit:
+        if state_changed or commit != self._persisting_commit or self._sync_commit:
             hard_state = HardState(term, vote, commit)
-            self._handed_term, self._handed_vote, self._handed_commit = hard_state
+            self._persisting_term, self._persisting_vote, self._persisting_commit = hard_state
         self._flush_commit = self._sync_commit = False
         self.install_pending = False
-        log.handed = log.last
+        log.persisting_index = log.last
         after, self.after = self.after, []
         self._outstanding = persist = Persist(hard_state, entries, snapshot, after, sync)
         return persist
@@ -583,7 +585,7 @@ class RaftCore:
         assert persist is self._outstanding, "only the last persist can be outstanding"
         self._outstanding = None
         log = self.log
-        log.durable = log.handed
+        log.durable = log.persisting_index
         hard_state = persist.hard_state
         if hard_state is not None:
             self._durable_term, self._durable_vote, _ = hard_state

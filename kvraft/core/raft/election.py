@@ -57,9 +57,9 @@ def set_leader(core: RaftCore, leader: int) -> None:
         return
     core.leader = leader
     core.state_changed = True
-    core.reads_failed += core.forwarded.give_up()
+    core.reads_failed += core.forwarded.take_all()
     if core.leader_reads is not None:
-        core.reads_failed += core.leader_reads.own()
+        core.reads_failed += core.leader_reads.local_requests()
         core.leader_reads = None
 
 
@@ -73,7 +73,7 @@ def _enter(core: RaftCore, term: int, role: Role, leader: int) -> None:
     core.votes = {}
     core.transferee = 0
     core.send_pending = False
-    core.answered_round = 0
+    core.acknowledged_round = 0
     if core.progress:
         core.progress = {}
         core.voter_peers = []
@@ -86,7 +86,7 @@ def become_follower(core: RaftCore, term: int, leader: int) -> None:
     _enter(core, term, FOLLOWER, leader)
 
 
-def heard_leader(core: RaftCore, leader: int) -> None:
+def note_leader_contact(core: RaftCore, leader: int) -> None:
     """A message of this term's leader has arrived."""
     if core.leader == leader and core.role is FOLLOWER:
         core.elapsed = 0
@@ -99,7 +99,7 @@ def heard_leader(core: RaftCore, leader: int) -> None:
 def _become_leader(core: RaftCore) -> None:
     _enter(core, core.term, LEADER, core.member_id)
     log = core.log
-    core.own_first = log.last + 1
+    core.term_start_index = log.last + 1
     core.leader_reads = LeaderReads()
     core.heartbeat_elapsed = 0
     settings = core.settings
@@ -107,7 +107,7 @@ def _become_leader(core: RaftCore) -> None:
         if member != core.member_id:
             core.progress[member] = Progress(
                 member,
-                core.own_first,
+                core.term_start_index,
                 core.ticks,
                 settings.max_inflight_appends,
                 settings.max_inflight_bytes,
@@ -166,7 +166,9 @@ def _start_election(core: RaftCore, *, forced: bool) -> None:
     commit, commit_term = core.commit, log.term_at(core.commit)
     for voter in core.membership.voters:
         if voter != me:
-            core.promise(Vote(voter, me, term, last, last_term, forced, commit, commit_term))
+            core.send_after_persist(
+                Vote(voter, me, term, last, last_term, forced, commit, commit_term)
+            )
 
 
 def own_vote_durable(core: RaftCore) -> None:
@@ -217,7 +219,7 @@ def accept_newer_term(core: RaftCore, message: Any) -> bool:
     return True
 
 
-def answer_older_term(core: RaftCore, message: Any) -> None:
+def reply_to_older_term(core: RaftCore, message: Any) -> None:
     """A message with a lower term has no effect, but its sender may be stuck without an answer.
 
     An old leader, or one that this member cannot rejoin because its own term ran ahead, learns
@@ -269,7 +271,7 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
     _learn_commit(core, message)
     granted = (
         message.term > core.term or _has_vote_for(core, message.sender)
-    ) and core.log.is_as_good(message.last_index, message.last_term)
+    ) and core.log.is_up_to_date(message.last_index, message.last_term)
     term = message.term if granted else core.term
     core.reply(_pre_vote_reply(core, message.sender, term, granted=granted))
 
@@ -289,10 +291,10 @@ def handle_vote(core: RaftCore, message: Vote) -> None:
     """Vote once per term, for a log at least as good as the own one."""
     to = message.sender
     _learn_commit(core, message)
-    if _has_vote_for(core, to) and core.log.is_as_good(message.last_index, message.last_term):
+    if _has_vote_for(core, to) and core.log.is_up_to_date(message.last_index, message.last_term):
         core.vote = to
         core.elapsed = 0
-        core.promise(_vote_reply(core, to, granted=True))
+        core.send_after_persist(_vote_reply(core, to, granted=True))
     else:
         core.reply(_vote_reply(core, to, granted=False))
 

@@ -53,7 +53,7 @@ def observe(core: RaftCore) -> CoreState:
     )
 
 
-def _broken(member: int, what: str) -> InvariantViolation:
+def _violation(member: int, what: str) -> InvariantViolation:
     return InvariantViolation(f"member {member:x}: {what}")
 
 
@@ -64,22 +64,22 @@ def check(core: RaftCore, entries: bool = True) -> None:
     """
     me, log = core.member_id, core.log
     if core.commit > log.last:
-        raise _broken(me, "commit beyond the log")
+        raise _violation(me, "commit beyond the log")
     if not core.applied <= core.delivered <= core.commit:
-        raise _broken(me, "applied beyond commit")
+        raise _violation(me, "applied beyond commit")
     if core.installing is None:
         if core.delivered > log.durable:
-            raise _broken(me, "handed out what is not durable")
+            raise _violation(me, "handed out what is not durable")
         if log.first - 1 > core.applied:
-            raise _broken(me, "compacted what is not applied")
-    if not log.durable <= log.handed <= log.last:
-        raise _broken(me, "marks of the log out of order")
+            raise _violation(me, "compacted what is not applied")
+    if not log.durable <= log.persisting_index <= log.last:
+        raise _violation(me, "marks of the log out of order")
     if len(log.sizes) != len(log.entries) + 1:
-        raise _broken(me, "sizes do not fit the entries")
+        raise _violation(me, "sizes do not fit the entries")
     if log.last != log.first + len(log.entries) - 1:
-        raise _broken(me, "indexes do not fit the entries")
+        raise _violation(me, "indexes do not fit the entries")
     if log.last_term() > core.term:
-        raise _broken(me, "an entry of a later term")
+        raise _violation(me, "an entry of a later term")
     if entries:
         _check_entries(core)
     if log.configs:
@@ -93,17 +93,17 @@ def check(core: RaftCore, entries: bool = True) -> None:
 def _check_other(core: RaftCore) -> None:
     me = core.member_id
     if core.progress:
-        raise _broken(me, "progress without leading")
+        raise _violation(me, "progress without leading")
     if core.leader == me:
-        raise _broken(me, "follows itself")
+        raise _violation(me, "follows itself")
     if core.role is Role.FOLLOWER:
         return
     if core.role is Role.CANDIDATE and core.vote != me:
-        raise _broken(me, "a candidate that votes for another")
+        raise _violation(me, "a candidate that votes for another")
     if core.leader:
-        raise _broken(me, "a candidate with a leader")
+        raise _violation(me, "a candidate with a leader")
     if me not in core.membership.voters:
-        raise _broken(me, "a candidate that is no voter")
+        raise _violation(me, "a candidate that is no voter")
 
 
 def _check_entries(core: RaftCore) -> None:
@@ -112,9 +112,9 @@ def _check_entries(core: RaftCore) -> None:
     index = max(log.first, log.last - WINDOW + 1)
     for entry in log.slice(index, log.last):
         if entry.index != index:
-            raise _broken(core.member_id, f"entry {index} out of place")
+            raise _violation(core.member_id, f"entry {index} out of place")
         if entry.term < term:
-            raise _broken(core.member_id, f"the term falls at entry {index}")
+            raise _violation(core.member_id, f"the term falls at entry {index}")
         term = entry.term
         index += 1
 
@@ -123,63 +123,63 @@ def _check_changes(core: RaftCore) -> None:
     me, log = core.member_id, core.log
     configs = list(log.configs)
     if configs != sorted(configs):
-        raise _broken(me, "changes out of order")
+        raise _violation(me, "changes out of order")
     if core.installing is None and not core.applied < configs[0] <= configs[-1] <= log.last:
-        raise _broken(me, "a change is noted that is applied or not there")
+        raise _violation(me, "a change is noted that is applied or not there")
     if len(configs) > 1 and core.commit < configs[-2]:
-        raise _broken(me, "two uncommitted changes")
+        raise _violation(me, "two uncommitted changes")
 
 
 def _check_leader(core: RaftCore) -> None:
     me, log, reads = core.member_id, core.log, core.leader_reads
     if core.leader != me:
-        raise _broken(me, "a leader that follows another")
+        raise _violation(me, "a leader that follows another")
     if core.vote != me:
-        raise _broken(me, "a leader without its own vote")
+        raise _violation(me, "a leader without its own vote")
     voters, learners = core.membership
     if me not in voters:
-        raise _broken(me, "a leader that is no voter")
+        raise _violation(me, "a leader that is no voter")
     if core.progress.keys() != {*voters, *learners} - {me}:
-        raise _broken(me, "progress of the wrong members")
-    if log.term_at(core.own_first) not in (core.term, -1):
-        raise _broken(me, "the first entry is not its own")
+        raise _violation(me, "progress of the wrong members")
+    if log.term_at(core.term_start_index) not in (core.term, -1):
+        raise _violation(me, "the first entry is not its own")
     if reads is None:
-        raise _broken(me, "a leader that takes no reads")
-    if core.commit < core.own_first and (
-        reads.rounds or any(index >= core.own_first for index in log.configs)
+        raise _violation(me, "a leader that takes no reads")
+    if core.commit < core.term_start_index and (
+        reads.rounds or any(index >= core.term_start_index for index in log.configs)
     ):
-        raise _broken(me, "a change or read before an own commit")
+        raise _violation(me, "a change or read before an own commit")
     for progress in core.progress.values():
         if progress.match >= progress.next:
-            raise _broken(me, "next does not follow match")
+            raise _violation(me, "next does not follow match")
         if progress.match > log.last:
-            raise _broken(me, "a follower has more than the leader")
+            raise _violation(me, "a follower has more than the leader")
         if progress.next > log.last + 1:
-            raise _broken(me, "next is beyond the log")
+            raise _violation(me, "next is beyond the log")
         if sum([size for _, size in progress.inflight]) != progress.inflight_bytes:
-            raise _broken(me, "the window does not add up")
+            raise _violation(me, "the window does not add up")
 
 
 def check_delta(before: CoreState, after: CoreState) -> None:
     """Raise InvariantViolation unless a core may go from one state to the other."""
     me = after.member
     if after.term < before.term:
-        raise _broken(me, "the term fell")
+        raise _violation(me, "the term fell")
     if after.commit < before.commit:
-        raise _broken(me, "the commit index fell")
+        raise _violation(me, "the commit index fell")
     if after.applied < before.applied:
-        raise _broken(me, "the applied index fell")
+        raise _violation(me, "the applied index fell")
     if before.term != after.term:
         return
     if before.vote not in (0, after.vote):
-        raise _broken(me, "a second vote in one term")
+        raise _violation(me, "a second vote in one term")
     if before.leader != after.leader and before.leader and after.leader:
-        raise _broken(me, "a second leader in one term")
+        raise _violation(me, "a second leader in one term")
     if before.role is Role.LEADER:
         if after.role not in (Role.LEADER, Role.FOLLOWER):
-            raise _broken(me, "a leader turned candidate")
+            raise _violation(me, "a leader turned candidate")
         if after.last < before.last:
-            raise _broken(me, "a leader shortened its log")
+            raise _violation(me, "a leader shortened its log")
 
 
 def check_cluster(cores: Sequence[RaftCore]) -> None:
@@ -189,7 +189,7 @@ def check_cluster(cores: Sequence[RaftCore]) -> None:
         if core.role is Role.LEADER:
             other = leaders.setdefault(core.term, core.member_id)
             if other != core.member_id:
-                raise _broken(core.member_id, f"{other:x} leads the same term")
+                raise _violation(core.member_id, f"{other:x} leads the same term")
             _check_complete(core, cores)
     for one, another in combinations(cores, 2):
         _check_pair(one, another)
@@ -202,17 +202,17 @@ def _check_complete(leader: RaftCore, cores: Sequence[RaftCore]) -> None:
             continue
         index = core.commit
         if leader.log.last < index:
-            raise _broken(leader.member_id, "the leader lacks a committed entry")
+            raise _violation(leader.member_id, "the leader lacks a committed entry")
         own, known = leader.log.term_at(index), core.log.term_at(index)
         if own != known and -1 not in (own, known):
-            raise _broken(leader.member_id, "a committed entry differs")
+            raise _violation(leader.member_id, "a committed entry differs")
 
 
 def _check_pair(one: RaftCore, other: RaftCore) -> None:
     """Committed entries are equal, and logs up to the last position of equal term (Paper 5.3)."""
     me, a, b = one.member_id, one.log, other.log
     if one.applied == other.applied and one.membership != other.membership:
-        raise _broken(me, f"{other.member_id:x} counts others")
+        raise _violation(me, f"{other.member_id:x} counts others")
     first = max(a.first, b.first)
     agreed = min(a.last, b.last)
     committed = min(one.commit, other.commit)
@@ -221,4 +221,4 @@ def _check_pair(one: RaftCore, other: RaftCore) -> None:
     agreed = max(agreed, committed)
     first = max(first, agreed - WINDOW + 1)
     if first <= agreed and a.slice(first, agreed) != b.slice(first, agreed):
-        raise _broken(me, f"entries up to {agreed} differ from those of {other.member_id:x}")
+        raise _violation(me, f"entries up to {agreed} differ from those of {other.member_id:x}")

@@ -6,7 +6,7 @@ rules, and reads no disk: its owner tells it which entries are durable.
 Invariants:
 - entries are contiguous: `entries[i].index == first + i`, `last == first + len(entries) - 1`,
   and their terms never decrease;
-- `durable <= handed <= last`: entries up to `durable` are on disk, those up to `handed` are
+- `durable <= handed <= last`: entries up to `durable` are on disk, those up to `persisting_index` are
   there or on their way;
 - `sizes[i]` is the running total of bytes before `entries[i]`, with one more item than
   entries, so that the size of any slice is one subtraction;
@@ -40,7 +40,16 @@ def _term_of(entry: Entry) -> int:
 class RaftLog:
     """Entries after a snapshot, with marks for the durable ones."""
 
-    __slots__ = ("base_term", "configs", "durable", "entries", "first", "handed", "last", "sizes")
+    __slots__ = (
+        "base_term",
+        "configs",
+        "durable",
+        "entries",
+        "first",
+        "persisting_index",
+        "last",
+        "sizes",
+    )
 
     def __init__(self, base_index: int, base_term: int, entries: list[Entry]) -> None:
         """A log that starts after (base_index, base_term) and whose entries are durable."""
@@ -51,7 +60,7 @@ class RaftLog:
         self.last = base_index
         self.configs: deque[int] = deque()
         self.append(entries)
-        self.durable = self.handed = self.last
+        self.durable = self.persisting_index = self.last
 
     def term_at(self, index: int) -> int:
         """The term of the entry at `index`; UNKNOWN_TERM if it is compacted or not there."""
@@ -63,7 +72,7 @@ class RaftLog:
     def last_term(self) -> int:
         return self.entries[-1].term if self.entries else self.base_term
 
-    def is_as_good(self, last_index: int, last_term: int) -> bool:
+    def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Whether a log with such an end is at least as up to date as this one (Paper 5.4.1)."""
         own_term = self.last_term()
         return last_term > own_term or (last_term == own_term and last_index >= self.last)
@@ -161,7 +170,7 @@ class RaftLog:
         del self.entries[count:]
         del self.sizes[count + 1 :]
         self.last = last
-        self.handed = min(self.handed, last)
+        self.persisting_index = min(self.persisting_index, last)
         self.durable = min(self.durable, last)
         while self.configs and self.configs[-1] > last:
             self.configs.pop()
@@ -172,7 +181,7 @@ class RaftLog:
         self.base_term = base_term
         self.entries = []
         self.sizes = [0]
-        self.last = self.durable = self.handed = base_index
+        self.last = self.durable = self.persisting_index = base_index
         self.configs.clear()
 
     def compact(self, index: int) -> None:

@@ -47,7 +47,7 @@ class Progress:
         "max_count",
         "member",
         "next",
-        "nudge_tick",
+        "retry_tick",
         "paused",
         "read_round",
         "snapshot_index",
@@ -67,7 +67,7 @@ class Progress:
         self.read_round = 0  # the last read round confirmed
         self.active_tick = now_tick  # when it was last heard, or its leader began to lead
         self.heard = False  # whether it has answered this leader at all
-        self.nudge_tick = now_tick - 1  # when a heartbeat's answer last made it go on
+        self.retry_tick = now_tick - 1  # when a heartbeat's answer last made it go on
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.inflight: deque[tuple[int, int]] = deque()

@@ -73,11 +73,11 @@ class LeaderReads:
                 self._remote.difference_update(finished.requests)
         return done
 
-    def own(self) -> list[int]:
+    def local_requests(self) -> list[int]:
         """The numbers of all unanswered requests of this member's driver."""
-        unanswered = [request for round_ in self.rounds for request in round_.requests]
-        unanswered += self.waiting
-        return [request.ctx for request in unanswered if not request.member]
+        pending = [request for round_ in self.rounds for request in round_.requests]
+        pending += self.waiting
+        return [request.ctx for request in pending if not request.member]
 
 
 class ForwardedReads:
@@ -97,14 +97,14 @@ class ForwardedReads:
         self.waiting = []
         return self._number
 
-    def answered(self, number: int) -> list[int]:
+    def take_reads(self, number: int) -> list[int]:
         """The reads that an answer to request `number` answers; none if it was given up."""
         return self.sent.pop(number, [])
 
-    def give_up(self) -> list[int]:
+    def take_all(self) -> list[int]:
         """All unanswered reads, which are forgotten."""
-        unanswered = [ctx for batch in self.sent.values() for ctx in batch]
-        unanswered += self.waiting
+        pending = [ctx for batch in self.sent.values() for ctx in batch]
+        pending += self.waiting
         self.sent.clear()
         self.waiting = []
-        return unanswered
+        return pending

@@ -139,7 +139,7 @@ def tick_leader(core: RaftCore) -> None:
     if core.heartbeat_elapsed < core.settings.heartbeat_ticks:
         return
     if core.transferee:
-        hand_over_if_caught_up(core)
+        transfer_if_caught_up(core)
     if core.reads_may_start():
         start_read_round(core)
     elif core.progress:
@@ -159,7 +159,7 @@ def advance_commit(core: RaftCore) -> None:
         matches = [progress.match for progress in peers]
         matches.append(index)
         index = reached_by_majority(matches)
-    if index > core.commit and index >= core.own_first:
+    if index > core.commit and index >= core.term_start_index:
         core.commit = index
         if core.progress:
             core.send_pending = True
@@ -174,7 +174,7 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     progress.heard = True
     index = message.index
     if not message.ok:
-        _handle_refusal(core, progress, message)
+        _handle_rejection(core, progress, message)
         return
     if index > core.log.last:
         return  # no member of this version acknowledges entries that it was not sent
@@ -190,18 +190,18 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     if progress.next <= core.log.last:
         send_append(core, progress)
     if core.transferee == progress.member:
-        hand_over_if_caught_up(core)
+        transfer_if_caught_up(core)
 
 
-def _handle_refusal(core: RaftCore, progress: Progress, message: AppendReply) -> None:
+def _handle_rejection(core: RaftCore, progress: Progress, message: AppendReply) -> None:
     """Go back to where both logs may agree: at most one round per term (Paper 5.3, end)."""
-    refused = message.index
-    if progress.state is SNAPSHOT or refused <= progress.match:
+    rejected = message.index
+    if progress.state is SNAPSHOT or rejected <= progress.match:
         return
-    if progress.state is PROBE and refused != progress.next - 1:
+    if progress.state is PROBE and rejected != progress.next - 1:
         return  # an answer to an earlier probe
     hint = core.log.last_not_after_term(message.hint_index, message.hint_term)
-    progress.probe(min(refused, hint + 1))
+    progress.probe(min(rejected, hint + 1))
     send_append(core, progress, even_empty=True)
 
 
@@ -215,9 +215,9 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
         confirm_reads(core)
-    if progress.nudge_tick == core.ticks:
+    if progress.retry_tick == core.ticks:
         return  # read rounds are answered far more often than there is anything to mend
-    progress.nudge_tick = core.ticks
+    progress.retry_tick = core.ticks
     progress.paused = False
     if progress.match < core.log.last or progress.state is PROBE:
         progress.free_one()
@@ -240,7 +240,7 @@ def handle_snapshot_report(core: RaftCore, message: SnapshotReport) -> None:
 # --- hand-over -------------------------------------------------------------------------
 
 
-def hand_over_if_caught_up(core: RaftCore) -> None:
+def transfer_if_caught_up(core: RaftCore) -> None:
     """Tell the chosen successor to start its election once it has the whole log."""
     progress = core.progress[core.transferee]
     if progress.match == core.log.last:
@@ -261,7 +261,7 @@ def start_read_round(core: RaftCore) -> None:
     """Ask everyone whether this member still leads, for all reads that wait."""
     reads = core.leader_reads
     assert reads is not None
-    assert core.commit >= core.own_first, "a read before the first commit of the term"
+    assert core.commit >= core.term_start_index, "a read before the first commit of the term"
     reads.start_round(core.commit)
     if core.voter_peers:
         send_heartbeats(core)
@@ -296,10 +296,10 @@ def handle_read_request(core: RaftCore, message: ReadRequest) -> None:
 def handle_append(core: RaftCore, message: Append) -> None:
     """Take over entries whose predecessor matches; refuse others with a hint."""
     leader = message.sender
-    election.heard_leader(core, leader)
+    election.note_leader_contact(core, leader)
     log = core.log
     previous, entries = message.prev_index, message.entries
-    if message.read_round > core.answered_round:
+    if message.read_round > core.acknowledged_round:
         _confirm_round(core, leader, message.read_round)
     last = previous + len(entries)
     if previous < core.commit:
@@ -321,7 +321,7 @@ def handle_append(core: RaftCore, message: Append) -> None:
         core.commit = min(message.commit, last)
         if not message.entries:
             return  # the leader does not wait for an answer to this news
-    core.promise(AppendReply(leader, core.member_id, core.term, last, True, 0, 0))
+    core.send_after_persist(AppendReply(leader, core.member_id, core.term, last, True, 0, 0))
 
 
 def handle_heartbeat(core: RaftCore, message: Heartbeat) -> None:
@@ -329,7 +329,7 @@ def handle_heartbeat(core: RaftCore, message: Heartbeat) -> None:
 
     Raises DataLost if this member's log does not reach there.
     """
-    election.heard_leader(core, message.sender)
+    election.note_leader_contact(core, message.sender)
     commit = message.commit
     if commit > core.commit:
         if commit > core.log.last:
@@ -339,14 +339,14 @@ def handle_heartbeat(core: RaftCore, message: Heartbeat) -> None:
 
 
 def _confirm_round(core: RaftCore, leader: int, number: int) -> None:
-    core.answered_round = number
+    core.acknowledged_round = number
     core.reply(HeartbeatReply(leader, core.member_id, core.term, number, core.context))
 
 
 def handle_install_snapshot(core: RaftCore, message: InstallSnapshot) -> None:
     """Replace log and state by a snapshot, unless the log has all of it already."""
     leader, meta = message.sender, message.meta
-    election.heard_leader(core, leader)
+    election.note_leader_contact(core, leader)
     log = core.log
     index = meta.index
     if index > core.commit:
@@ -357,10 +357,10 @@ def handle_install_snapshot(core: RaftCore, message: InstallSnapshot) -> None:
             core.commit = index
             core.installing = meta
             core.install_pending = True
-    core.promise(AppendReply(leader, core.member_id, core.term, core.commit, True, 0, 0))
+    core.send_after_persist(AppendReply(leader, core.member_id, core.term, core.commit, True, 0, 0))
 
 
 def handle_read_reply(core: RaftCore, message: ReadReply) -> None:
     """The leader answered; answers to questions given up are ignored."""
     index = message.index
-    core.reads += [ReadState(ctx, index) for ctx in core.forwarded.answered(message.ctx)]
+    core.reads += [ReadState(ctx, index) for ctx in core.forwarded.take_reads(message.ctx)]

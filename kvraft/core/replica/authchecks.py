@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.core.auth.authversion import BITS, basis
+from kvraft.core.auth.authversion import RECORD_BITS, record_bit
 from kvraft.core.auth.model import RECORDS
 from kvraft.core.store.request import Op, decode_request, op_of
 
@@ -24,39 +24,39 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from kvraft.core.raft.core import RaftCore
-    from kvraft.core.replica.outcomes import Judge
+    from kvraft.core.replica.outcomes import Authorizer
 
 RECORD_OPS: Final = (Op.PUT_RECORD, Op.DELETE_RECORD)
 """Operations on records, users and roles among them."""
 _BELOW_RECORDS: Final = RECORDS + b"/"
 
 
-class AuthJudgement(NamedTuple):
+class Authorization(NamedTuple):
     """The judgement that allowed a write, or all writes of a batch."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
     """The last entry that the member had applied."""
-    basis: int
+    record_bit: int
     """The records that it rests on; 0: the program itself writes, without a judge."""
 
 
-UNJUDGED: Final = AuthJudgement(0, 0)
+NO_AUTHORIZATION: Final = Authorization(0, 0)
 
 
-class Judged:
-    """A change that waits to be written, and its judgement; `UNJUDGED` and no judge at first."""
+class AuthorizedChange:
+    """A change that waits to be written, and its judgement; `NO_AUTHORIZATION` and no judge at first."""
 
-    __slots__ = ("judge", "judged_at", "judged_by")
+    __slots__ = ("authorizer", "auth_index", "auth_records")
 
-    judge: Judge | None
-    judged_at: int
-    judged_by: int
+    authorizer: Authorizer | None
+    auth_index: int
+    auth_records: int
 
-    def judged(self, judge: Judge, index: int) -> None:
-        """`judge` has allowed it by the records that this member had applied up to `index`."""
-        self.judge = judge
-        self.judged_at = index
-        self.judged_by = judge.judged_by
+    def set_authorizer(self, authorizer: Authorizer, index: int) -> None:
+        """`authorizer` has allowed it by the records that this member had applied up to `index`."""
+        self.authorizer = authorizer
+        self.auth_index = index
+        self.auth_records = authorizer.auth_records
 
 
 class AuthChanges:
@@ -66,21 +66,21 @@ class AuthChanges:
         self._core = core
         self._term = 0
         self._newest = 0
-        self._changed = [0] * BITS  # the index of the last change, by the bit of the record
+        self._changed = [0] * RECORD_BITS  # the index of the last change, by the bit of the record
 
-    def since(self, judgement: AuthJudgement) -> int:
+    def since(self, authorization: Authorization) -> int:
         """The index of a change that the judgement did not know of; 0 if it still holds.
 
         A leader asks before it appends the write. A new judgement has to know the log up to this
         index.
         """
-        index, rests_on = judgement
-        if not rests_on:
+        index, bits = authorization
+        if not bits:
             return 0
         self._follow_term()
         if index >= self._newest:
             return 0
-        changed = max(at for bit, at in enumerate(self._changed) if rests_on >> bit & 1)
+        changed = max(at for bit, at in enumerate(self._changed) if bits >> bit & 1)
         return changed if changed > index else 0
 
     def appended(self, first: int, payloads: Sequence[bytes]) -> None:
@@ -93,11 +93,11 @@ class AuthChanges:
     def _note(self, index: int, record: bytes) -> None:
         if record.startswith(_BELOW_RECORDS):
             self._newest = index
-            self._changed[basis(record).bit_length() - 1] = index
+            self._changed[record_bit(record).bit_length() - 1] = index
 
     def _follow_term(self) -> None:
         core = self._core
         if self._term != core.term:
             self._term = core.term
-            self._newest = core.own_first - 1
-            self._changed = [self._newest] * BITS
+            self._newest = core.term_start_index - 1
+            self._changed = [self._newest] * RECORD_BITS

@@ -10,32 +10,32 @@ Pure: the replica's driver says when a turn begins; where none does, nothing wai
 
 from __future__ import annotations
 
-from kvraft.core.replica.limits import BATCH_TURNS
+from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
 
 
 class BatchSize:
     """Decides whether the requests that are there are sent now, or wait for more."""
 
-    __slots__ = ("_expected", "_turns", "holding")
+    __slots__ = ("_expected", "_iterations", "holding")
 
     def __init__(self) -> None:
         self.holding = False
         """Whether requests wait for another turn."""
         self._expected = 0
-        self._turns = BATCH_TURNS
+        self._iterations = BATCH_WAIT_ITERATIONS
 
-    def answering(self, unanswered: int) -> None:
+    def expect(self, pending: int) -> None:
         """Some of these requests are about to be answered, and their clients may ask again."""
-        self._expected = unanswered
+        self._expected = pending
 
-    def begin_turn(self) -> None:
+    def begin_iteration(self) -> None:
         """Another turn of the loop has come."""
-        self._turns = self._turns + 1 if self.holding else 0
+        self._iterations = self._iterations + 1 if self.holding else 0
         self.holding = False
 
     def holds(self, queued: int) -> bool:
         """Whether so many requests wait for more."""
-        self.holding = queued < self._expected and self._turns < BATCH_TURNS
+        self.holding = queued < self._expected and self._iterations < BATCH_WAIT_ITERATIONS
         if not self.holding:
             self._expected = 0  # wait for each client once
         return self.holding

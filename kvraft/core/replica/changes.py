@@ -26,13 +26,13 @@ from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import MAX_ID, ConfChange, ConfChangeKind
 from kvraft.core.raft.errors import NotCaughtUp, ProposalRefused, Refused
 from kvraft.core.replica import limits, membership
-from kvraft.core.replica.authchecks import UNJUDGED, AuthJudgement, Judged
+from kvraft.core.replica.authchecks import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.membership import ChangeContext, MembershipStatus
 from kvraft.core.replica.outcomes import (
     ChangeDone,
     ChangeKind,
     ChangeOutcome,
-    ChangeRefusal,
+    ChangeRejection,
     MemberChange,
     MemberChangeError,
     MemberInfo,
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 NOT_SENT = 0
 """The term of a change that no leader has been given, or that is certainly lost."""
 RESEND_TICKS = 3
-PATIENCE_TICKS = 3
+SAFETY_WAIT_TICKS = 3
 """How long a change waits until it is safe: connected members have answered the leader by then."""
 
 _KINDS = {
@@ -70,8 +70,8 @@ class ChangeRequest(NamedTuple):
     kind: int
     member: int
     context: bytes
-    judged_at: int = 0
-    judged_by: int = 0
+    auth_index: int = 0
+    auth_records: int = 0
     """Its judgement (see `authchecks`), which the first release does not know."""
 
 
@@ -97,7 +97,7 @@ class ChangeVerdict(IntEnum):
     OVERLOADED = 255
 
 
-CHANGE_VERDICTS = frozenset((*ChangeVerdict, *(reason.value for reason in ChangeRefusal)))
+CHANGE_VERDICTS = frozenset((*ChangeVerdict, *(reason.value for reason in ChangeRejection)))
 
 
 class ChangeView(Protocol):
@@ -114,7 +114,7 @@ class ChangeView(Protocol):
         """Confirm that the applied entries are not out of date."""
 
 
-class WaitingChange(Judged):
+class WaitingChange(AuthorizedChange):
     """A change whose client waits for the answer; `request` is the number in its context."""
 
     __slots__ = ("change", "created_ns", "done", "held", "request", "term")
@@ -126,8 +126,8 @@ class WaitingChange(Judged):
         self.created_ns = created_ns
         self.term = NOT_SENT
         self.held = False  # until it may be judged again
-        self.judge = None
-        self.judged_at, self.judged_by = UNJUDGED
+        self.authorizer = None
+        self.auth_index, self.auth_records = NO_AUTHORIZATION
 
 
 def prepare(
@@ -139,12 +139,12 @@ def prepare(
         try:
             urls = parse_urls(change.peer_urls)
         except UrlError as error:
-            return MemberChangeError(ChangeRefusal.BAD_URLS, str(error))
+            return MemberChangeError(ChangeRejection.BAD_URLS, str(error))
     member = change.member_id
     if change.kind is ChangeKind.ADD:
         member = ids.member_id(urls, "", unix_seconds)
     if type(member) is not int or not 0 < member <= MAX_ID:
-        return MemberChangeError(ChangeRefusal.UNKNOWN_MEMBER)
+        return MemberChangeError(ChangeRejection.UNKNOWN_MEMBER)
     context = membership.encode_context(ChangeContext(urls, "", request))
     return ConfChange(int(_KINDS[change.kind]), member, context)
 
@@ -197,7 +197,7 @@ class PendingChanges:
             return []
         return [self._frame(given, leader)]
 
-    def answer(self, reply: ChangeReply) -> WaitingChange | None:
+    def handle_reply(self, reply: ChangeReply) -> WaitingChange | None:
         """Take the leader's answer to the change that it was given last.
 
         Returns the change if it has to be judged again; it is held until then.
@@ -218,7 +218,7 @@ class PendingChanges:
             self._end(given, Unavailable("etcdserver: too many requests", definite=True))
         else:
             text = reply.text.decode("utf-8", "replace")
-            self._end(given, MemberChangeError(ChangeRefusal(reply.verdict), text))
+            self._end(given, MemberChangeError(ChangeRejection(reply.verdict), text))
         return None
 
     def applied(self, request: int, change: ConfChange, outcome: ChangeOutcome) -> None:
@@ -272,8 +272,8 @@ class PendingChanges:
             waiting.term,
             self._number,
             *waiting.change,
-            waiting.judged_at,
-            waiting.judged_by,
+            waiting.auth_index,
+            waiting.auth_records,
         )
 
 
@@ -283,13 +283,13 @@ def _is_next(waiting: WaitingChange) -> bool:
 
 class _QueuedChange:
     __slots__ = (
-        "asking",
+        "confirming",
         "change",
         "confirmed",
         "context",
         "frame",
         "held",
-        "patience",
+        "wait_ticks",
         "since_ns",
         "transferred",
     )
@@ -301,10 +301,10 @@ class _QueuedChange:
         self.change = change
         self.context = context
         self.since_ns = since_ns
-        self.asking = False  # a round of heartbeats is under way
+        self.confirming = False  # a round of heartbeats is under way
         self.confirmed = False  # that round has ended
         self.held = False  # until the next tick
-        self.patience = PATIENCE_TICKS
+        self.wait_ticks = SAFETY_WAIT_TICKS
         self.transferred = False  # the leader that it removes has tried to hand over
 
 
@@ -353,15 +353,15 @@ class LeaderChanges:
         elif self.queue[0].held:
             self._promote()  # retries of an unsafe change can keep the queue occupied indefinitely
             self.queue[0].held = False
-            self.queue[0].patience -= 1
+            self.queue[0].wait_ticks -= 1
 
     def has_work(self) -> bool:
         """Whether `work` would come further."""
-        return bool(self.replies) or (bool(self.queue) and self._may_go_on())
+        return bool(self.replies) or (bool(self.queue) and self._can_proceed())
 
     def work(self) -> list[ChangeReply]:
         """Append or refuse changes as far as possible. Returns the answers."""
-        while self._may_go_on():
+        while self._can_proceed():
             self._handle(self.queue[0])
         replies, self.replies = self.replies, []
         return replies
@@ -371,52 +371,54 @@ class LeaderChanges:
         self._handled.clear()
         self.queue.clear()
 
-    def _may_go_on(self) -> bool:
+    def _can_proceed(self) -> bool:
         core = self._core
         return (
             bool(self.queue)
             and core.role == Role.LEADER
             and core.term == self._term
             and not core.log.configs
-            and core.commit >= core.own_first
+            and core.commit >= core.term_start_index
             and not core.transferee
             and not self._view.disk_full
-            and not self.queue[0].asking
+            and not self.queue[0].confirming
             and not self.queue[0].held
         )
 
     def _handle(self, head: _QueuedChange) -> None:
         change, core, frame = head.change, self._core, head.frame
-        changed_at = self._view.auth_changes.since(AuthJudgement(frame.judged_at, frame.judged_by))
+        changed_at = self._view.auth_changes.since(
+            Authorization(frame.auth_index, frame.auth_records)
+        )
         if changed_at:
             self.queue.popleft()
             self._settle(head, ChangeVerdict.OUTDATED, b"%d" % changed_at)
             return
-        refusal = membership.objection(
+        rejection = membership.validation_error(
             self._view.members, self._view.is_removed, change, head.context
         )
-        if refusal is not None:
+        if rejection is not None:
             if head.confirmed:
-                self._refuse(head, refusal)
+                self._reject(head, rejection)
             else:
                 self._confirm(head)
             return
         if self._strict:
             status = MembershipStatus(self._view.members, core.membership.voters, core.is_active)
-            reason = membership.danger(status, change)
+            reason = membership.quorum_risk(status, change)
             if reason is not None:
-                if head.patience:
+                if head.wait_ticks:
                     head.held = True
                 else:
-                    self._refuse(head, MemberChangeError(ChangeRefusal.NOT_SAFE, reason))
+                    self._reject(head, MemberChangeError(ChangeRejection.NOT_SAFE, reason))
                 return
         if change.kind == ConfChangeKind.REMOVE and change.member == core.member_id:
-            if self._try_to_hand_over(head):
+            if self._try_transfer(head):
                 return
         try:
             core.propose_conf_change(change)
         except Refused as error:
-            self._refuse(head, MemberChangeError(ChangeRefusal.NOT_SAFE, str(error)))
+            self._reject(head, MemberChangeError(ChangeRejection.NOT_SAFE, str(error)))
             return
         self.queue.popleft()
         self._settle(head, ChangeVerdict.APPENDED)
@@ -425,16 +427,16 @@ class LeaderChanges:
         """Ask whether this is still the leader, and its records thus not out of date."""
 
         def done(failure: Unavailable | None) -> None:
-            head.asking = False
+            head.confirming = False
             head.confirmed = True
             if failure is not None and self.queue and self.queue[0] is head:
                 self.queue.popleft()
                 self._settle(head, ChangeVerdict.TIMED_OUT)
 
-        head.asking = True
+        head.confirming = True
         self._view.read_barrier(done)
 
-    def _try_to_hand_over(self, head: _QueuedChange) -> bool:
+    def _try_transfer(self, head: _QueuedChange) -> bool:
         """Try once to let another voter lead, and remove this one. Returns whether it is asked."""
         if head.transferred:
             return False
@@ -445,9 +447,9 @@ class LeaderChanges:
             return False
         return True
 
-    def _refuse(self, head: _QueuedChange, refusal: MemberChangeError) -> None:
+    def _reject(self, head: _QueuedChange, rejection: MemberChangeError) -> None:
         self.queue.popleft()
-        self._settle(head, refusal.reason.value, refusal.text.encode())
+        self._settle(head, rejection.reason.value, rejection.text.encode())
 
     def _settle(self, queued: _QueuedChange, verdict: int, text: bytes = b"") -> None:
         frame = queued.frame

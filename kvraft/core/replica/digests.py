@@ -50,7 +50,7 @@ CHECK_FRAMES = (CheckReport, CheckVerdict)
 CheckFrame = CheckReport | CheckVerdict
 
 
-class DigestJudgement(NamedTuple):
+class DigestComparison(NamedTuple):
     majority: bytes | None
     """The digest of more than half of the voters; None if there is none."""
     agreeing: tuple[int, ...]
@@ -58,16 +58,16 @@ class DigestJudgement(NamedTuple):
     """All that differ from the majority; without one, all members if there is any difference."""
 
 
-def judge(digests: Mapping[int, bytes], voters: Collection[int]) -> DigestJudgement:
+def compare_digests(digests: Mapping[int, bytes], voters: Collection[int]) -> DigestComparison:
     """Compare the digests of members by id; `voters` are all of the cluster, heard of or not."""
     counts = Counter(digest for member, digest in digests.items() if member in voters)
     majority = next((d for d, count in counts.items() if 2 * count > len(voters)), None)
     if majority is None:
         alike = len(set(digests.values())) <= 1
-        everybody = tuple(sorted(digests))
-        return DigestJudgement(None, everybody if alike else (), () if alike else everybody)
+        members = tuple(sorted(digests))
+        return DigestComparison(None, members if alike else (), () if alike else members)
     agreeing = tuple(sorted(m for m, digest in digests.items() if digest == majority))
-    return DigestJudgement(majority, agreeing, tuple(sorted(set(digests) - set(agreeing))))
+    return DigestComparison(majority, agreeing, tuple(sorted(set(digests) - set(agreeing))))
 
 
 class CheckListener(Protocol):

@@ -21,7 +21,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
 from kvraft.core.replica import limits
-from kvraft.core.replica.proposals import judgement_of
+from kvraft.core.replica.proposals import authorization_of
 
 if TYPE_CHECKING:
     from kvraft.core.replica.proposals import PendingWrite
@@ -37,8 +37,8 @@ class Forward(NamedTuple):
     number: int
     timed: bool  # whether one of them has a TTL
     payloads: Sequence[bytes]
-    judged_at: int = 0
-    judged_by: int = 0
+    auth_index: int = 0
+    auth_records: int = 0
     """Their judgement (see `authchecks`), which the first release does not know."""
 
 
@@ -46,7 +46,7 @@ class ForwardVerdict(IntEnum):
     """The leader's verdict on a forwarded batch."""
 
     ACCEPTED = 0
-    REFUSED = 1
+    REJECTED = 1
     """The session is closed; batches after `number` were not and will not be appended."""
     UNKNOWN_SESSION = 2
     """Refused by a member that does not know which batches of the session it took."""
@@ -87,7 +87,7 @@ class ForwardOutbox:
         self._next_number = 1
         self._leader = 0
         self._term = 0
-        self._unanswered: deque[_Batch] = deque()
+        self._in_flight: deque[_Batch] = deque()
         self._quiet_ticks = 0
 
     def follow_leader(self, leader: int, term: int) -> None:
@@ -101,28 +101,28 @@ class ForwardOutbox:
 
     def has_room(self) -> bool:
         """Whether another batch may be sent before an answer arrives."""
-        return len(self._unanswered) < limits.FORWARD_WINDOW_BATCHES
+        return len(self._in_flight) < limits.FORWARD_WINDOW_BATCHES
 
     def send(self, proposals: list[PendingWrite], timed: bool) -> Forward:
         """Make the next batch of these proposals, and tag them with the leader's term."""
         batch = _Batch(self._next_number, proposals, timed)
         self._next_number += 1
-        self._unanswered.append(batch)
+        self._in_flight.append(batch)
         for proposal in proposals:
             proposal.term = self._term
         return self._frame(batch)
 
     def tick(self) -> list[Forward]:
         """Repeat batches that have gone unanswered for a few heartbeats."""
-        if not self._unanswered:
+        if not self._in_flight:
             return []
         self._quiet_ticks += 1
         if self._quiet_ticks < self.RESEND_TICKS:
             return []
         self._quiet_ticks = 0
-        return [self._frame(batch) for batch in self._unanswered]
+        return [self._frame(batch) for batch in self._in_flight]
 
-    def answer(self, reply: ForwardReply) -> list[PendingWrite]:
+    def handle_reply(self, reply: ForwardReply) -> list[PendingWrite]:
         """Take the leader's answer; return proposals that were certainly not appended.
 
         Those that stay uncertain remain tagged with the term.
@@ -131,16 +131,16 @@ class ForwardOutbox:
             return []
         self._quiet_ticks = 0
         if reply.verdict != ForwardVerdict.UNKNOWN_SESSION:
-            while self._unanswered and self._unanswered[0].number <= reply.number:
-                self._unanswered.popleft()
+            while self._in_flight and self._in_flight[0].number <= reply.number:
+                self._in_flight.popleft()
         if reply.verdict == ForwardVerdict.ACCEPTED:
             return []
         # A member that has forgotten the session may have taken its batches before it restarted:
         # only the log can tell.
         lost: list[PendingWrite] = []
-        if reply.verdict in (ForwardVerdict.REFUSED, ForwardVerdict.OUTDATED):
+        if reply.verdict in (ForwardVerdict.REJECTED, ForwardVerdict.OUTDATED):
             # Those with another tag have come back already, by way of the log.
-            proposals = [p for batch in self._unanswered for p in batch.proposals]
+            proposals = [p for batch in self._in_flight for p in batch.proposals]
             lost = [proposal for proposal in proposals if proposal.term == self._term]
         self._open_session()
         return lost
@@ -148,7 +148,7 @@ class ForwardOutbox:
     def _open_session(self) -> None:
         self._session += 1
         self._next_number = 1
-        self._unanswered.clear()
+        self._in_flight.clear()
         self._quiet_ticks = 0
 
     def _frame(self, batch: _Batch) -> Forward:
@@ -161,7 +161,7 @@ class ForwardOutbox:
             batch.number,
             batch.timed,
             payloads,
-            *judgement_of(batch.proposals),
+            *authorization_of(batch.proposals),
         )
 
 
@@ -202,7 +202,7 @@ class ForwardInbox:
         session.accepted = frame.number
         return self._reply(frame, session.accepted, ForwardVerdict.ACCEPTED)
 
-    def refuse(self, frame: Forward, changed_at: int = 0) -> ForwardReply:
+    def reject(self, frame: Forward, changed_at: int = 0) -> ForwardReply:
         """Answer a batch that was not appended now: a repetition, or one for no leader.
 
         `changed_at`: where something has been changed that it was judged by.
@@ -216,7 +216,7 @@ class ForwardInbox:
         if changed_at:
             reply = self._reply(frame, session.accepted, ForwardVerdict.OUTDATED)
             return reply._replace(changed_at=changed_at)
-        return self._reply(frame, session.accepted, ForwardVerdict.REFUSED)
+        return self._reply(frame, session.accepted, ForwardVerdict.REJECTED)
 
     def _reply(self, frame: Forward, number: int, verdict: ForwardVerdict) -> ForwardReply:
         return ForwardReply(

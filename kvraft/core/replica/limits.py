@@ -11,7 +11,9 @@ MAX_PENDING_READS: Final = 65536  # quorum reads waiting for a round; each costs
 PROPOSAL_BATCH_ENTRIES: Final = 1024  # proposals given to the log at once: a few ms of work
 FORWARD_WINDOW_BATCHES: Final = 64  # forwarded batches without an answer, per leader
 FORWARD_BATCH_BYTES: Final = 1 << 20  # one forwarded batch: the size of one append
-BATCH_TURNS: Final = 8  # of the loop that a small batch waits: less than a sync on a good disk
+BATCH_WAIT_ITERATIONS: Final = (
+    8  # of the loop that a small batch waits: less than a sync on a good disk
+)
 STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while keys with a TTL exist
 SYNC_INTERVAL_MS: Final = 500  # how often the leader expires keys; as etcd 2.3
 

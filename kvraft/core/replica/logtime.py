@@ -98,7 +98,7 @@ class LogTime:
         if stamp_ns > self.now_ns():
             self._set(stamp_ns)
 
-    def follow(self, told_ns: int, term: int) -> None:
+    def follow(self, reported_ns: int, term: int) -> None:
         """Note the time under the leader of `term`, as it told, or one of its followers.
 
         Each message is late by its time in the network, so as a rule only times ahead of the own
@@ -108,14 +108,14 @@ class LogTime:
         """
         if term < self._term:
             return
-        ahead_ns = self.now_ns() - told_ns
+        ahead_ns = self.now_ns() - reported_ns
         if ahead_ns < 0 or (term > self._term and ahead_ns > _SKEW_NS):
-            self._set(max(told_ns, self._stamp_ns))
+            self._set(max(reported_ns, self._stamp_ns))
         self._term = term
 
-    def hurry(self, told_ns: int) -> None:
+    def note_follower_time(self, reported_ns: int) -> None:
         """Note the time of a follower of this leader: if it is ahead, the own clock is slow."""
-        self._behind_ns = max(self._behind_ns, told_ns - self.now_ns())
+        self._behind_ns = max(self._behind_ns, reported_ns - self.now_ns())
 
     def _watch_wall(self) -> None:
         """Notice when the wall clock is set: clocks of different speeds drift apart slowly."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind
-from kvraft.core.replica.outcomes import ChangeRefusal, MemberChangeError, MemberInfo
+from kvraft.core.replica.outcomes import ChangeRejection, MemberChangeError, MemberInfo
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
@@ -155,7 +155,7 @@ def members_from_records(records: Mapping[bytes, bytes]) -> dict[int, MemberInfo
     return dict(sorted(members.items()))
 
 
-def count_look_up(stats: Stats, records: Mapping[bytes, bytes]) -> None:
+def count_lookup(stats: Stats, records: Mapping[bytes, bytes]) -> None:
     """Count the reads that etcd 2.3 makes before it applies a change of the members.
 
     That makes one failed get of a fresh member. It looks for who was removed only once it has
@@ -177,7 +177,7 @@ def was_changed(records: Mapping[bytes, bytes], member_id: int) -> bool:
 # --- objections to a change --------------------------------------------------------------
 
 
-def objection(
+def validation_error(
     members: Mapping[int, MemberInfo],
     is_removed: Callable[[int], bool],
     change: ConfChange,
@@ -186,15 +186,15 @@ def objection(
     """Why a change of the records is impossible, in the order in which etcd 2.3 looks."""
     member = change.member
     if is_removed(member):
-        return MemberChangeError(ChangeRefusal.REMOVED_MEMBER)
+        return MemberChangeError(ChangeRejection.REMOVED_MEMBER)
     if change.kind in ADDING:
         if member in members:
-            return MemberChangeError(ChangeRefusal.ID_EXISTS)
+            return MemberChangeError(ChangeRejection.ID_EXISTS)
     elif member not in members:
-        return MemberChangeError(ChangeRefusal.UNKNOWN_MEMBER)
+        return MemberChangeError(ChangeRejection.UNKNOWN_MEMBER)
     taken = {url for info in members.values() if info.id != member for url in info.peer_urls}
     if not taken.isdisjoint(context.peer_urls):
-        return MemberChangeError(ChangeRefusal.URL_EXISTS)
+        return MemberChangeError(ChangeRejection.URL_EXISTS)
     return None
 
 
@@ -206,20 +206,20 @@ class MembershipStatus(NamedTuple):
     is_active: Callable[[int], bool]
 
 
-def danger(status: MembershipStatus, change: ConfChange) -> str | None:
+def quorum_risk(status: MembershipStatus, change: ConfChange) -> str | None:
     """Why the cluster could lose its quorum by a change; None if it could not.
 
     A member counts once it has started, which its name shows, and while it is connected. That a
     member without any others takes a second one is fine: the new one votes only once it is there.
     """
     if change.kind in ADDING:
-        return _danger_of_adding(status)
+        return _risk_of_adding(status)
     if change.kind == ConfChangeKind.REMOVE:
-        return _danger_of_removing(status, change.member)
+        return _risk_of_removing(status, change.member)
     return None
 
 
-def _danger_of_adding(status: MembershipStatus) -> str | None:
+def _risk_of_adding(status: MembershipStatus) -> str | None:
     members, _, is_active = status
     started = [member for member, info in members.items() if info.name]
     if len(members) == len(started) == 1:
@@ -231,7 +231,7 @@ def _danger_of_adding(status: MembershipStatus) -> str | None:
     return _too_few("add", "connected", connected, needed) if connected < needed else None
 
 
-def _danger_of_removing(status: MembershipStatus, target: int) -> str | None:
+def _risk_of_removing(status: MembershipStatus, target: int) -> str | None:
     members, voters, is_active = status
     started = [member for member, info in members.items() if info.name and member != target]
     needed = (len(members) - 1) // 2 + 1

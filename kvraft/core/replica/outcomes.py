@@ -49,7 +49,7 @@ class MemberChange(NamedTuple):
     peer_urls: tuple[str, ...] = ()
 
 
-class ChangeRefusal(Enum):
+class ChangeRejection(Enum):
     """Why a change of the membership was certainly not made."""
 
     BAD_URLS = 1
@@ -64,7 +64,7 @@ class ChangeRefusal(Enum):
 class MemberChangeError(NamedTuple):
     """A refused change; the text is for clients where it concerns the URLs, else for operators."""
 
-    reason: ChangeRefusal
+    reason: ChangeRejection
     text: str = ""
 
 
@@ -74,7 +74,7 @@ ChangeOutcome = MemberInfo | MemberChangeError | Unavailable | None
 ChangeDone = Callable[[ChangeOutcome], None]
 
 
-class Judge(Protocol):
+class Authorizer(Protocol):
     """Has allowed a write, by the users and roles that this member knew then.
 
     The log may have changed these already. Then the write is not made, and the judge is asked again
@@ -82,10 +82,10 @@ class Judge(Protocol):
     """
 
     @property
-    def judged_by(self) -> int:
+    def auth_records(self) -> int:
         """The records that the judgement rests on (see `auth.authversion`), never none."""
 
-    def judge_again(self, request: Request | None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
         """Judge anew: call `go_on` in the turn of the judgement, or answer with a refusal.
 
         `request` is a change of keys; None stands for a change that only administrators may make.

@@ -14,7 +14,7 @@ from typing import Any
 
 from kvraft.core.histogram import Histogram, doubling
 from kvraft.core.replica import limits
-from kvraft.core.replica.authchecks import UNJUDGED, AuthJudgement, Judged
+from kvraft.core.replica.authchecks import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.batchsize import BatchSize
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
@@ -32,8 +32,8 @@ NOT_SENT = 0
 """The term of a proposal that no leader has been given, or that is certainly lost."""
 
 
-class PendingWrite(Judged):
-    __slots__ = ("answered", "created_ns", "done", "payload", "term", "timed", "writes_record")
+class PendingWrite(AuthorizedChange):
+    __slots__ = ("completed", "created_ns", "done", "payload", "term", "timed", "writes_record")
 
     def __init__(
         self,
@@ -49,22 +49,22 @@ class PendingWrite(Judged):
         self.done: Callable[[Any], None] = done
         self.created_ns = created_ns
         self.term = NOT_SENT
-        self.answered = False
+        self.completed = False
         self.writes_record = writes_record  # and so may change the judgement of others
-        self.judge = None
-        self.judged_at, self.judged_by = UNJUDGED
+        self.authorizer = None
+        self.auth_index, self.auth_records = NO_AUTHORIZATION
 
 
-def judgement_of(batch: Iterable[PendingWrite]) -> AuthJudgement:
+def authorization_of(batch: Iterable[PendingWrite]) -> Authorization:
     """The judgement of a batch: the oldest one, and the records that any of them rests on."""
-    oldest = rests_on = 0
+    oldest = bits = 0
     for pending in batch:
-        basis = pending.judged_by
-        if basis:
-            if not rests_on or pending.judged_at < oldest:
-                oldest = pending.judged_at
-            rests_on |= basis
-    return AuthJudgement(oldest, rests_on)
+        records = pending.auth_records
+        if records:
+            if not bits or pending.auth_index < oldest:
+                oldest = pending.auth_index
+            bits |= records
+    return Authorization(oldest, bits)
 
 
 class ProposalTable:
@@ -91,7 +91,7 @@ class ProposalTable:
 
     def add(self, request_id: int, pending: PendingWrite) -> None:
         """Take in a new write, or one that was withdrawn."""
-        pending.answered = False
+        pending.completed = False
         self._pending[request_id] = pending
         self._bytes += len(pending.payload)
         self.queue.append(pending)
@@ -107,7 +107,7 @@ class ProposalTable:
         queue = self.queue
         while queue and len(batch) < max_entries and size < max_bytes:
             pending = queue.popleft()
-            if pending.answered:
+            if pending.completed:
                 continue
             batch.append(pending)
             size += len(pending.payload)
@@ -119,7 +119,7 @@ class ProposalTable:
     def put_back(self, batch: list[PendingWrite]) -> None:
         """Return writes that were certainly not appended to the head of the queue."""
         for pending in reversed(batch):
-            if not pending.answered:
+            if not pending.completed:
                 pending.term = NOT_SENT
                 self.queue.appendleft(pending)
 
@@ -127,14 +127,14 @@ class ProposalTable:
         """Forget a write that is certainly not in any log; returns its number and request."""
         request_id, request = decode_request(pending.payload)
         del self._pending[request_id]
-        pending.answered = True
+        pending.completed = True
         self._bytes -= len(pending.payload)
         return request_id, request
 
-    def begin_answering(self, now_ns: int) -> None:
+    def begin_completing(self, now_ns: int) -> None:
         """Several writes are about to be answered."""
         self._now_ns = now_ns
-        self.batching.answering(len(self._pending))
+        self.batching.expect(len(self._pending))
 
     def answer(self, request_id: int, outcome: Outcome, entry: bytes | None = None) -> None:
         """Answer a write if it is one of ours that still waits.
@@ -145,7 +145,7 @@ class ProposalTable:
         pending = self._pending.get(request_id)
         if pending is not None and (entry is None or entry == pending.payload):
             del self._pending[request_id]
-            pending.answered = True
+            pending.completed = True
             self._bytes -= len(pending.payload)
             if type(outcome) is Unavailable:
                 self.failed += 1

@@ -74,7 +74,7 @@ class ReadQueue:
         """Answer those whose index has been applied."""
         while self._confirmed and self._confirmed[0][0] <= applied:
             released = self._confirmed.popleft()[1]
-            self.batching.answering(len(released) + len(self.waiting))
+            self.batching.expect(len(released) + len(self.waiting))
             for _, done in released:
                 done(None)
 

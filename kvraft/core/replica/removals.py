@@ -37,8 +37,8 @@ class Removals:
         self._election_ns = election_ns
         self._tick_ns = tick_ns
         self._unsaved: dict[int, int] = {}
-        self._told_by: set[int] = set()
-        self._told_ns: int | None = None
+        self._reported_by: set[int] = set()
+        self._reported_ns: int | None = None
 
     # --- others -------------------------------------------------------------------------
 
@@ -56,7 +56,7 @@ class Removals:
             self._unsaved = {m: i for m, i in self._unsaved.items() if m not in done}
             self.refused |= done
 
-    def may_be_told(self, member: int) -> bool:
+    def may_report(self, member: int) -> bool:
         """Whether a removed member may be refused for what it is."""
         return member not in self._unsaved
 
@@ -68,20 +68,20 @@ class Removals:
         if self.own_ns is None:
             self.own_ns = now_ns
 
-    def taken_back(self) -> None:
+    def undo_own_removal(self) -> None:
         """The own removal is undone, as only the forcing of a new cluster does."""
         self.own_ns = None
         self._own_is_applied = False
-        self._told_by.clear()
-        self._told_ns = None
+        self._reported_by.clear()
+        self._reported_ns = None
 
-    def refused_by(self, by: int, now_ns: int) -> None:
+    def reported_by(self, by: int, now_ns: int) -> None:
         """Another member refuses this one, as it has been removed."""
         if self.own_ns is None:
             self.own_ns = now_ns
-        self._told_by.add(by)
-        if self._told_ns is None:
-            self._told_ns = now_ns
+        self._reported_by.add(by)
+        if self._reported_ns is None:
+            self._reported_ns = now_ns
 
     def may_leave(self, others: Sequence[int], now_ns: int) -> bool:
         """Whether the cluster does without this member; `others` are the voters without it."""
@@ -89,10 +89,10 @@ class Removals:
             return False
         if not others:
             return now_ns - self.own_ns >= self._election_ns
-        if self._told_ns is None:
+        if self._reported_ns is None:
             return False
-        waited_ns = now_ns - self._told_ns
-        silent = len(set(others) - self._told_by)
+        waited_ns = now_ns - self._reported_ns
+        silent = len(set(others) - self._reported_by)
         if silent < majority(len(others)):
             return waited_ns >= TICKS_BEFORE_LEAVING * self._tick_ns
         if self._own_is_applied:

@@ -42,7 +42,7 @@ from kvraft.core.raft.message import (
 )
 from kvraft.core.raft.ready import Persist
 from kvraft.core.replica import changes, limits, membership
-from kvraft.core.replica.authchecks import RECORD_OPS, AuthChanges, AuthJudgement
+from kvraft.core.replica.authchecks import RECORD_OPS, AuthChanges, Authorization
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
 from kvraft.core.replica.forwarder import (
@@ -54,10 +54,10 @@ from kvraft.core.replica.forwarder import (
 )
 from kvraft.core.replica.logtime import LogTime
 from kvraft.core.replica.outcomes import (
+    Authorizer,
     ChangeDone,
     ChangeOutcome,
-    ChangeRefusal,
-    Judge,
+    ChangeRejection,
     MemberChange,
     MemberChangeError,
     MemberInfo,
@@ -69,7 +69,7 @@ from kvraft.core.replica.proposals import (
     Done,
     PendingWrite,
     ProposalTable,
-    judgement_of,
+    authorization_of,
 )
 from kvraft.core.replica.reads import Barrier, ReadQueue
 from kvraft.core.replica.removals import Removals
@@ -162,7 +162,7 @@ class Replica:
         self.members = membership.members_from_records(store.records())
         self.disk_full = False
         self.checks: CheckListener | None = None  # without one, checks pass unnoticed
-        self.wake: Callable[[], None] = _nothing  # called when a judge has made work
+        self.wake: Callable[[], None] = _ignore  # called when a judge has made work
         self.skipped_command: tuple[int, str] | None = None
         """The index of the last MalformedCommand in the log, and what is wrong with it."""
         self.clock = clock
@@ -200,19 +200,19 @@ class Replica:
         self._last_leader = 0
         # The leader of this term has refused writes. They wait for the next tick or another leader:
         # sent again at once, they would loop.
-        self._refused_term = 0
+        self._rejected_term = 0
         self._accepting = False
         self._learning = False  # a read barrier is under way that will tell
-        self._may_judge = self._has_learnt = False
+        self._auth_is_current = self._has_learnt = False
 
     # --- inputs -------------------------------------------------------------------------
 
     def tick(self) -> None:
         """One heartbeat interval has passed."""
         self.log_time.tick()
-        self._tell_time()
+        self._share_log_time()
         self.core.tick()
-        self._refused_term = 0
+        self._rejected_term = 0
         self._send += self._outbox.tick()
         now_ns = self.clock.monotonic_ns()
         limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
@@ -231,7 +231,7 @@ class Replica:
             self._receive_replica_frame(frame)
             return
         if isinstance(frame, _WITH_LOG_TIME):
-            self._hear_time(frame)
+            self._receive_log_time(frame)
         elif isinstance(frame, _VOTE_REQUESTS):
             self.core.context = self.log_time.known_ns(frame.last_term)
         self.core.step(frame)
@@ -247,21 +247,23 @@ class Replica:
             else:
                 self.proposals.put_back(lost)
                 if frame.verdict != ForwardVerdict.ACCEPTED:
-                    self._refused_term = frame.term
+                    self._rejected_term = frame.term
         elif isinstance(frame, ChangeRequest):
             self._leader_changes.take(frame, self.clock.monotonic_ns())
         elif isinstance(frame, ChangeReply):
-            self._answer_change(frame)
+            self._handle_change_reply(frame)
         elif self.checks is not None:
             self.checks.received(frame)
 
-    def _tell_time(self) -> None:
+    def _share_log_time(self) -> None:
         """Have heartbeats, and the answers to them, carry log time."""
         core, log_time = self.core, self.log_time
         leads = core.role is Role.LEADER
         core.context = log_time.lead(core.term) if leads else log_time.known_ns()
 
-    def _hear_time(self, frame: Heartbeat | HeartbeatReply | PreVoteReply | VoteReply) -> None:
+    def _receive_log_time(
+        self, frame: Heartbeat | HeartbeatReply | PreVoteReply | VoteReply
+    ) -> None:
         """Follow the log time of the leader; a candidate, that of those who vote.
 
         It is but a message old; 0 if the sender knows none, or none as new as the candidate's log:
@@ -273,24 +275,24 @@ class Replica:
         if isinstance(frame, Heartbeat):
             log_time.follow(frame.context, frame.term)
         elif core.role is Role.LEADER:
-            log_time.hurry(frame.context)
+            log_time.note_follower_time(frame.context)
         elif core.role is not Role.FOLLOWER:
             log_time.follow(frame.context, core.log.last_term())
 
-    def propose(self, request: Request, done: Done, judge: Judge | None = None) -> None:
+    def propose(self, request: Request, done: Done, authorizer: Authorizer | None = None) -> None:
         """Write `request` to the log; `done` is called exactly once with the outcome.
 
-        `judge` has allowed it by what is applied now. If users or roles turn out to have changed
+        `authorizer` has allowed it by what is applied now. If users or roles turn out to have changed
         before it could be appended, the judge is asked again, and may answer in place of `done`.
         """
-        self._propose(request, done, judge)
+        self._propose(request, done, authorizer)
 
     def submit(self, command: bytes, done: CommandDone) -> None:
         """Have the machines of all members carry out a command; `done` is called exactly once."""
         self._propose(Request(Op.COMMAND, b"", command), done)
 
     def _propose(
-        self, request: Request, done: Done | CommandDone, judge: Judge | None = None
+        self, request: Request, done: Done | CommandDone, authorizer: Authorizer | None = None
     ) -> None:
         request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
         pending = PendingWrite(
@@ -300,11 +302,11 @@ class Replica:
             self.clock.monotonic_ns(),
             request.op in RECORD_OPS,
         )
-        if judge is not None:
-            pending.judged(judge, self.applied_index)
-        self._take_in(request_id, pending)
+        if authorizer is not None:
+            pending.set_authorizer(authorizer, self.applied_index)
+        self._enqueue(request_id, pending)
 
-    def _take_in(self, request_id: int, pending: PendingWrite) -> None:
+    def _enqueue(self, request_id: int, pending: PendingWrite) -> None:
         """Let a write wait for its leader, or refuse it."""
         if self.disk_full or self._retired:
             cause = STOPPED if self._retired else DISK_FULL
@@ -317,11 +319,11 @@ class Replica:
         pending.done(Unavailable(cause, definite=True))
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+        self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
         """Change the members; `done` is called exactly once, when the change is applied here.
 
-        `judge`: see `propose`.
+        `authorizer`: see `propose`.
         """
         if self._retired:
             done(Unavailable(STOPPED, definite=True))
@@ -335,8 +337,8 @@ class Replica:
             done(prepared)
             return
         waiting = changes.WaitingChange(request, prepared, done, self.clock.monotonic_ns())
-        if judge is not None:
-            waiting.judged(judge, self.applied_index)
+        if authorizer is not None:
+            waiting.set_authorizer(authorizer, self.applied_index)
         self._own_changes.add(waiting)
 
     def read_barrier(self, done: Barrier) -> None:
@@ -353,7 +355,7 @@ class Replica:
             not self._retired
             and core.role is Role.LEADER
             and not core.voter_peers
-            and core.own_first <= core.commit == self.applied_index
+            and core.term_start_index <= core.commit == self.applied_index
         )
 
     def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
@@ -408,12 +410,12 @@ class Replica:
 
     # --- outputs ------------------------------------------------------------------------
 
-    def begin_turn(self) -> None:
+    def begin_iteration(self) -> None:
         """Another turn of the loop has come."""
-        self.proposals.batching.begin_turn()
-        self._reads.batching.begin_turn()
+        self.proposals.batching.begin_iteration()
+        self._reads.batching.begin_iteration()
 
-    def holds_back(self) -> bool:
+    def is_delaying_batch(self) -> bool:
         """Whether something waits for another turn."""
         return self.proposals.batching.holding or self._reads.batching.holding
 
@@ -459,7 +461,7 @@ class Replica:
         """Apply entries to the store, answer their writers, wake the watchers."""
         store_apply = self.store.apply
         answer = self.proposals.answer
-        self.proposals.begin_answering(self.clock.monotonic_ns())
+        self.proposals.begin_completing(self.clock.monotonic_ns())
         for entry in committed:
             assert entry.index == self.applied_index + 1, "hole in the applied entries"
             if entry.term != self.applied_term:
@@ -467,7 +469,7 @@ class Replica:
                 self.proposals.requeue_lost(entry.term)
                 self._own_changes.requeue_lost(entry.term)
                 # Later entries that an older leader has seen may never come.
-                self._outdated = [(0, judge) for _, judge in self._outdated]
+                self._outdated = [(0, authorizer) for _, authorizer in self._outdated]
             self.applied_index = entry.index
             if entry.kind == EntryKind.CONFIG:
                 self._apply_conf_change(entry)
@@ -476,8 +478,8 @@ class Replica:
                 continue
             try:
                 request_id, request = decode_request(entry.data)
-            except MalformedCommand as misfit:
-                self.skipped_command = (entry.index, str(misfit))
+            except MalformedCommand as malformed:
+                self.skipped_command = (entry.index, str(malformed))
                 continue
             if request.op >= Op.SYNC:
                 self._apply_internal(request_id, request, entry.data)
@@ -563,18 +565,18 @@ class Replica:
         waited_ns = self.clock.monotonic_ns() - self._started_ns
         return waited_ns >= 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
 
-    def may_judge(self) -> bool:
+    def auth_is_current(self) -> bool:
         """Whether this member's users and roles are good enough for judging clients.
 
         While it was away auth may have been switched on, or a right taken. So it first learns
         what was committed before its start. If no leader turns up that could tell, clients read by
         the records that it has. The leader that appends their writes checks these again.
         """
-        if not self._may_judge:
-            self._may_judge = self.accepting() and (
+        if not self._auth_is_current:
+            self._auth_is_current = self.accepting() and (
                 self._has_learnt or (self.core.leader == 0 and self._has_waited())
             )
-        return self._may_judge
+        return self._auth_is_current
 
     def learn(self) -> None:
         """Find out what was committed before this start; asked for at the start and each tick."""
@@ -590,17 +592,17 @@ class Replica:
         """Whether this member was removed from the cluster for good."""
         return self.store.get_record(membership.removal_record(member_id)) is not None
 
-    def may_be_told_of_removal(self, member_id: int) -> bool:
+    def may_report_removal(self, member_id: int) -> bool:
         """Whether this member was removed, and this one will know it after any crash."""
         return (
             member_id not in self.members
             and self.is_removed(member_id)
-            and self.removals.may_be_told(member_id)
+            and self.removals.may_report(member_id)
         )
 
-    def told_of_removal(self, by: int) -> None:
+    def removal_reported(self, by: int) -> None:
         """Another member says that this one has been removed."""
-        self.removals.refused_by(by, self.clock.monotonic_ns())
+        self.removals.reported_by(by, self.clock.monotonic_ns())
         self._retire()
 
     def may_leave(self) -> bool:
@@ -612,7 +614,7 @@ class Replica:
     # --- proposing ------------------------------------------------------------------------
 
     def _may_propose(self) -> bool:
-        if self.core.leader == 0 or self._refused_term == self.core.term:
+        if self.core.leader == 0 or self._rejected_term == self.core.term:
             return False
         if self.core.role is Role.LEADER:
             return True
@@ -634,7 +636,7 @@ class Replica:
         )
         if not batch:
             return
-        changed_at = self.auth_changes.since(judgement_of(batch))
+        changed_at = self.auth_changes.since(authorization_of(batch))
         if changed_at:
             self._have_judged_again(batch, changed_at)
         elif self._append([pending.payload for pending in batch], timed):
@@ -643,7 +645,7 @@ class Replica:
                 pending.term = term
         else:
             self.proposals.put_back(batch)
-            self._refused_term = self.core.term
+            self._rejected_term = self.core.term
 
     def _take_forwarded(self, frame: Forward) -> ForwardReply:
         core = self.core
@@ -653,46 +655,50 @@ class Replica:
             and self._inbox.expects(frame)  # first: it can refuse only seen batches for sure
             and not self.disk_full
         ):
-            changed_at = self.auth_changes.since(AuthJudgement(frame.judged_at, frame.judged_by))
+            changed_at = self.auth_changes.since(
+                Authorization(frame.auth_index, frame.auth_records)
+            )
             if changed_at:
-                return self._inbox.refuse(frame, changed_at)
+                return self._inbox.reject(frame, changed_at)
             if self._append(list(frame.payloads), frame.timed):
                 return self._inbox.accept(frame)
-        return self._inbox.refuse(frame)
+        return self._inbox.reject(frame)
 
     def _have_judged_again(self, refused: list[PendingWrite], changed_at: int) -> None:
         """These writes are in no log, since the judgement of some of them is out of date."""
-        self.proposals.put_back([pending for pending in refused if pending.judge is None])
-        judged = [pending for pending in refused if pending.judge is not None]
+        self.proposals.put_back([pending for pending in refused if pending.authorizer is None])
+        judged = [pending for pending in refused if pending.authorizer is not None]
         for pending in judged:
             pending.term = NOT_SENT
         self._once_applied(changed_at, partial(self._judge_again, judged))
 
-    def _once_applied(self, index: int, judge: Callable[[], None]) -> None:
+    def _once_applied(self, index: int, authorizer: Callable[[], None]) -> None:
         """Judge when the log is applied up to `index`, or has another entry there."""
-        self._outdated.append((index, judge))
+        self._outdated.append((index, authorizer))
         self._judge_outdated()
 
     def _judge_outdated(self) -> None:
         outdated, self._outdated = self._outdated, []
-        for index, judge in outdated:
+        for index, authorizer in outdated:
             if index <= self.applied_index:
-                judge()
+                authorizer()
             else:
-                self._outdated.append((index, judge))
+                self._outdated.append((index, authorizer))
 
     def _judge_again(self, judged: list[PendingWrite]) -> None:
         for pending in judged:
-            if pending.judge is not None and not pending.answered:
+            if pending.authorizer is not None and not pending.completed:
                 request_id, request = self.proposals.withdraw(pending)
                 asked = None if pending.writes_record else request
-                pending.judge.judge_again(asked, partial(self._propose_again, request_id, pending))
+                pending.authorizer.reauthorize(
+                    asked, partial(self._propose_again, request_id, pending)
+                )
 
     def _propose_again(self, request_id: int, pending: PendingWrite) -> None:
         """Its judge has allowed a write once more: it keeps its number and its deadline."""
-        assert pending.judge is not None
-        pending.judged(pending.judge, self.applied_index)
-        self._take_in(request_id, pending)
+        assert pending.authorizer is not None
+        pending.set_authorizer(pending.authorizer, self.applied_index)
+        self._enqueue(request_id, pending)
         self.wake()
 
     def _append(self, payloads: list[bytes], timed: bool) -> bool:
@@ -733,7 +739,7 @@ class Replica:
             moved = True
             for reply in self._leader_changes.work():
                 if reply.to == core.member_id:
-                    self._answer_change(reply)
+                    self._handle_change_reply(reply)
                 else:
                     self._send.append(reply)
         return moved
@@ -744,18 +750,18 @@ class Replica:
         else:
             self._send.append(frame)
 
-    def _answer_change(self, reply: ChangeReply) -> None:
+    def _handle_change_reply(self, reply: ChangeReply) -> None:
         outdated = self._own_changes.answer(reply)
         if outdated is not None:
             self._once_applied(int(reply.text), partial(self._judge_change_again, outdated))
 
     def _judge_change_again(self, change: changes.WaitingChange) -> None:
-        if change.judge is not None and self._own_changes.withdraw(change):
-            change.judge.judge_again(None, partial(self._add_change_again, change))
+        if change.authorizer is not None and self._own_changes.withdraw(change):
+            change.authorizer.reauthorize(None, partial(self._add_change_again, change))
 
     def _add_change_again(self, change: changes.WaitingChange) -> None:
-        assert change.judge is not None
-        change.judged(change.judge, self.applied_index)
+        assert change.authorizer is not None
+        change.set_authorizer(change.authorizer, self.applied_index)
         if self._retired:
             change.done(Unavailable(STOPPED, definite=True))
         else:
@@ -791,7 +797,7 @@ class Replica:
         if request.path.startswith(membership.SERVER_RECORDS):
             self.members = membership.members_from_records(self.store.records())
             if request.path == membership.removal_record(self.core.member_id):
-                self._take_back_removal()
+                self._undo_removal()
         assert outcome is not None
         self.proposals.answer(request_id, outcome, entry)
 
@@ -805,8 +811,8 @@ class Replica:
         context = membership.decode_context(change.context)
         if context is None:
             return
-        membership.count_look_up(self.store.stats, self.store.records())
-        outcome: ChangeOutcome = membership.objection(
+        membership.count_lookup(self.store.stats, self.store.records())
+        outcome: ChangeOutcome = membership.validation_error(
             self.members, self.is_removed, change, context
         )
         if outcome is None:
@@ -825,17 +831,17 @@ class Replica:
             self.proposals.give_up(STOPPED)
             self._reads.fail_all(Unavailable(STOPPED, definite=True))
 
-    def _take_back_removal(self) -> None:
+    def _undo_removal(self) -> None:
         """The own removal is further back in the log of a cluster that was forced since."""
-        self.removals.taken_back()
+        self.removals.undo_own_removal()
         self._retired = False
 
     def _change_members(
         self, change: ConfChange, context: membership.ChangeContext
     ) -> ChangeOutcome:
-        reason = confchange.objection(self.core.membership, change)
+        reason = confchange.validation_error(self.core.membership, change)
         if reason is not None:
-            return MemberChangeError(ChangeRefusal.NOT_SAFE, reason)
+            return MemberChangeError(ChangeRejection.NOT_SAFE, reason)
         self.core.apply_conf_change(change)
         for write in membership.writes_of(change, context, self.store.get_record):
             self.store.apply(write)
@@ -873,7 +879,7 @@ class Replica:
 
     def _leader_changed(self) -> None:
         core = self.core
-        self._tell_time()
+        self._share_log_time()
         if self.checks is not None:
             self.checks.leader_changed()
         if core.leader != self._last_leader:
@@ -884,7 +890,7 @@ class Replica:
             self._publish()
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
             # Ignore the outcome: the next leader tries again if this is still needed.
-            self.propose(membership.version_record(self.settings.cluster_version), _nothing)
+            self.propose(membership.version_record(self.settings.cluster_version), _ignore)
 
     def _publish(self) -> None:
         """Make the own name and client URLs known; tried at each tick until it has worked."""
@@ -920,5 +926,5 @@ def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
     return wall_ns - store.now_ns if store.has_ttls() else 0
 
 
-def _nothing(*_: object) -> None:
+def _ignore(*_: object) -> None:
     """In place of a callback."""

@@ -1,6 +1,6 @@
 """The order of a member's work, written once: send, persist, apply, answer.
 
-`Rounds` drives one replica and has neither loop nor clock nor thread. The server gives it an event
+`ReadyLoop` drives one replica and has neither loop nor clock nor thread. The server gives it an event
 loop and a disk, the simulator virtual time. A driver that has called one of its methods, or a
 callback that it has handed out, calls `work` afterwards: everything that arrived in one turn then
 shares one write to the log, one frame per peer and one sync. While a sync runs, the next batch
@@ -35,21 +35,21 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.core.storage.datadir import SnapshotWriter
 
-Job = Callable[[], Any]
-Finished = Callable[[Any, BaseException | None], None]
-Hindrance = DiskFull | MachineNotSaved
+DiskJob = Callable[[], Any]
+JobDone = Callable[[Any, BaseException | None], None]
+SnapshotError = DiskFull | MachineNotSaved
 """Why there is no snapshot yet. The log is kept whole, and another one is tried later."""
 
-ROUNDS_PER_TURN: Final = 8
+MAX_READY_PER_ITERATION: Final = 8
 """Rounds before others get a turn: each is bounded by MAX_APPLY_ENTRIES."""
 
 
-class Steps(Protocol):
+class ReadySource(Protocol):
     """The replica, as the rounds need it; `Replica` explains each method."""
 
     disk_full: bool
 
-    def begin_turn(self) -> None: ...
+    def begin_iteration(self) -> None: ...
     def take_work(self) -> Work | None: ...
     def apply(self, committed: list[Entry]) -> None: ...
     def persisted(self, persist: Persist) -> Sequence[Frame]: ...
@@ -60,16 +60,16 @@ class Steps(Protocol):
     def hand_over(self) -> None: ...
 
 
-class Surroundings(Protocol):
+class Runtime(Protocol):
     """The loop, disk and network of the rounds."""
 
     def send(self, frames: list[Frame]) -> None:
         """Frames leave for other members."""
 
-    def write_log(self, job: Job, finished: Finished) -> None:
+    def write_log(self, job: DiskJob, finished: JobDone) -> None:
         """Run a blocking job after all earlier ones of the log; `finished` hears of its end."""
 
-    def write_files(self, job: Job, finished: Finished) -> None:
+    def write_files(self, job: DiskJob, finished: JobDone) -> None:
         """The same for snapshots and old files, beside the jobs of the log."""
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:
@@ -79,7 +79,7 @@ class Surroundings(Protocol):
         """A monotonic clock, for measuring; also asked by blocking jobs."""
 
 
-class Reports(Protocol):
+class StorageListener(Protocol):
     """Hears of the disk's work; nothing depends on it."""
 
     def saving(self, persist: Persist) -> None:
@@ -94,50 +94,50 @@ class Reports(Protocol):
     def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
         """A snapshot is durable."""
 
-    def snapshot_put_off(self, error: Hindrance, *, again: bool) -> None:
+    def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         """None could be taken; `again`: as at the last attempt."""
 
     def purged(self, paths: list[str]) -> None:
         """These old files are gone."""
 
-    def purge_put_off(self, error: DiskFull) -> None:
+    def purge_deferred(self, error: DiskFull) -> None:
         """They cannot be removed yet. Said once, until it works."""
 
 
-class Rounds:
+class ReadyLoop:
     """See the module's description."""
 
     def __init__(
         self,
-        replica: Steps,
+        replica: ReadySource,
         storage: Storage,
-        around: Surroundings,
-        reports: Reports,
+        runtime: Runtime,
+        listener: StorageListener,
         *,
         max_snapshots: int,
         max_wals: int,
     ) -> None:
         self._replica = replica
         self._storage = storage
-        self._around = around
-        self._reports = reports
+        self._runtime = runtime
+        self._listener = listener
         self._max_snapshots = max_snapshots
         self._max_wals = max_wals
-        self._purge_refused = False
+        self._purge_deferred = False
         self._unsaved: HardState | None = None
         self._snapshot_pause_s = 0.0  # before the next attempt; 0 if the last one had space
 
     def work(self) -> bool:
         """Do all work there is. Returns whether some is left for another turn."""
         replica = self._replica
-        replica.begin_turn()
-        for _ in range(ROUNDS_PER_TURN):
+        replica.begin_iteration()
+        for _ in range(MAX_READY_PER_ITERATION):
             work = replica.take_work()
             if work is None:
                 left = False
                 break
             if work.send:
-                self._around.send(work.send)
+                self._runtime.send(work.send)
             if work.persist is not None:
                 self._persist(work.persist)
             if work.committed:
@@ -158,11 +158,11 @@ class Rounds:
             self._persisted(persist)
             return
         self._unsaved = None
-        self._reports.saving(persist)
+        self._listener.saving(persist)
         self._save(persist)
 
     def _save(self, persist: Persist) -> None:
-        storage, now_s = self._storage, self._around.now_s
+        storage, now_s = self._storage, self._runtime.now_s
 
         def job() -> float:
             began_s = now_s()
@@ -171,31 +171,31 @@ class Rounds:
             storage.save(persist.hard_state, persist.entries, True)
             return now_s() - began_s
 
-        self._around.write_log(job, partial(self._saved, persist))
+        self._runtime.write_log(job, partial(self._saved, persist))
 
     def _saved(self, persist: Persist, took_s: float | None, error: BaseException | None) -> None:
         if isinstance(error, DiskFull):
-            self._refuse_writes(error)
-            self._around.later(limits.DISK_FULL_RETRY_MS / 1000, partial(self._save, persist))
+            self._reject_writes(error)
+            self._runtime.later(limits.DISK_FULL_RETRY_MS / 1000, partial(self._save, persist))
             return
         if error is not None:
             raise error
         assert took_s is not None, "a job that has not raised says how long it took"
-        self._reports.saved(persist, took_s)
+        self._listener.saved(persist, took_s)
         if self._replica.disk_full:
             self._replica.disk_full = False
-            self._reports.disk_full(None)
+            self._listener.disk_full(None)
         self._persisted(persist)
 
     def _persisted(self, persist: Persist) -> None:
         frames = self._replica.persisted(persist)
         if frames:
-            self._around.send(list(frames))
+            self._runtime.send(list(frames))
 
-    def _refuse_writes(self, error: DiskFull) -> None:
+    def _reject_writes(self, error: DiskFull) -> None:
         if not self._replica.disk_full:
             self._replica.disk_full = True
-            self._reports.disk_full(error)
+            self._listener.disk_full(error)
         self._replica.hand_over()
 
     def save_commit_index(self) -> None:
@@ -205,7 +205,7 @@ class Rounds:
         """
         state, self._unsaved = self._unsaved, None
         if state is not None:
-            self._around.write_log(partial(self._storage.save, state, [], False), _unless_full)
+            self._runtime.write_log(partial(self._storage.save, state, [], False), _unless_full)
 
     # --- snapshots and old files ----------------------------------------------------------
 
@@ -214,68 +214,68 @@ class Rounds:
         try:
             job = self._replica.begin_snapshot()
         except MachineNotSaved as error:
-            self._put_off_snapshot(error)
+            self._defer_snapshot(error)
         else:
-            Snapshotting(self._around, job, self._ended).begin(self._storage)
+            SnapshotTask(self._runtime, job, self._on_snapshot_done).begin(self._storage)
 
-    def _ended(self, ended: Snapshotting, error: Hindrance | None) -> None:
+    def _on_snapshot_done(self, on_done: SnapshotTask, error: SnapshotError | None) -> None:
         if error is not None:
-            self._put_off_snapshot(error)
+            self._defer_snapshot(error)
             return
         self._snapshot_pause_s = 0.0
-        self._replica.snapshot_done(ended.meta)
-        self._reports.snapshot_saved(ended.meta, ended.took_s, ended.encoding_s)
+        self._replica.snapshot_done(on_done.meta)
+        self._listener.snapshot_saved(on_done.meta, on_done.took_s, on_done.encoding_s)
         self.purge()
 
-    def _put_off_snapshot(self, error: Hindrance) -> None:
+    def _defer_snapshot(self, error: SnapshotError) -> None:
         """Each attempt reads the whole store, so they become rarer while none succeeds."""
-        self._reports.snapshot_put_off(error, again=bool(self._snapshot_pause_s))
+        self._listener.snapshot_deferred(error, again=bool(self._snapshot_pause_s))
         longer_s = max(2 * self._snapshot_pause_s, limits.SNAPSHOT_RETRY_S)
         self._snapshot_pause_s = min(longer_s, limits.SNAPSHOT_MAX_RETRY_S)
-        self._around.later(self._snapshot_pause_s, self._replica.snapshot_failed)
+        self._runtime.later(self._snapshot_pause_s, self._replica.snapshot_failed)
 
     def purge_regularly(self) -> None:
         """Remove old files now and from time to time."""
         self.purge()
-        self._around.later(limits.PURGE_INTERVAL_S, self.purge_regularly)
+        self._runtime.later(limits.PURGE_INTERVAL_S, self.purge_regularly)
 
     def purge(self) -> None:
         """Remove old files. Some file systems need space for that, and then it has to wait."""
         purge = partial(self._storage.purge, self._max_snapshots, self._max_wals)
-        self._around.write_files(purge, self._purged)
+        self._runtime.write_files(purge, self._purged)
 
     def _purged(self, paths: list[str] | None, error: BaseException | None) -> None:
         if isinstance(error, DiskFull):
-            if not self._purge_refused:
-                self._purge_refused = True
-                self._reports.purge_put_off(error)
+            if not self._purge_deferred:
+                self._purge_deferred = True
+                self._listener.purge_deferred(error)
             return
         if error is not None:
             raise error
-        self._purge_refused = False
-        self._reports.purged(paths or [])
+        self._purge_deferred = False
+        self._listener.purged(paths or [])
 
 
-class Snapshotting:
+class SnapshotTask:
     """One snapshot on its way to the disk."""
 
     def __init__(
         self,
-        around: Surroundings,
+        runtime: Runtime,
         job: SnapshotJob,
-        ended: Callable[[Snapshotting, Hindrance | None], None],
+        on_done: Callable[[SnapshotTask, SnapshotError | None], None],
     ) -> None:
-        """`ended` hears that it is durable, or why there is none."""
+        """`on_done` hears that it is durable, or why there is none."""
         self.meta = job.meta
         self.took_s = self.encoding_s = 0.0
-        self._around = around
+        self._runtime = runtime
         self._chunks = job.chunks
-        self._ended = ended
-        self._began_s = around.now_s()
+        self._on_snapshot_done = on_done
+        self._began_s = runtime.now_s()
 
     def begin(self, storage: Storage) -> None:
         """Everything else follows from this."""
-        self._around.write_files(partial(storage.snapshot_writer, self.meta), self._begun)
+        self._runtime.write_files(partial(storage.snapshot_writer, self.meta), self._begun)
 
     def _begun(self, writer: SnapshotWriter | None, error: BaseException | None) -> None:
         if self._failed(error):
@@ -287,33 +287,33 @@ class Snapshotting:
     def _written(self, _: object, error: BaseException | None) -> None:
         if self._failed(error):
             return
-        began_s = self._around.now_s()
+        began_s = self._runtime.now_s()
         try:
             chunk = next(self._chunks, None)
-        except MachineNotSaved as hindrance:
-            self._around.write_files(self._writer.abort, partial(self._aborted, hindrance))
+        except MachineNotSaved as failure:
+            self._runtime.write_files(self._writer.abort, partial(self._aborted, failure))
             return
-        self.encoding_s += self._around.now_s() - began_s
+        self.encoding_s += self._runtime.now_s() - began_s
         if chunk is None:
-            self._around.write_files(self._writer.commit, self._committed)
+            self._runtime.write_files(self._writer.commit, self._committed)
         else:
-            self._around.write_files(partial(self._writer.write, chunk), self._written)
+            self._runtime.write_files(partial(self._writer.write, chunk), self._written)
 
-    def _aborted(self, hindrance: Hindrance, _: object, error: BaseException | None) -> None:
+    def _aborted(self, failure: SnapshotError, _: object, error: BaseException | None) -> None:
         if not self._failed(error):
-            self._ended(self, hindrance)
+            self._on_snapshot_done(self, failure)
 
     def _committed(self, _: object, error: BaseException | None) -> None:
         if not self._failed(error):
-            self.took_s = self._around.now_s() - self._began_s
-            self._ended(self, None)
+            self.took_s = self._runtime.now_s() - self._began_s
+            self._on_snapshot_done(self, None)
 
     def _failed(self, error: BaseException | None) -> bool:
         if error is None:
             return False
         if not isinstance(error, DiskFull):
             raise error
-        self._ended(self, error)
+        self._on_snapshot_done(self, error)
         return True
 
 

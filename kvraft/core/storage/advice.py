@@ -20,7 +20,7 @@ REPLACE: Final = (
 DAMAGED: Final = f"nothing was changed; to see all of it: kvraft verify {DATA_DIR}. {REPLACE}"
 
 
-def gone(path: str) -> str:
+def file_gone(path: str) -> str:
     """What to do if a path no longer leads to the file that the running member opened there."""
     return (
         f"{path} was removed, renamed or replaced while this member ran: the next start would not"
@@ -29,7 +29,7 @@ def gone(path: str) -> str:
     )
 
 
-def located(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | ForeignData:
+def with_data_dir(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | ForeignData:
     """The same error for this data directory."""
     if isinstance(error, Corrupt):
         advice = error.advice.replace(DATA_DIR, data_dir)
@@ -37,7 +37,7 @@ def located(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | ForeignDat
     return ForeignData(str(error).replace(DATA_DIR, data_dir))
 
 
-def for_verifying(error: Corrupt) -> Corrupt:
+def without_verify_hint(error: Corrupt) -> Corrupt:
     """The same error without the advice to run `kvraft verify`, which has found it."""
     advice = error.advice.replace(DAMAGED, REPLACE)
     return Corrupt(error.path, error.offset, error.reason, advice)

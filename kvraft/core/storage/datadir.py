@@ -35,7 +35,7 @@ from typing import Final, NamedTuple
 
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import advice, recover, snapshots, wal
-from kvraft.core.storage.etcdfiles import refuse_etcd
+from kvraft.core.storage.etcdfiles import reject_etcd_files
 from kvraft.core.storage.limits import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES
 from kvraft.core.storage.record import Framer
 from kvraft.core.storage.wal import Identity, Wal
@@ -152,7 +152,7 @@ class Storage:
 
     def with_advice(self, lost: DataLost) -> StorageError:
         """The error that stops the member, with the log's path and advice."""
-        return advice.located(
+        return advice.with_data_dir(
             Corrupt(self._paths.wal, 0, str(lost), advice.REPLACE), self._paths.data
         )
 
@@ -166,7 +166,7 @@ class Storage:
         paths = Paths.of(data_dir, wal_dir)
         names = _list(files, paths.wal)
         segments = wal.segment_names(names)
-        refuse_etcd(
+        reject_etcd_files(
             files, paths.data, paths.snap, [f"{paths.wal}/{name.file_name()}" for name in segments]
         )
         if segments:
@@ -254,7 +254,7 @@ class Storage:
         with disk_errors(paths.data):
             make_dirs(files, paths.snap)
         locks = _lock_and_clean(files, paths)
-        with _released_if_refused(files, paths, locks[0]):
+        with _release_on_error(files, paths, locks[0]):
             plan = recover.recover(files, paths.wal, paths.snap)
             log = _repair(files, paths, plan, segment_bytes)
         return cls(files, paths, locks, log), recovered(plan)
@@ -292,7 +292,7 @@ class Storage:
         try:
             yield from snapshots.read_chunks(self._files, self._paths.snap, cluster_id, meta)
         except Corrupt as error:
-            raise advice.located(error, self._paths.data) from error
+            raise advice.with_data_dir(error, self._paths.data) from error
 
     def unreadable(self, meta: SnapshotMeta, reason: str) -> Corrupt:
         """The error for a snapshot whose bytes are right, but whose content is not."""
@@ -311,12 +311,12 @@ class Storage:
         lock or the directory of its snapshots is no longer there, or is another one. Nothing is
         saved after that. Any thread may call it.
         """
-        if self._gone():
+        if self._missing_path():
             with self._mutex:  # a segment may have been cut just now
-                if path := self._gone():
-                    raise self._wal.refuse_writes(advice.gone(path))
+                if path := self._missing_path():
+                    raise self._wal.reject_writes(advice.file_gone(path))
 
-    def _gone(self) -> str:
+    def _missing_path(self) -> str:
         """A path that the next start would not find as it is; empty if there is none."""
         opened = {**self._held, self._wal.path: self._wal.handle}
         for path, handle in opened.items():
@@ -403,7 +403,7 @@ def _list(files: Files, path: str) -> list[str]:
 
 
 @contextmanager
-def _released_if_refused(files: Files, paths: Paths, held: dict[str, int]) -> Iterator[None]:
+def _release_on_error(files: Files, paths: Paths, held: dict[str, int]) -> Iterator[None]:
     """Release the locks if a start fails, and have the refusal name this data directory."""
     try:
         with disk_errors(paths.data):
@@ -411,25 +411,25 @@ def _released_if_refused(files: Files, paths: Paths, held: dict[str, int]) -> It
     except StorageError as error:
         _release(files, held)
         if isinstance(error, Corrupt | ForeignData):
-            raise advice.located(error, paths.data) from error
+            raise advice.with_data_dir(error, paths.data) from error
         raise
 
 
 def _lock_and_clean(files: Files, paths: Paths) -> Locks:
     """Take the locks, close the files to other users, and remove unfinished ones."""
     held: dict[str, int] = {}
-    with _released_if_refused(files, paths, held):
+    with _release_on_error(files, paths, held):
         _lock(files, paths.lock, held)
         if parent(paths.wal) != paths.member:
             _lock(files, f"{paths.wal}/{_LOCK_NAME}", held)
-        _close_to_others(files, paths)
+        _restrict_modes(files, paths)
         for directory in (paths.wal, paths.snap):
             held[directory] = files.hold(directory)
         for directory in (paths.wal, paths.snap):
             for name in _list(files, directory):
                 if name.endswith(TEMPORARY):
                     files.remove(f"{directory}/{name}")
-        return held, _remarks(files, paths)
+        return held, _file_system_warnings(files, paths)
 
 
 def _lock(files: Files, path: str, held: dict[str, int]) -> None:
@@ -447,7 +447,7 @@ def _release(files: Files, held: dict[str, int]) -> None:
         files.close(held.popitem()[1])
 
 
-def _close_to_others(files: Files, paths: Paths) -> None:
+def _restrict_modes(files: Files, paths: Paths) -> None:
     """Close the member's files and directories to other users, if the file system allows it: the
     mount of a volume may have given them to a group. The directories that flags name keep their
     modes."""
@@ -462,7 +462,7 @@ def _close_to_others(files: Files, paths: Paths) -> None:
                 files.set_mode(path, mode)
 
 
-def _remarks(files: Files, paths: Paths) -> list[str]:
+def _file_system_warnings(files: Files, paths: Paths) -> list[str]:
     """Faults of the file system that do not keep a member from starting."""
     remarks = []
     if files.mode(paths.member) & _GROUP_AND_OTHERS:

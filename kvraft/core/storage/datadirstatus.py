@@ -75,9 +75,9 @@ def _plan(files: Files, paths: Paths) -> recover.RecoveryPlan:
         with disk_errors(paths.data):
             return recover.recover(files, paths.wal, paths.snap)
     except Corrupt as error:
-        raise advice.located(advice.for_verifying(error), paths.data) from error
+        raise advice.with_data_dir(advice.without_verify_hint(error), paths.data) from error
     except ForeignData as error:
-        raise advice.located(error, paths.data) from error
+        raise advice.with_data_dir(error, paths.data) from error
 
 
 def _earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:

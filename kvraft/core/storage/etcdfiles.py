@@ -25,7 +25,7 @@ MIGRATION: Final = (
 )
 
 
-def refuse_etcd(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
+def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
     """Raise ForeignData if these segments, or a file beside the snapshots, are etcd's."""
     with disk_errors(snap_dir):
         if files.exists(f"{snap_dir}/db"):

@@ -173,7 +173,7 @@ def scan(data: bytes, max_payload_bytes: int) -> Scan:
     if end == len(data):
         tail, reason, torn_position = Tail.CLEAN, "", None
     else:
-        tail, reason, torn_position = _judge(data, end, unframer.seed, max_payload_bytes)
+        tail, reason, torn_position = _classify_tail(data, end, unframer.seed, max_payload_bytes)
     return Scan(records, end, unframer.chain, unframer.seed, tail, reason, torn_position)
 
 
@@ -188,7 +188,7 @@ def _header_at(view: memoryview, offset: int, check_start: int) -> FrameHeader |
     return FrameHeader(tag >> 24, length, position, crc, chain)
 
 
-def _judge(
+def _classify_tail(
     data: bytes, offset: int, seed: int, max_payload_bytes: int
 ) -> tuple[Tail, str, int | None]:
     """Why there is no good frame at `offset`, before the end of the file."""

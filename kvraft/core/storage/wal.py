@@ -41,7 +41,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgpack
 
 from kvraft.core.raft.entry import Entry, HardState, Membership, SnapshotMeta
-from kvraft.core.storage.advice import gone
+from kvraft.core.storage.advice import file_gone
 from kvraft.core.storage.limits import (
     SMALL_SEGMENT_BYTES,
     SNAPSHOTS_KEPT,
@@ -411,7 +411,7 @@ class Wal:
         self._unwritten = False
         self._do_due_steps()
 
-    def refuse_writes(self, reason: str) -> DiskFailed:
+    def reject_writes(self, reason: str) -> DiskFailed:
         """Write nothing any more. Returns the error to raise."""
         self._failed = reason
         return DiskFailed(reason)
@@ -534,7 +534,7 @@ class Wal:
     def _switch_to(self, name: SegmentName, content: bytes) -> None:
         """Open a new file; its name is durable after the next `_do_due_steps`."""
         if self._files.is_gone(self.path, self._handle):  # afterwards only the new file is checked
-            raise self.refuse_writes(gone(self.path))
+            raise self.reject_writes(file_gone(self.path))
         try:
             handle = write_atomically(
                 self._files, self._directory, name.file_name(), content, sync_directory=False
@@ -559,7 +559,7 @@ class Wal:
             self._cut_at_bytes = max(later, self._cut_at_bytes)
 
     def _fail(self, error: OSError) -> DiskFailed:
-        return self.refuse_writes(f"{self.path}: {error.strerror or error}")
+        return self.reject_writes(f"{self.path}: {error.strerror or error}")
 
 
 def adopted_state(state: HardState, meta: SnapshotMeta) -> HardState:

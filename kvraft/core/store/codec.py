@@ -37,10 +37,10 @@ from kvraft.core.store.limits import (
     SNAPSHOT_CHUNK_BYTES,
     SNAPSHOT_CHUNK_NODES,
 )
-from kvraft.core.store.node import Directory, File, Folder, Node, ShownNode
+from kvraft.core.store.node import Directory, DirectoryInfo, EventNode, File, Node
 from kvraft.core.store.stats import LOGGED_COUNTERS, Stats
 from kvraft.core.store.ttl import Expirations
-from kvraft.core.store.view import Picture, Pictures
+from kvraft.core.store.view import FrozenTree, OpenViews
 
 if TYPE_CHECKING:
     from kvraft.core.store.store import Store
@@ -90,26 +90,26 @@ class State:
         self.machine_parts: list[bytes] | None = None  # None: no machine took part
 
 
-class SnapshotView(Picture):
+class SnapshotView(FrozenTree):
     """A frozen picture of a whole store."""
 
     def __init__(
         self,
-        pictures: Pictures,
+        views: OpenViews,
         state: State,
         counters: list[int],
         records: list[tuple[bytes, bytes]],
         history: list[Event | None],
         machine_parts: Iterable[bytes] | None,
     ) -> None:
-        super().__init__(pictures, b"/")
+        super().__init__(views, b"/")
         self.index = state.index
         self._header = [_HEADER, _FORMAT, state.index, state.now_ns, counters]
         self._root = state.root
         self._records = records
         self._history = history
         self._machine_parts = machine_parts
-        pictures.add(self)
+        views.add(self)
 
     def edit_records(self, edit: Callable[[dict[bytes, bytes]], dict[bytes, bytes]]) -> None:
         """Replace the server's own records in the snapshot, before the first chunk is taken."""
@@ -220,8 +220,8 @@ def _grouped(rows: Iterator[tuple[int, Any]], max_rows: int) -> Iterator[list[An
 def _event_row(event: Event | None) -> tuple[int, Any]:
     if event is None:
         return 0, None
-    node_size, node = _shown_row(event.node)
-    prev_size, prev = _shown_row(event.prev)
+    node_size, node = _event_node_row(event.node)
+    prev_size, prev = _event_node_row(event.prev)
     return len(event.path) + node_size + prev_size, (
         _ACTION_NUMBERS[event.action],
         event.path,
@@ -232,7 +232,7 @@ def _event_row(event: Event | None) -> tuple[int, Any]:
     )
 
 
-def _shown_row(node: ShownNode | None) -> tuple[int, Any]:
+def _event_node_row(node: EventNode | None) -> tuple[int, Any]:
     if node is None:
         return 0, None
     if type(node) is File:
@@ -356,22 +356,22 @@ def _event(
     return Event(
         _ACTIONS[_natural(action)],
         _bytes(path),
-        _shown(node),
-        _shown(prev),
+        _event_node(node),
+        _event_node(prev),
         index,
         refresh,
         _natural(time_ns),
     )
 
 
-def _shown(row: Any) -> ShownNode | None:
+def _event_node(row: Any) -> EventNode | None:
     if row is None:
         return None
     *value, modified, created, expiration_ns = row
     _check(type(expiration_ns) is int and len(value) <= 1)
     if value:
         return File(b"", _bytes(value[0]), _natural(modified), _natural(created), expiration_ns)
-    return Folder(_natural(modified), _natural(created), expiration_ns)
+    return DirectoryInfo(_natural(modified), _natural(created), expiration_ns)
 
 
 def _check(whole: bool) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvraft.core.store.jsontext import escape, remaining_seconds, rfc3339
-from kvraft.core.store.node import File, ShownNode
+from kvraft.core.store.node import EventNode, File
 
 __all__ = [
     "COMPARE_AND_DELETE",
@@ -45,8 +45,8 @@ class Event:
         self,
         action: bytes,
         path: bytes,
-        node: ShownNode | None,
-        prev: ShownNode | None,
+        node: EventNode | None,
+        prev: EventNode | None,
         index: int,
         refresh: bool,
         time_ns: int,
@@ -86,7 +86,7 @@ class Event:
             if prev is None:
                 body += b"}\n"
             else:
-                body += b',"prevNode":%b}\n' % _shown_json(key, prev, now_ns)
+                body += b',"prevNode":%b}\n' % _event_node_json(key, prev, now_ns)
             self._body = body
         return body
 
@@ -96,7 +96,7 @@ class Event:
 
     def _node_json(self, key: bytes) -> bytes:
         if self.node is not None:
-            return _shown_json(key, self.node, self.time_ns)
+            return _event_node_json(key, self.node, self.time_ns)
         removed = self.prev
         assert removed is not None, "a removal without what was removed"
         # A directory that expires does not say that it was one; that is the original's way.
@@ -109,7 +109,7 @@ class Event:
         )
 
 
-def _shown_json(key: bytes, node: ShownNode, now_ns: int) -> bytes:
+def _event_node_json(key: bytes, node: EventNode, now_ns: int) -> bytes:
     content = b'"value":"%b"' % escape(node.value) if type(node) is File else b'"dir":true'
     expiration_ns = node.expiration_ns
     return b'{"key":"%b",%b%b,"modifiedIndex":%d,"createdIndex":%d}' % (

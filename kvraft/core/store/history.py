@@ -22,19 +22,19 @@ __all__ = ["History"]
 class History:
     """A bounded queue of events."""
 
-    __slots__ = ("append", "places")
+    __slots__ = ("append", "slots")
 
     def __init__(self) -> None:
-        self.places: deque[Event | None] = deque(maxlen=HISTORY_EVENTS)
-        self.append = self.places.append  # bound once: it is called for every write
+        self.slots: deque[Event | None] = deque(maxlen=HISTORY_EVENTS)
+        self.append = self.slots.append  # bound once: it is called for every write
 
     def oldest(self, last_index: int) -> int:
         """The index of the first place; one beyond the last index if there is none."""
-        return last_index - len(self.places) + 1
+        return last_index - len(self.slots) + 1
 
     def since(self, index: int, last_index: int) -> Iterator[Event]:
         """The events with this index or a later one that watchers may see."""
         skipped = max(0, index - self.oldest(last_index))
-        for event in islice(self.places, skipped, None):
+        for event in islice(self.slots, skipped, None):
             if event is not None and not event.refresh:
                 yield event

@@ -13,14 +13,14 @@ from kvraft.core.store.event import lifetime_json
 from kvraft.core.store.jsontext import escape
 from kvraft.core.store.limits import VIEW_CHUNK_BYTES
 from kvraft.core.store.node import Directory, File, Node
-from kvraft.core.store.view import Picture, Pictures
+from kvraft.core.store.view import FrozenTree, OpenViews
 
-__all__ = ["Names", "Wanted"]
+__all__ = ["NameListing", "NameQuery"]
 
 _UNDERSCORE = ord("_")
 
 
-class Wanted(NamedTuple):
+class NameQuery(NamedTuple):
     """The names that a client wants; by default all of the directory itself."""
 
     text: bytes = b""
@@ -34,20 +34,20 @@ class Wanted(NamedTuple):
     """No more than so many are told, and nothing is looked at beyond them; 0: they are counted."""
 
 
-class Names(Picture):
+class NameListing(FrozenTree):
     """The names as a JSON document in pieces: `[name, is a directory, keys or bytes in it]`.
 
     Behind them stand the facts about the directory itself.
     """
 
     def __init__(
-        self, pictures: Pictures, directory: Directory, path: bytes, wanted: Wanted, now_ns: int
+        self, views: OpenViews, directory: Directory, path: bytes, query: NameQuery, now_ns: int
     ) -> None:
-        super().__init__(pictures, path)
+        super().__init__(views, path)
         self._directory = directory
-        self._wanted = wanted
+        self._query = query
         # Linear for any text; `in` may compare each letter of a value with each letter of the text.
-        self._search = re.compile(re.escape(wanted.text.lower())).search
+        self._search = re.compile(re.escape(query.text.lower())).search
         expiration_ns = directory.expiration_ns
         self._end = b',"modifiedIndex":%d,"createdIndex":%d%b}\n' % (
             directory.modified,
@@ -60,7 +60,7 @@ class Names(Picture):
 
         A slice may be empty: a long value takes several of them.
         """
-        wanted = self._wanted
+        query = self._query
         start = b"/" if self.path == b"/" else self.path + b"/"
         levels: list[tuple[bytes, Iterator[Node]]] = [(b"", self.entries(self._directory))]
         pieces = [b'{"names":[']
@@ -74,16 +74,16 @@ class Names(Picture):
                     levels.pop()
                     continue
                 nodes += 1
-                if node.name[0] != _UNDERSCORE or wanted.hidden:
+                if node.name[0] != _UNDERSCORE or query.hidden:
                     name = prefix + node.name
-                    if wanted.recursive and type(node) is Directory:
+                    if query.recursive and type(node) is Directory:
                         levels.append((name + b"/", self.entries(node)))
                     size += len(start) + len(name)
-                    if type(node) is File and wanted.in_values:
+                    if type(node) is File and query.in_values:
                         size += len(node.value)
-                    if (yield from self._fits(start + name, node)):
-                        if wanted.max_names:
-                            if found == wanted.max_names:
+                    if (yield from self._matches(start + name, node)):
+                        if query.max_names:
+                            if found == query.max_names:
                                 complete = False
                                 break
                             pieces.append(b"," + _row(name, node) if found else _row(name, node))
@@ -99,14 +99,14 @@ class Names(Picture):
         finally:
             self.close()
 
-    def _fits(self, path: bytes, node: Node) -> Generator[bytes, None, bool]:
+    def _matches(self, path: bytes, node: Node) -> Generator[bytes, None, bool]:
         """Whether a node is wanted. Pauses within a value that takes more than a slice."""
         if self._search(path.lower()):
             return True
-        if not self._wanted.in_values or type(node) is not File:
+        if not self._query.in_values or type(node) is not File:
             return False
         value = node.value
-        overlap = max(0, len(self._wanted.text) - 1)  # the text may lie across the end of a slice
+        overlap = max(0, len(self._query.text) - 1)  # the text may lie across the end of a slice
         for begin in range(0, max(1, len(value) - overlap), VIEW_CHUNK_BYTES):
             if begin:
                 yield b""

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import ClassVar, TypeAlias, final
 
-__all__ = ["Directory", "File", "Folder", "Node", "ShownNode"]
+__all__ = ["Directory", "File", "DirectoryInfo", "Node", "EventNode"]
 
 
 @final
@@ -54,7 +54,7 @@ class Directory:
 
 
 @final
-class Folder:
+class DirectoryInfo:
     """A directory in an event: all but its children, at one moment."""
 
     __slots__ = ("created", "expiration_ns", "modified")
@@ -66,4 +66,4 @@ class Folder:
 
 
 Node: TypeAlias = File | Directory
-ShownNode: TypeAlias = File | Folder
+EventNode: TypeAlias = File | DirectoryInfo

@@ -16,7 +16,7 @@ from collections import deque
 from kvraft.core.store.limits import RECLAIM_BACKLOG
 from kvraft.core.store.node import Directory
 from kvraft.core.store.ttl import Expirations
-from kvraft.core.store.view import Pictures
+from kvraft.core.store.view import OpenViews
 
 __all__ = ["Reclaimer"]
 
@@ -24,18 +24,18 @@ __all__ = ["Reclaimer"]
 class Reclaimer:
     """The queue of removed directories."""
 
-    __slots__ = ("_expirations", "_pictures", "_removed", "_stack", "freed")
+    __slots__ = ("_expirations", "_views", "_removed", "_stack", "freed")
 
-    def __init__(self, pictures: Pictures, expirations: Expirations) -> None:
+    def __init__(self, views: OpenViews, expirations: Expirations) -> None:
         self.freed = 0  # nodes so far, those directly removed excepted
-        self._pictures = pictures
+        self._views = views
         self._expirations = expirations
         self._removed: deque[tuple[int, bytes, Directory]] = deque()
         self._stack: list[tuple[bytes, Directory]] = []  # of the one being taken apart
 
     def add(self, path: bytes, directory: Directory) -> None:
         """Take over a directory that has just left the tree."""
-        self._removed.append((self._pictures.epoch, path, directory))
+        self._removed.append((self._views.epoch, path, directory))
         if len(self._removed) > RECLAIM_BACKLOG:
             self.step(RECLAIM_BACKLOG)
 
@@ -59,11 +59,11 @@ class Reclaimer:
                 if not children:
                     self._stack.pop()
                     budget -= 1  # an empty directory is work, too
-        return bool(self._stack or self._pictures.garbage or self._is_next_free())
+        return bool(self._stack or self._views.garbage or self._is_next_free())
 
     def _is_next_free(self) -> bool:
         """Whether the first removed directory can no longer be seen in any picture."""
-        return bool(self._removed) and self._removed[0][0] < self._pictures.oldest_epoch()
+        return bool(self._removed) and self._removed[0][0] < self._views.oldest_epoch()
 
     def _next_directory(self) -> bool:
         if not self._is_next_free():
@@ -73,7 +73,7 @@ class Reclaimer:
         return True
 
     def _free_lists(self, budget: int) -> int:
-        garbage = self._pictures.garbage
+        garbage = self._views.garbage
         while garbage and budget > 0:
             last = garbage[-1]
             freed = min(budget, len(last))

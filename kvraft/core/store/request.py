@@ -95,7 +95,7 @@ def encode_request(request_id: int, request: Request) -> bytes:
         request.time_ns,
     )
     if not _are_valid(*fields):
-        raise _refusal(request)
+        raise _encoding_error(request)
     packed: bytes = packb(fields)
     if len(packed) > MAX_ENTRY_BYTES:
         raise ValueError(
@@ -163,7 +163,7 @@ def _are_valid(
     )
 
 
-def _refusal(request: Request) -> TypeError | ValueError:
+def _encoding_error(request: Request) -> TypeError | ValueError:
     """Why no member could read this request."""
     operands: dict[str, object] = {
         "command" if request.op == Op.COMMAND else "value": request.value,

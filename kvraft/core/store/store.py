@@ -29,13 +29,13 @@ from kvraft.core.store.limits import (
     SNAPSHOT_CHUNK_NODES,
 )
 from kvraft.core.store.machine import Applied, Machine, MachineFailed, MachineMissing, state_of
-from kvraft.core.store.names import Names, Wanted
-from kvraft.core.store.node import Directory, File, Folder, Node
+from kvraft.core.store.names import NameListing, NameQuery
+from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
 from kvraft.core.store.path import clean, depth
 from kvraft.core.store.reclaim import Reclaimer
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.view import Picture, Pictures, View, file_json
-from kvraft.core.store.watch import Hub, Watcher
+from kvraft.core.store.view import DirectoryView, FrozenTree, OpenViews, file_json
+from kvraft.core.store.watch import Watcher, WatcherHub
 
 __all__ = ["Restorer", "Store"]
 
@@ -58,7 +58,7 @@ class Store:
         "_expirations",
         "_handlers",
         "_history",
-        "_pictures",
+        "_views",
         "_reclaimer",
         "_record_listeners",
         "_records",
@@ -82,7 +82,7 @@ class Store:
         self.stats = state.stats
         self.nodes = state.nodes  # in the tree, or removed from it and not yet freed
         self.lateness = Histogram(LATENESS_BOUNDS_S)  # of expirations, by the time of the log
-        self.hub = Hub()
+        self.hub = WatcherHub()
         self.machine: Machine | None = None
         self.machine_parts = state.machine_parts  # until a machine has taken them over
         self._root = state.root
@@ -90,8 +90,8 @@ class Store:
         self._record_listeners: list[RecordListener] = []
         self._history = state.history
         self._expirations = state.expirations
-        self._pictures = Pictures()
-        self._reclaimer = Reclaimer(self._pictures, self._expirations)
+        self._views = OpenViews()
+        self._reclaimer = Reclaimer(self._views, self._expirations)
         # A clean path splits into an empty name and its components, so a walk can start here.
         self._above_root = Directory(b"", 0, 0, 0, 0)
         self._above_root.children[b""] = self._root
@@ -172,7 +172,9 @@ class Store:
             return self.get(cleaned)
         raise self._not_found(path)
 
-    def get_body(self, path: bytes, recursive: bool, sorted_: bool, now_ns: int) -> bytes | View:
+    def get_body(
+        self, path: bytes, recursive: bool, sorted_: bool, now_ns: int
+    ) -> bytes | DirectoryView:
         """Answer a get: the JSON document, or an open view if that is a long one.
 
         Counts the read. A view has to be closed, unless all its chunks have been taken.
@@ -187,11 +189,11 @@ class Store:
             key = escape(clean(path))
             return b'{"action":"get","node":%b}\n' % file_json(key, node, now_ns)
         assert type(node) is Directory
-        view = View(self._pictures, node, clean(path), recursive, sorted_, now_ns)
+        view = DirectoryView(self._views, node, clean(path), recursive, sorted_, now_ns)
         document = view.open_unless_small(GET_INLINE_NODES)
         return view if document is None else document
 
-    def names(self, path: bytes, wanted: Wanted, now_ns: int) -> Names:
+    def names(self, path: bytes, query: NameQuery, now_ns: int) -> NameListing:
         """The names below a directory, as an open picture; as with `get_body`, it has to be closed.
 
         Raises StoreError, also for a path that is no directory's.
@@ -199,11 +201,11 @@ class Store:
         node = self.get(path)
         if type(node) is not Directory:
             raise StoreError(ErrorKind.NOT_A_DIRECTORY, clean(path), self.index)
-        names = Names(self._pictures, node, clean(path), wanted, now_ns)
+        names = NameListing(self._views, node, clean(path), query, now_ns)
         names.open()
         return names
 
-    def picture(self, path: bytes) -> tuple[Node, Picture]:
+    def frozen_tree(self, path: bytes) -> tuple[Node, FrozenTree]:
         """The node at a path, and a picture of all below, to be opened or thrown away.
 
         For reads without a document; counts the read. Raises StoreError.
@@ -214,7 +216,7 @@ class Store:
             self.stats.gets_fail += 1
             raise
         self.stats.gets_success += 1
-        return node, Picture(self._pictures, clean(path))
+        return node, FrozenTree(self._views, clean(path))
 
     def get_record(self, name: bytes) -> bytes | None:
         """The value of one of the server's own records."""
@@ -254,10 +256,10 @@ class Store:
         watcher = Watcher(path, recursive, stream, since_index or self.index + 1, self.index)
         if 0 < since_index <= self.index:
             oldest = self._history.oldest(self.index)
-            if since_index < oldest and self._history.places:
+            if since_index < oldest and self._history.slots:
                 cause = b"the requested history has been cleared [%d/%d]" % (oldest, since_index)
                 raise StoreError(ErrorKind.HISTORY_CLEARED, cause, self.index)
-            self._recall(watcher, since_index)
+            self._replay_history(watcher, since_index)
             if watcher.closed:
                 return watcher
         self.hub.add(watcher)
@@ -300,20 +302,20 @@ class Store:
             if missing < oldest and old.index < self.index:
                 watcher.closed = watcher.overflowed = True
             else:
-                self._recall(watcher, missing)
+                self._replay_history(watcher, missing)
             if not watcher.closed:
                 self.hub.add(watcher)
             if watcher.closed or watcher.events:
                 self.hub.wake(watcher)
         # If the old tree is still being read, it goes as a whole with its last reader.
         self.lateness = old.lateness
-        if not old._pictures.any_open():
+        if not old._views.any_open():
             self.nodes += old.count_nodes()
             self._reclaimer.add(b"", old._root)
 
-    def _recall(self, watcher: Watcher, since_index: int) -> None:
+    def _replay_history(self, watcher: Watcher, since_index: int) -> None:
         for event in self._history.since(since_index, self.index):
-            if watcher.wants_past(event):
+            if watcher.matches_history(event):
                 watcher.events.append(event)
                 if not watcher.stream:
                     watcher.closed = True
@@ -333,11 +335,11 @@ class Store:
         state.now_ns = self.now_ns
         state.root = self._root
         return SnapshotView(
-            self._pictures,
+            self._views,
             state,
             self.stats.logged(),
             list(self._records.items()),
-            list(self._history.places),
+            list(self._history.slots),
             None if machine is None else state_of(machine),
         )
 
@@ -396,9 +398,9 @@ class Store:
             for part in names:
                 parent = parent.children[part]
         except KeyError:
-            parent, path, name, missing = self._place(path)
+            parent, path, name, missing = self._find_parent(path)
         if type(parent) is not Directory or not name or len(names) > MAX_PATH_DEPTH:
-            parent, path, name, missing = self._place(path)
+            parent, path, name, missing = self._find_parent(path)
         old = None if missing else parent.children.get(name)
         value = request.value
         refresh = False
@@ -419,16 +421,16 @@ class Store:
             expiration_ns = self._expiration_ns(request.ttl_seconds)
             if expiration_ns < _YEAR_2000_NS:
                 expiration_ns = 0
-        pictures = self._pictures
-        if parent.epoch != pictures.epoch:
-            pictures.preserve(parent, path)
+        views = self._views
+        if parent.epoch != views.epoch:
+            views.preserve(parent, path)
         if missing:
             parent = self._make_directories(parent, missing, index)
         node: Node
-        shown: File | Folder
+        shown: File | DirectoryInfo
         if request.directory:
-            node = Directory(name, index, index, expiration_ns, pictures.epoch)
-            shown = Folder(index, index, expiration_ns)
+            node = Directory(name, index, index, expiration_ns, views.epoch)
+            shown = DirectoryInfo(index, index, expiration_ns)
         else:
             node = shown = File(name, value, index, index, expiration_ns)
         parent.children[name] = node
@@ -438,9 +440,11 @@ class Store:
             self.nodes += 1
         elif old.expiration_ns:
             self._expirations.cancel(path, old)
-        return self._happened(Event(action, path, shown, old, index, refresh, self.now_ns), None)
+        return self._commit_event(
+            Event(action, path, shown, old, index, refresh, self.now_ns), None
+        )
 
-    def _place(self, path: bytes) -> tuple[Directory, bytes, bytes, list[bytes]]:
+    def _find_parent(self, path: bytes) -> tuple[Directory, bytes, bytes, list[bytes]]:
         """Find where a path would go, the long way: the deepest directory that exists, the clean
         path, the last name and the directories missing in between."""
         path = self._checked(path)
@@ -461,7 +465,7 @@ class Store:
 
     def _make_directories(self, parent: Directory, names: list[bytes], index: int) -> Directory:
         for name in names:
-            child = Directory(name, index, index, 0, self._pictures.epoch)
+            child = Directory(name, index, index, 0, self._views.epoch)
             parent.children[name] = child
             parent = child
         self.nodes += len(names)
@@ -492,16 +496,16 @@ class Store:
         if request.ttl_seconds is not None:
             expiration_ns = self._expiration_ns(request.ttl_seconds)
         index = self.index + 1
-        before = Folder(node.modified, node.created, node.expiration_ns)
-        if node.epoch != self._pictures.epoch:
-            self._pictures.preserve(node, path)
+        before = DirectoryInfo(node.modified, node.created, node.expiration_ns)
+        if node.epoch != self._views.epoch:
+            self._views.preserve(node, path)
         if node.expiration_ns:
             self._expirations.cancel(path, node)
         node.expiration_ns = expiration_ns
         if expiration_ns:
             self._expirations.add(path, node)
-        after = Folder(index, node.created, expiration_ns)
-        return self._happened(
+        after = DirectoryInfo(index, node.created, expiration_ns)
+        return self._commit_event(
             Event(actions.UPDATE, path, after, before, index, request.refresh, self.now_ns), None
         )
 
@@ -546,15 +550,15 @@ class Store:
             expiration_ns = self._expiration_ns(request.ttl_seconds)
         index = self.index + 1
         value = old.value if request.refresh else request.value
-        if parent.epoch != self._pictures.epoch:
-            self._pictures.preserve(parent, path)
+        if parent.epoch != self._views.epoch:
+            self._views.preserve(parent, path)
         new = File(old.name, value, index, old.created, expiration_ns)
         parent.children[name] = new
         if old.expiration_ns:
             self._expirations.cancel(path, old)
         if expiration_ns:
             self._expirations.add(path, new)
-        return self._happened(
+        return self._commit_event(
             Event(action, path, new, old, index, request.refresh, self.now_ns), None
         )
 
@@ -597,19 +601,19 @@ class Store:
     def _remove(
         self, action: bytes, parent: Directory, path: bytes, name: bytes, node: Node
     ) -> Event:
-        if parent.epoch != self._pictures.epoch:
-            self._pictures.preserve(parent, path)
+        if parent.epoch != self._views.epoch:
+            self._views.preserve(parent, path)
         del parent.children[name]
         self.nodes -= 1
         if node.expiration_ns:
             self._expirations.cancel(path, node)
-        before: File | Folder
+        before: File | DirectoryInfo
         if type(node) is File:
             before = node
         else:
-            before = Folder(node.modified, node.created, node.expiration_ns)
+            before = DirectoryInfo(node.modified, node.created, node.expiration_ns)
         event = Event(action, path, None, before, self.index + 1, False, self.now_ns)
-        self._happened(event, node)
+        self._commit_event(event, node)
         if type(node) is Directory and node.children:
             self._reclaimer.add(path, node)  # last: it may begin to take it apart
         return event
@@ -711,7 +715,7 @@ class Store:
 
     # --- common parts --------------------------------------------------------------------
 
-    def _happened(self, event: Event, removed: Node | None) -> Event:
+    def _commit_event(self, event: Event, removed: Node | None) -> Event:
         self.index = event.index
         self._history.append(event)
         if self.hub.count and not event.refresh:

@@ -5,7 +5,7 @@ nodes for every picture that shows it; files never change, and directories only 
 so that list is all there was at that moment. Reading takes the live children of a directory as long
 as nothing was saved for it, and goes on at the same place in the saved list afterwards.
 
-Invariants: `Pictures.preserve` comes before every change of a directory; directories that a picture
+Invariants: `OpenViews.preserve` comes before every change of a directory; directories that a picture
 may show are not taken apart before it is closed; no call visits more nodes than it was asked to,
 and none descends by recursion.
 """
@@ -24,12 +24,12 @@ from kvraft.core.store.limits import SORT_RUN_NODES, VIEW_CHUNK_BYTES
 from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.path import is_below
 
-__all__ = ["Picture", "Pictures", "View"]
+__all__ = ["FrozenTree", "OpenViews", "DirectoryView"]
 
 _BATCH_NODES = 256  # taken from a directory at once; only bounds what is held, not what is read
 
 
-class Saved:
+class SavedDirectory:
     """A directory as it was before its first change under a picture."""
 
     __slots__ = ("expiration_ns", "nodes", "users")
@@ -40,7 +40,7 @@ class Saved:
         self.users = 0  # pictures that share it
 
 
-class Pictures:
+class OpenViews:
     """The open pictures of one store."""
 
     __slots__ = ("_open", "epoch", "garbage")
@@ -48,49 +48,49 @@ class Pictures:
     def __init__(self) -> None:
         self.epoch = 0  # of the latest picture; directories made later carry it
         self.garbage: list[list[Any]] = []  # lists too long to be freed at once
-        self._open: dict[Picture, None] = {}
+        self._open: dict[FrozenTree, None] = {}
 
-    def add(self, picture: Picture) -> None:
+    def add(self, view: FrozenTree) -> None:
         """Open a picture: from here on it does not change."""
         self.epoch += 1
-        picture.epoch = self.epoch
-        self._open[picture] = None
+        view.epoch = self.epoch
+        self._open[view] = None
 
-    def remove(self, picture: Picture) -> None:
+    def remove(self, view: FrozenTree) -> None:
         """Close a picture; harmless if it is not open."""
-        if picture in self._open:
-            del self._open[picture]
-            self.garbage.extend(picture.leftovers())
+        if view in self._open:
+            del self._open[view]
+            self.garbage.extend(view.leftovers())
 
     def any_open(self) -> bool:
         return bool(self._open)
 
     def oldest_epoch(self) -> int:
         """The epoch of the oldest open picture; beyond the latest if there is none."""
-        for picture in self._open:
-            return picture.epoch
+        for view in self._open:
+            return view.epoch
         return self.epoch + 1
 
     def preserve(self, directory: Directory, path: bytes) -> None:
         """Before a change at `path`, save the directory or its child as pictures need it."""
-        saved: Saved | None = None
-        for picture in self._open:
-            if picture.epoch > directory.epoch and picture.shows(path):
+        saved: SavedDirectory | None = None
+        for view in self._open:
+            if view.epoch > directory.epoch and view.shows(path):
                 if saved is None:
-                    saved = Saved(directory)
-                picture.saved[directory] = saved
+                    saved = SavedDirectory(directory)
+                view.saved[directory] = saved
                 saved.users += 1
         directory.epoch = self.epoch
 
 
-class Picture:
+class FrozenTree:
     """One picture of the tree, or of a part of it."""
 
-    def __init__(self, pictures: Pictures, path: bytes) -> None:
+    def __init__(self, views: OpenViews, path: bytes) -> None:
         self.epoch = 0
         self.path = path
-        self.saved: dict[Directory, Saved] = {}
-        self._pictures = pictures
+        self.saved: dict[Directory, SavedDirectory] = {}
+        self._views = views
         self._runs: list[list[Node]] = []  # sorted, but not read yet
 
     def shows(self, path: bytes) -> bool:
@@ -145,11 +145,11 @@ class Picture:
 
     def open(self) -> None:
         """Keep the present state from here on; to be closed."""
-        self._pictures.add(self)
+        self._views.add(self)
 
     def close(self) -> None:
         """Let go of the picture; it cannot be read any more."""
-        self._pictures.remove(self)
+        self._views.remove(self)
 
 
 class _Level:
@@ -164,19 +164,19 @@ class _Level:
         self.opened = False
 
 
-class View(Picture):
+class DirectoryView(FrozenTree):
     """The answer to a get of a directory, as a JSON document in pieces."""
 
     def __init__(
         self,
-        pictures: Pictures,
+        views: OpenViews,
         directory: Directory,
         path: bytes,
         recursive: bool,
         sorted_: bool,
         now_ns: int,
     ) -> None:
-        super().__init__(pictures, path)
+        super().__init__(views, path)
         self._recursive = recursive
         self._sorted = sorted_
         self._now_ns = now_ns

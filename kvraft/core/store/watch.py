@@ -19,10 +19,10 @@ from kvraft.core.store.limits import WATCH_QUEUE
 from kvraft.core.store.node import Node
 from kvraft.core.store.path import hidden_child, is_below
 
-__all__ = ["Hub", "Watcher"]
+__all__ = ["WatcherHub", "Watcher"]
 
 
-class Owner(Protocol):
+class WatcherOwner(Protocol):
     """Serves the client of a watcher."""
 
     def watch_ready(self, watcher: Watcher) -> None:
@@ -57,11 +57,11 @@ class Watcher:
         self.events: deque[Event] = deque()  # the owner takes them from the left
         self.closed = False  # no event follows those in the queue
         self.overflowed = False  # closed because the queue was full: events were lost
-        self.hub: Hub | None = None  # where it is registered
-        self.owner: Owner | None = None  # serves the client
+        self.hub: WatcherHub | None = None  # where it is registered
+        self.owner: WatcherOwner | None = None  # serves the client
         self.woken = False  # already in the hub's list
 
-    def wants_past(self, event: Event) -> bool:
+    def matches_history(self, event: Event) -> bool:
         """Whether an event of the history is for this watcher.
 
         Differs from the live case in two things. Whether the key existed when a directory above
@@ -77,7 +77,7 @@ class Watcher:
         return event.removed_directory and is_below(self.path, path)
 
 
-class Hub:
+class WatcherHub:
     """All registered watchers of one store."""
 
     __slots__ = ("_groups", "_woken", "count")

@@ -20,7 +20,7 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH, by_user
+from kvraft.core.auth.authversion import GUEST_BITS, SWITCH_BIT, user_bits
 from kvraft.core.auth.model import GUEST, ROOT, User
 from kvraft.core.auth.permission import PermissionVerdict, below, decide_guest, decide_user
 from kvraft.core.store.errors import StoreError
@@ -148,7 +148,7 @@ class AccessControl:
         if credentials is None or needed.tree or not self._service.accepting():
             return 0
         if not self.auth.enabled:
-            return BY_SWITCH
+            return SWITCH_BIT
         name, password = credentials
         user = self.auth.user(name) if name else None
         if user is None or not self.passwords.cached_result(name, user.password, password):
@@ -158,7 +158,7 @@ class AccessControl:
             return 0
         self._service.store.stats.gets_success += 1
         self._count(verdict)
-        return by_user(user)
+        return user_bits(user)
 
     def admit(self, exchange: Exchange, needed: NeededPermission, run: Callable[[], None]) -> None:
         """Carry out a request on keys, or refuse it.
@@ -169,7 +169,7 @@ class AccessControl:
             self._startup.hold(lambda: self.admit(exchange, needed, run), exchange)
             return
         if not self.auth.enabled:
-            exchange.judged_by = BY_SWITCH
+            exchange.auth_records = SWITCH_BIT
             run()
             return
         if needed.path == b"/" and exchange.path[-1:] != b"/":
@@ -187,7 +187,7 @@ class AccessControl:
             if verdict.allowed and needed.tree:
                 verdict = decide_user(roles, self.auth.rules, below(needed.path), True, True)
             if verdict.allowed:
-                exchange.judged_by = by_user(user)
+                exchange.auth_records = user_bits(user)
                 run()
             else:
                 shown = excerpt(user.name), excerpt(needed.path)
@@ -251,7 +251,7 @@ class AccessControl:
         except StoreError:
             return None
 
-    def judge_again(
+    def reauthorize(
         self, exchange: Exchange, request: Request | None, go_on: Callable[[], None]
     ) -> None:
         if request is None:
@@ -269,7 +269,7 @@ class AccessControl:
         if verdict.allowed and needed.tree:
             verdict = decide_guest(rules, below(needed.path), True, tree=True)
         if verdict.allowed:
-            exchange.judged_by = BY_GUEST
+            exchange.auth_records = GUEST_BITS
             run()
         else:
             shown = excerpt(needed.path)
@@ -303,7 +303,7 @@ class AccessControl:
         if self.auth.guarded:
             self.when_ready(exchange, lambda: self._require_root(exchange, run))
         else:
-            exchange.judged_by = BY_SWITCH
+            exchange.auth_records = SWITCH_BIT
             run()
 
     def identify_root(self, exchange: Exchange, callback: Callable[[bool], None]) -> None:
@@ -325,7 +325,7 @@ class AccessControl:
 
     def _require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
         if not self.auth.enabled:
-            exchange.judged_by = BY_SWITCH
+            exchange.auth_records = SWITCH_BIT
             run()
             return
 
@@ -334,7 +334,7 @@ class AccessControl:
 
         def judge(user: User) -> None:
             if ROOT in (user.roles or ()):
-                exchange.judged_by = by_user(user)
+                exchange.auth_records = user_bits(user)
                 run()
             else:
                 _log.warning(

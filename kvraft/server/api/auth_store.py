@@ -53,7 +53,7 @@ class Records(Protocol):
 class ChangeJudge(Protocol):
     """Has allowed a change, and is asked again before it is proposed."""
 
-    def judge_again(self, request: None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: None, go_on: Callable[[], None]) -> None:
         """Call `go_on` in the turn of the judgement, or answer the client with a refusal."""
 
 
@@ -356,7 +356,7 @@ class _Change:
         elif self._judge is None:
             self._propose()
         else:
-            self._judge.judge_again(None, self._propose)
+            self._judge.reauthorize(None, self._propose)
 
     def _propose(self) -> None:
         name = self._name

@@ -24,7 +24,7 @@ from kvraft.server.api.service import ClientJudge, Service
 from kvraft.server.http.scheduling import LoopBudget
 
 if TYPE_CHECKING:
-    from kvraft.core.store.view import View
+    from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
@@ -97,7 +97,7 @@ class ResultHandler(Protocol):
     def on_read(self, index: int, body: bytes) -> None:
         """A read: the document and the store index it belongs to."""
 
-    def on_listing(self, index: int, view: View) -> None:
+    def on_listing(self, index: int, view: DirectoryView) -> None:
         """A read whose document is too long to be made at once."""
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:

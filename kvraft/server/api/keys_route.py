@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Final
 
-from kvraft.core.auth.authversion import BY_SWITCH
+from kvraft.core.auth.authversion import SWITCH_BIT
 from kvraft.core.store.path import clean
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.errors import INVALID_FORM
@@ -71,7 +71,7 @@ class KeysRoute:
             operation(path, params, exchange)
 
         if not self._auth.guarded:
-            exchange.judged_by = BY_SWITCH
+            exchange.auth_records = SWITCH_BIT
             run()
         elif change is None:
             self._access.admit_read(exchange, path, params, run)

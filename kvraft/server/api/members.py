@@ -14,7 +14,7 @@ from typing import Final
 from kvraft.core.replica.outcomes import (
     ChangeKind,
     ChangeOutcome,
-    ChangeRefusal,
+    ChangeRejection,
     MemberChange,
     MemberChangeError,
     MemberInfo,
@@ -187,15 +187,15 @@ _INTERNAL: Final = (500, message("Internal Server Error"))
 
 def _rejection(change: MemberChange, error: MemberChangeError) -> tuple[int, bytes]:
     reason = error.reason
-    if reason is ChangeRefusal.BAD_URLS:
+    if reason is ChangeRejection.BAD_URLS:
         return 400, message(error.text)
-    if reason is ChangeRefusal.ID_EXISTS:
+    if reason is ChangeRejection.ID_EXISTS:
         return 409, message("etcdserver: ID exists")
-    if reason is ChangeRefusal.URL_EXISTS:
+    if reason is ChangeRejection.URL_EXISTS:
         return 409, message("etcdserver: peerURL exists")
-    if reason is ChangeRefusal.UNKNOWN_MEMBER:
+    if reason is ChangeRejection.UNKNOWN_MEMBER:
         return 404, message(f"No such member: {change.member_id:x}")
-    if reason is ChangeRefusal.REMOVED_MEMBER:
+    if reason is ChangeRejection.REMOVED_MEMBER:
         return 410, message(f"Member permanently removed: {change.member_id:x}")
     return _INTERNAL
 

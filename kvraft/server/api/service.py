@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
-from kvraft.core.replica.outcomes import Judge
+from kvraft.core.replica.outcomes import Authorizer
 
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import ChangeDone, MemberChange, MemberInfo, Unavailable
@@ -30,7 +30,7 @@ WriteDone = Callable[["Event | StoreError | Unavailable"], None]
 BarrierDone = Callable[["Unavailable | None"], None]
 
 
-class ClientJudge(Judge, Protocol):
+class ClientJudge(Authorizer, Protocol):
     """A judge of all requests of clients."""
 
     def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
@@ -118,7 +118,7 @@ class Service(Protocol):
     def now_ns(self) -> int:
         """The log's time, carried forward by the local clock: the ttl of answers needs it."""
 
-    def propose(self, request: Request, done: WriteDone, judge: Judge | None = None) -> None:
+    def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
         """Have the cluster agree on a change and apply it.
 
         `judge` has allowed it in this turn of the loop; None if no permission was needed. If it
@@ -132,7 +132,7 @@ class Service(Protocol):
         """The members of the cluster, in any order."""
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
     ) -> None:
         """Have a change of the membership agreed on, and applied here; `judge` as in `propose`."""
 

@@ -21,8 +21,8 @@ from kvraft.server.api.limits import (
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.core.store.names import Names
-    from kvraft.core.store.view import View
+    from kvraft.core.store.names import NameListing
+    from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
@@ -107,9 +107,11 @@ class Listing:
     __slots__ = ("_chunks", "_client_s", "_exchange", "_loop", "_scheduled", "_stopped_s", "_view")
     is_open_ended = False
 
-    def __init__(self, exchange: Exchange, view: View | Names, loop: AbstractEventLoop) -> None:
+    def __init__(
+        self, exchange: Exchange, view: DirectoryView | NameListing, loop: AbstractEventLoop
+    ) -> None:
         self._exchange = exchange
-        self._view: View | Names | None = view
+        self._view: DirectoryView | NameListing | None = view
         self._loop = loop
         self._chunks = view.json_chunks(VIEW_SLICE_NODES)
         self._scheduled = False

@@ -32,7 +32,7 @@ from kvraft.server.discovery.backend import BackendRequest, BackendResponse
 from kvraft.server.http.scheduling import LoopBudget
 
 if TYPE_CHECKING:
-    from kvraft.core.store.view import View
+    from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
 
 
@@ -97,7 +97,7 @@ class _ResultHandler:
         self.response: asyncio.Future[BackendResponse] = asyncio.get_running_loop().create_future()
         self._service = service
         self._watcher: Watcher | None = None
-        self._view: View | None = None
+        self._view: DirectoryView | None = None
         self._ready = asyncio.Event()
 
     # --- what the operations on keys call ----------------------------------------------
@@ -121,7 +121,7 @@ class _ResultHandler:
         body = error_body(code, cause, index)
         self._complete(code.status, self._headers(index), body)
 
-    def on_listing(self, index: int, view: View) -> None:
+    def on_listing(self, index: int, view: DirectoryView) -> None:
         self._view = view
         self._begin(self._success(index), self._slices(view))
 
@@ -198,7 +198,7 @@ class _ResultHandler:
             self._ready.clear()
             await self._ready.wait()
 
-    async def _slices(self, view: View) -> AsyncIterator[bytes]:
+    async def _slices(self, view: DirectoryView) -> AsyncIterator[bytes]:
         for data in view.json_chunks(VIEW_SLICE_NODES):
             if data:
                 yield data

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH
+from kvraft.core.auth.authversion import GUEST_BITS, SWITCH_BIT
 from kvraft.core.store.path import looks_clean
 from kvraft.lib.http.guards import READS_ONLY, UNSAFE_METHODS
 from kvraft.server.api.access import NeededPermission
@@ -702,7 +702,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         body = self._in_body
         if method != b"PUT" or self._in_type != FORM or len(body) != self._body_bytes:
             return False
-        self.judged_by = BY_GUEST if guarded else BY_SWITCH
+        self.auth_records = GUEST_BITS if guarded else SWITCH_BIT
         if not query and body[:6] == b"value=" and is_plain(body):
             if guarded and not self._is_allowed(path[8:], write=True):
                 return False
@@ -740,8 +740,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         return self._access.allows_guest_write(request)
 
     def _is_user_allowed(self, needed: NeededPermission) -> bool:
-        self.judged_by = self._access.authorize_cached_user(self._credentials or b"", needed)
-        return self.judged_by != 0
+        self.auth_records = self._access.authorize_cached_user(self._credentials or b"", needed)
+        return self.auth_records != 0
 
     def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
         """Forward a request to a member; False if it needs the long way."""

@@ -18,7 +18,7 @@ from enum import IntEnum
 from time import monotonic as now
 from typing import TYPE_CHECKING, Final, Protocol
 
-from kvraft.core.auth.authversion import BY_SWITCH
+from kvraft.core.auth.authversion import SWITCH_BIT
 from kvraft.core.histogram import Histogram
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
@@ -31,9 +31,9 @@ from kvraft.server.api.streams import Listing, WatchResponse
 from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 
 if TYPE_CHECKING:
-    from kvraft.core.store.names import Names
+    from kvraft.core.store.names import NameListing
     from kvraft.core.store.request import Request
-    from kvraft.core.store.view import View
+    from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
     from kvraft.server.api.client_port import ClientPort, Port
     from kvraft.server.api.params import Params
@@ -106,7 +106,7 @@ class Exchange:
         "content_type",
         "cors",
         "fields",
-        "judged_by",
+        "auth_records",
         "member",
         "method",
         "params",
@@ -144,7 +144,7 @@ class Exchange:
         self.fields: list[tuple[bytes, bytes]] = []
         self.body = b""
         self.body_too_large = False
-        self.judged_by = BY_SWITCH  # what has allowed it; see `Judge`, which this is
+        self.auth_records = SWITCH_BIT  # what has allowed it; see `Judge`, which this is
         self.params: Params | None = None  # of a form that took several turns to read
         self._kind = OTHER  # what it counts as
         self._began_s = 0.0  # when it was complete
@@ -166,8 +166,8 @@ class Exchange:
     def judge(self) -> Exchange:
         return self
 
-    def judge_again(self, request: Request | None, go_on: Callable[[], None]) -> None:
-        self.member.access.judge_again(self, request, go_on)
+    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
+        self.member.access.reauthorize(self, request, go_on)
 
     def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
         if self.member.auth.guarded:
@@ -286,7 +286,9 @@ class Exchange:
         else:
             self.respond(code.status, b"%b%d\r\n" % (self.member.error_start, index), body)
 
-    def on_listing(self, index: int, view: View | Names, more_headers: bytes = b"") -> None:
+    def on_listing(
+        self, index: int, view: DirectoryView | NameListing, more_headers: bytes = b""
+    ) -> None:
         """Answer a read with a document that is too long to be made at once."""
         headers = more_headers + self.member.success_headers(index)
         if self._stage is GONE or self._head_only:

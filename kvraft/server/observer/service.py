@@ -18,7 +18,7 @@ from kvraft.server.proxy.metrics import ProxyMetrics
 if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
-    from kvraft.core.replica.outcomes import ChangeDone, Judge, MemberChange, MemberInfo
+    from kvraft.core.replica.outcomes import Authorizer, ChangeDone, MemberChange, MemberInfo
     from kvraft.core.store.request import Request
     from kvraft.core.store.store import Store
     from kvraft.server.api.request_metrics import HttpMetrics
@@ -112,14 +112,14 @@ class ObserverService:
 
     write_refusal = ""
 
-    def propose(self, request: Request, done: WriteDone, judge: Judge | None = None) -> None:
+    def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
         done(_FOR_MEMBERS)
 
     def read_barrier(self, done: BarrierDone) -> None:
         done(_FOR_MEMBERS)
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
     ) -> None:
         done(_FOR_MEMBERS)
 

@@ -13,7 +13,7 @@ from typing import Final
 from kvraft.core.auth.model import User
 from kvraft.core.auth.permission import below
 from kvraft.core.store.errors import StoreError
-from kvraft.core.store.names import Wanted
+from kvraft.core.store.names import NameQuery
 from kvraft.core.store.path import clean
 from kvraft.lib.http.guards import WEB_UI_PATH
 from kvraft.server.api.access import NeededPermission
@@ -99,7 +99,7 @@ class WebUiRoutes:
         access.when_ready(exchange, lambda: access.identify(exchange, callback))
 
     def names(self, exchange: Exchange) -> None:
-        """Serve `/ui/names/`, a directory and a slash: see `Wanted` for the query."""
+        """Serve `/ui/names/`, a directory and a slash: see `NameQuery` for the query."""
         path = clean(exchange.path[len(NAMES) - 1 :])
         try:
             wanted = _wanted(exchange.query)
@@ -109,7 +109,7 @@ class WebUiRoutes:
         needed = NeededPermission(below(path), write=False, recursive=True)
         self._port.access.admit(exchange, needed, lambda: self._list(exchange, path, wanted))
 
-    def _list(self, exchange: Exchange, path: bytes, wanted: Wanted) -> None:
+    def _list(self, exchange: Exchange, path: bytes, wanted: NameQuery) -> None:
         service = self._port.service
         store = service.store
         try:
@@ -120,7 +120,7 @@ class WebUiRoutes:
             exchange.on_listing(store.index, names, _NOT_STORED)
 
 
-def _wanted(query: bytes) -> Wanted:
+def _wanted(query: bytes) -> NameQuery:
     """The names that a query asks for. Raises ValueError."""
     from urllib.parse import parse_qs  # only where there is a page
 
@@ -131,7 +131,7 @@ def _wanted(query: bytes) -> Wanted:
     text = given.get(b"text", b"")
     if len(text) > MAX_TEXT_BYTES:
         raise ValueError(f"the text is longer than {MAX_TEXT_BYTES} bytes")
-    return Wanted(
+    return NameQuery(
         text,
         b"values" in given,
         b"recursive" in given,

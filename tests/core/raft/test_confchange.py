@@ -25,7 +25,7 @@ def test_every_step_is_sound(changes: list[ConfChange]) -> None:
         assert list(after.learners) == sorted(set(after.learners))
         assert not set(after.voters) & set(after.learners)
         assert len(set(after.voters) ^ set(membership.voters)) <= 1
-        refused = confchange.objection(membership, change) is not None
+        refused = confchange.validation_error(membership, change) is not None
         assert not refused or after == membership
         membership = after
 

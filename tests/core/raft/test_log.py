@@ -23,7 +23,7 @@ def is_sound(log: RaftLog) -> bool:
     return (
         [entry.index for entry in log.entries] == list(range(log.first, log.last + 1))
         and sizes == [len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in log.entries]
-        and log.durable <= log.handed <= log.last
+        and log.durable <= log.persisting_index <= log.last
         and list(log.configs) == [entry.index for entry in log.entries if entry.kind]
     )
 

@@ -18,7 +18,7 @@ def test_a_later_round_confirms_the_earlier_ones() -> None:
         (10, [(0, 1)]),
         (11, [(2, 7)]),
     ]
-    assert reads.own() == [3]
+    assert reads.local_requests() == [3]
     assert reads.confirmed(2) == []
 
 
@@ -29,7 +29,7 @@ def test_a_round_does_not_confirm_later_ones() -> None:
     reads.add(0, 2)
     reads.start_round(10)
     assert [round_.number for round_ in reads.confirmed(1)] == [1]
-    assert reads.own() == [2]
+    assert reads.local_requests() == [2]
 
 
 def test_a_repeated_question_waits_once() -> None:
@@ -59,7 +59,7 @@ def test_forwarded_reads_are_asked_together() -> None:
     second = reads.batch()
     reads.waiting.append(4)
     assert first != second
-    assert reads.answered(first) == [1, 2]
-    assert reads.answered(first) == []
-    assert reads.give_up() == [3, 4]
-    assert reads.answered(second) == []
+    assert reads.take_reads(first) == [1, 2]
+    assert reads.take_reads(first) == []
+    assert reads.take_all() == [3, 4]
+    assert reads.take_reads(second) == []

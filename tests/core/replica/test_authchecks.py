@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvraft.core.auth.authversion import BY_GUEST, BY_SWITCH, basis, by_user
+from kvraft.core.auth.authversion import GUEST_BITS, SWITCH_BIT, record_bit, user_bits
 from kvraft.core.auth.model import GUEST, SWITCH, User, role_record, user_record
 from kvraft.core.raft.core import Role
 from kvraft.core.replica.forwarder import Forward
@@ -23,13 +23,13 @@ GUEST_ROLE = role_record(GUEST)
 class Judge:
     """Allows everything while `open`, and notes what it was asked again."""
 
-    def __init__(self, judged_by: int = BY_SWITCH) -> None:
-        self.judged_by = judged_by
+    def __init__(self, auth_records: int = SWITCH_BIT) -> None:
+        self.auth_records = auth_records
         self.open = True
         self.asked: list[Request | None] = []
         self.later: list[Callable[[], None]] | None = None
 
-    def judge_again(self, request: Request | None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
         self.asked.append(request)
         if self.later is not None:
             self.later.append(go_on)
@@ -48,9 +48,9 @@ def put_record(cluster: Cluster, name: bytes, value: bytes = b"true") -> None:
     assert isinstance(told.outcome, Event)
 
 
-def write(cluster: Cluster, number: int, judge: Judge, path: bytes = b"/a") -> Told:
+def write(cluster: Cluster, number: int, authorizer: Judge, path: bytes = b"/a") -> Told:
     told = Told()
-    cluster[number].propose(Request(Op.SET, path, b"v"), told, judge)
+    cluster[number].propose(Request(Op.SET, path, b"v"), told, authorizer)
     return told
 
 
@@ -59,23 +59,23 @@ def test_a_write_that_was_judged_by_the_newest_records_is_made_at_once(asked: in
     cluster = led_by_one()
     put_record(cluster, SWITCH)
     cluster.tick()
-    judge = Judge()
-    told = write(cluster, asked, judge)
+    authorizer = Judge()
+    told = write(cluster, asked, authorizer)
     cluster.tick()
     assert isinstance(told.outcome, Event)
-    assert judge.asked == []
+    assert authorizer.asked == []
 
 
 def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
     cluster = led_by_one()
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    judge = Judge()
-    told = write(cluster, 3, judge)
-    judge.open = False
+    authorizer = Judge()
+    told = write(cluster, 3, authorizer)
+    authorizer.open = False
     cluster.heal()
     cluster.tick(5)
-    assert judge.asked == [Request(Op.SET, b"/a", b"v")]
+    assert authorizer.asked == [Request(Op.SET, b"/a", b"v")]
     assert cluster[3].store.get_record(SWITCH) == b"true", "it is asked when it can know better"
     assert told.outcomes == [], "the judge has answered"
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
@@ -87,15 +87,15 @@ def test_the_leaders_own_clients_are_judged_alike(cluster: Cluster) -> None:
     cluster.isolate(1)
     changed = Told()
     cluster[1].propose(Request(Op.PUT_RECORD, SWITCH, b"true"), changed)
-    judge = Judge()
-    judge.open = False
-    told = write(cluster, 1, judge)
+    authorizer = Judge()
+    authorizer.open = False
+    told = write(cluster, 1, authorizer)
     cluster.settle()
-    assert judge.asked == []
+    assert authorizer.asked == []
     cluster.heal()
     cluster.tick(2)
     assert isinstance(changed.outcome, Event)
-    assert len(judge.asked) == 1
+    assert len(authorizer.asked) == 1
     assert told.outcomes == []
     assert cluster.value(1, b"/a") is None
 
@@ -106,15 +106,15 @@ def test_a_judgement_waits_for_the_change_however_slow_the_disks_are(cluster: Cl
     changed = Told()
     cluster[1].propose(Request(Op.PUT_RECORD, SWITCH, b"true"), changed)
     cluster.settle()
-    judge = Judge()
-    told = write(cluster, 2, judge)
+    authorizer = Judge()
+    told = write(cluster, 2, authorizer)
     cluster.tick(5)
-    assert judge.asked == []
+    assert authorizer.asked == []
     cluster.slow = set()
     for number in (2, 3):
         cluster.write(number)
     cluster.tick(2)
-    assert len(judge.asked) == 1
+    assert len(authorizer.asked) == 1
     assert isinstance(changed.outcome, Event)
     assert isinstance(told.outcome, Event)
 
@@ -124,53 +124,53 @@ def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
     cluster = led_by_one()
     cluster.drop = lambda frame: 3 in frame[:2]
     put_record(cluster, SWITCH)
-    judge = Judge()
-    told = write(cluster, 3, judge)
+    authorizer = Judge()
+    told = write(cluster, 3, authorizer)
     cluster[1].core.transfer_leadership(2)
     cluster.settle()
     assert cluster[2].core.role is Role.LEADER
-    judge.open = False
+    authorizer.open = False
     cluster.heal()
     cluster.tick(5)
-    assert len(judge.asked) == 1
+    assert len(authorizer.asked) == 1
     assert told.outcomes == []
 
 
 @pytest.mark.parametrize(
     ("judged_by", "record", "outdated"),
     [
-        (BY_SWITCH, SWITCH, True),
-        (BY_SWITCH, GUEST_ROLE, False),
-        (BY_GUEST, GUEST_ROLE, True),
-        (BY_GUEST, user_record("web"), False),
-        (by_user(User("web", roles=("app",))), user_record("web"), True),
-        (by_user(User("web", roles=("app",))), role_record("app"), True),
-        (by_user(User("web", roles=("app",))), role_record("other"), False),
-        (BY_SWITCH, b"/0/version", False),
+        (SWITCH_BIT, SWITCH, True),
+        (SWITCH_BIT, GUEST_ROLE, False),
+        (GUEST_BITS, GUEST_ROLE, True),
+        (GUEST_BITS, user_record("web"), False),
+        (user_bits(User("web", roles=("app",))), user_record("web"), True),
+        (user_bits(User("web", roles=("app",))), role_record("app"), True),
+        (user_bits(User("web", roles=("app",))), role_record("other"), False),
+        (SWITCH_BIT, b"/0/version", False),
     ],
 )
-def test_only_what_was_looked_at_counts(judged_by: int, record: bytes, outdated: bool) -> None:
+def test_only_what_was_looked_at_counts(auth_records: int, record: bytes, outdated: bool) -> None:
     cluster = led_by_one()
     cluster.isolate(3)
     put_record(cluster, record)
-    judge = Judge(judged_by)
-    told = write(cluster, 3, judge)
+    authorizer = Judge(auth_records)
+    told = write(cluster, 3, authorizer)
     cluster.heal()
     cluster.tick(5)
     assert isinstance(told.outcome, Event)
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [b"v"] * 3
-    assert len(judge.asked) == outdated
+    assert len(authorizer.asked) == outdated
 
 
 def test_a_change_of_auth_is_the_last_of_its_batch(cluster: Cluster) -> None:
     changed = Told()
     cluster[2].propose(Request(Op.PUT_RECORD, SWITCH, b"true"), changed)
-    judge = Judge()
-    judge.open = False
-    told = write(cluster, 2, judge)
+    authorizer = Judge()
+    authorizer.open = False
+    told = write(cluster, 2, authorizer)
     cluster.tick(5)
     assert isinstance(changed.outcome, Event)
-    assert len(judge.asked) == 1
+    assert len(authorizer.asked) == 1
     assert told.outcomes == []
 
 
@@ -186,36 +186,36 @@ def test_the_programs_own_writes_need_no_judge(cluster: Cluster) -> None:
 def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    judge, told = Judge(), Told()
+    authorizer, told = Judge(), Told()
     addition = MemberChange(ChangeKind.ADD, 0, ("http://127.0.0.1:1",))
-    cluster[3].change_membership(addition, told, judge)
-    judge.open = False
+    cluster[3].change_membership(addition, told, authorizer)
+    authorizer.open = False
     cluster.heal()
     cluster.tick(5)
-    assert judge.asked == [None]
+    assert authorizer.asked == [None]
     assert told.outcomes == []
     assert len(cluster[1].members) == 3
-    judge.open = True
+    authorizer.open = True
     cluster.isolate(3)
     put_record(cluster, SWITCH, b"false")
-    cluster[3].change_membership(addition, told, judge)
+    cluster[3].change_membership(addition, told, authorizer)
     cluster.heal()
     cluster.tick(5)
-    assert judge.asked == [None, None]
+    assert authorizer.asked == [None, None]
     assert told.outcome.peer_urls == ("http://127.0.0.1:1",)
 
 
 def test_a_write_keeps_its_deadline_while_it_is_judged_again(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    judge = Judge()
-    judge.later = []
-    told = write(cluster, 3, judge)
+    authorizer = Judge()
+    authorizer.later = []
+    told = write(cluster, 3, authorizer)
     cluster.heal()
     cluster.tick(5)
     cluster.isolate(3)
     cluster.tick(60)
-    judge.later[0]()
+    authorizer.later[0]()
     assert told.outcomes == []
     cluster.tick(10)
     assert told.refusal.definite
@@ -230,7 +230,7 @@ def test_the_first_release_is_sent_what_it_can_read() -> None:
     (old,) = FrameDecoder(lambda _, fields: fields).feed(encoder.encode([frame], whole=False))
     assert old == frame[:7]
     (read,) = FrameDecoder(frame_from_wire).feed(encoder.encode([frame], whole=False))
-    assert read == frame._replace(judged_at=0, judged_by=0)
+    assert read == frame._replace(auth_index=0, auth_records=0)
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 255, 256, 2**16, 2**32 - 1, 2**32, 2**64 - 1])
@@ -242,8 +242,8 @@ def test_the_op_of_a_payload_is_found_without_reading_it(number: int) -> None:
 
 
 def test_each_record_has_one_bit_and_the_switch_its_own() -> None:
-    bits = {basis(user_record(f"u{number}")) for number in range(2000)}
+    bits = {record_bit(user_record(f"u{number}")) for number in range(2000)}
     assert len(bits) == 63
-    assert basis(SWITCH) == BY_SWITCH
-    assert BY_SWITCH not in bits
+    assert record_bit(SWITCH) == SWITCH_BIT
+    assert SWITCH_BIT not in bits
     assert all(bit.bit_count() == 1 and bit < 2**64 for bit in bits)

@@ -13,8 +13,8 @@ from kvraft.core.raft.message import Append
 from kvraft.core.replica import limits
 from kvraft.core.replica import replica as replica_module
 from kvraft.core.replica.changes import (
-    PATIENCE_TICKS,
     RESEND_TICKS,
+    SAFETY_WAIT_TICKS,
     ChangeReply,
     ChangeRequest,
     PendingChanges,
@@ -22,7 +22,7 @@ from kvraft.core.replica.changes import (
 )
 from kvraft.core.replica.outcomes import (
     ChangeKind,
-    ChangeRefusal,
+    ChangeRejection,
     MemberChange,
     MemberChangeError,
     MemberInfo,
@@ -55,7 +55,7 @@ def added(told: Told) -> MemberInfo:
     return told.outcome
 
 
-def refused(told: Told) -> ChangeRefusal:
+def refused(told: Told) -> ChangeRejection:
     assert isinstance(told.outcome, MemberChangeError), told.outcome
     return told.outcome.reason
 
@@ -159,12 +159,14 @@ def test_removing(cluster: Cluster, via: int) -> None:
         assert sorted(cluster[number].members) == [1, 2]
         assert cluster[number].store.index == index + 2
         assert cluster[number].is_removed(3)
-    assert refused_after(cluster, cluster.remove(via, 3)) is ChangeRefusal.REMOVED_MEMBER
+    assert refused_after(cluster, cluster.remove(via, 3)) is ChangeRejection.REMOVED_MEMBER
     moved = cluster.change(via, MemberChange(ChangeKind.UPDATE, 3, (NEW,)))
-    assert refused_after(cluster, moved) is ChangeRefusal.REMOVED_MEMBER
+    assert refused_after(cluster, moved) is ChangeRejection.REMOVED_MEMBER
 
 
-def refused_after(cluster: Cluster, told: Told, ticks: int = PATIENCE_TICKS + 2) -> ChangeRefusal:
+def refused_after(
+    cluster: Cluster, told: Told, ticks: int = SAFETY_WAIT_TICKS + 2
+) -> ChangeRejection:
     cluster.tick(ticks)
     return refused(told)
 
@@ -186,7 +188,7 @@ def test_a_leader_that_is_removed_hands_over_first(cluster: Cluster) -> None:
 
 def test_the_last_member_may_go_only_without_the_check() -> None:
     careful = led_by_one(1)
-    assert refused_after(careful, careful.remove(1, 1)) is ChangeRefusal.NOT_SAFE
+    assert refused_after(careful, careful.remove(1, 1)) is ChangeRejection.NOT_SAFE
     cluster = led_by_one(1, strict_reconfig=False)
     told = cluster.remove(1, 1)
     cluster.settle()
@@ -203,17 +205,19 @@ def test_the_last_member_may_go_only_without_the_check() -> None:
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        (MemberChange(ChangeKind.ADD, 0, ()), ChangeRefusal.BAD_URLS),
-        (MemberChange(ChangeKind.ADD, 0, ("ftp://a:1",)), ChangeRefusal.BAD_URLS),
-        (MemberChange(ChangeKind.UPDATE, 1, ("http://a",)), ChangeRefusal.BAD_URLS),
-        (MemberChange(ChangeKind.ADD, 0, infos(1)[0].peer_urls), ChangeRefusal.URL_EXISTS),
-        (MemberChange(ChangeKind.UPDATE, 2, infos(1)[0].peer_urls), ChangeRefusal.URL_EXISTS),
-        (MemberChange(ChangeKind.UPDATE, 7, (NEW,)), ChangeRefusal.UNKNOWN_MEMBER),
-        (MemberChange(ChangeKind.REMOVE, 7), ChangeRefusal.UNKNOWN_MEMBER),
-        (MemberChange(ChangeKind.REMOVE, 0), ChangeRefusal.UNKNOWN_MEMBER),
+        (MemberChange(ChangeKind.ADD, 0, ()), ChangeRejection.BAD_URLS),
+        (MemberChange(ChangeKind.ADD, 0, ("ftp://a:1",)), ChangeRejection.BAD_URLS),
+        (MemberChange(ChangeKind.UPDATE, 1, ("http://a",)), ChangeRejection.BAD_URLS),
+        (MemberChange(ChangeKind.ADD, 0, infos(1)[0].peer_urls), ChangeRejection.URL_EXISTS),
+        (MemberChange(ChangeKind.UPDATE, 2, infos(1)[0].peer_urls), ChangeRejection.URL_EXISTS),
+        (MemberChange(ChangeKind.UPDATE, 7, (NEW,)), ChangeRejection.UNKNOWN_MEMBER),
+        (MemberChange(ChangeKind.REMOVE, 7), ChangeRejection.UNKNOWN_MEMBER),
+        (MemberChange(ChangeKind.REMOVE, 0), ChangeRejection.UNKNOWN_MEMBER),
     ],
 )
-def test_refusals(cluster: Cluster, via: int, change: MemberChange, reason: ChangeRefusal) -> None:
+def test_refusals(
+    cluster: Cluster, via: int, change: MemberChange, reason: ChangeRejection
+) -> None:
     last = cluster[1].core.log.last
     assert refused_after(cluster, cluster.change(via, change)) is reason
     assert cluster[1].core.log.last == last
@@ -223,7 +227,7 @@ def test_the_same_addition_twice_in_a_second(cluster: Cluster) -> None:
     one, two = cluster.add(1, NEW), cluster.add(2, NEW)
     cluster.tick(2)
     outcomes = sorted((one.outcome, two.outcome), key=lambda one: isinstance(one, MemberInfo))
-    assert outcomes[0] == MemberChangeError(ChangeRefusal.ID_EXISTS)
+    assert outcomes[0] == MemberChangeError(ChangeRejection.ID_EXISTS)
 
 
 def test_a_deposed_leader_says_nothing_of_what_it_no_longer_knows(cluster: Cluster) -> None:
@@ -234,16 +238,16 @@ def test_a_deposed_leader_says_nothing_of_what_it_no_longer_knows(cluster: Clust
     cluster.tick(3 * ELECTION_TICKS)
     cluster.heal()
     cluster.tick(5)
-    assert refused(told) is ChangeRefusal.UNKNOWN_MEMBER
+    assert refused(told) is ChangeRejection.UNKNOWN_MEMBER
 
 
 def test_three_additions_at_once_get_definite_answers_at_once(cluster: Cluster) -> None:
     told = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
-    cluster.tick(PATIENCE_TICKS + 3)
+    cluster.tick(SAFETY_WAIT_TICKS + 3)
     outcomes = [one.outcome for one in told]
     assert sum(isinstance(outcome, MemberInfo) for outcome in outcomes) == 2
     assert [o.reason for o in outcomes if isinstance(o, MemberChangeError)] == [
-        ChangeRefusal.NOT_SAFE
+        ChangeRejection.NOT_SAFE
     ]
     assert len(cluster[1].members) == 5
 
@@ -258,8 +262,8 @@ def test_without_the_check_all_three_are_added() -> None:
 def test_a_silent_member_counts_as_lost(cluster: Cluster) -> None:
     cluster.isolate(3)
     cluster.tick(ELECTION_TICKS)
-    assert refused_after(cluster, cluster.add(2, NEW)) is ChangeRefusal.NOT_SAFE
-    assert refused_after(cluster, cluster.remove(1, 2)) is ChangeRefusal.NOT_SAFE
+    assert refused_after(cluster, cluster.add(2, NEW)) is ChangeRejection.NOT_SAFE
+    assert refused_after(cluster, cluster.remove(1, 2)) is ChangeRejection.NOT_SAFE
     gone = cluster.remove(2, 3)
     cluster.tick(2)
     assert gone.outcome is None, "to remove what is lost is what should be done"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestJudgement, judge
+from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison, compare_digests
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame
 
@@ -16,26 +16,28 @@ A, B, C = b"a" * 32, b"b" * 32, b"c" * 32
 @pytest.mark.parametrize(
     ("digests", "voters", "expected"),
     [
-        ({1: A, 2: A, 3: A}, (1, 2, 3), DigestJudgement(A, (1, 2, 3), ())),
-        ({1: A, 2: B, 3: A}, (1, 2, 3), DigestJudgement(A, (1, 3), (2,))),
-        ({1: A, 2: A}, (1, 2, 3), DigestJudgement(A, (1, 2), ())),
-        ({1: A, 2: B}, (1, 2, 3), DigestJudgement(None, (), (1, 2))),
-        ({1: A, 2: B, 3: C}, (1, 2, 3), DigestJudgement(None, (), (1, 2, 3))),
-        ({1: A, 2: B}, (1, 2), DigestJudgement(None, (), (1, 2))),
-        ({1: A, 2: A}, (1, 2, 3, 4, 5), DigestJudgement(None, (1, 2), ())),
-        ({1: A, 2: A, 3: B, 4: C, 5: A}, (1, 2, 3, 4, 5), DigestJudgement(A, (1, 2, 5), (3, 4))),
-        ({1: A, 2: A, 3: B, 4: B}, (1, 2, 3, 4), DigestJudgement(None, (), (1, 2, 3, 4))),
+        ({1: A, 2: A, 3: A}, (1, 2, 3), DigestComparison(A, (1, 2, 3), ())),
+        ({1: A, 2: B, 3: A}, (1, 2, 3), DigestComparison(A, (1, 3), (2,))),
+        ({1: A, 2: A}, (1, 2, 3), DigestComparison(A, (1, 2), ())),
+        ({1: A, 2: B}, (1, 2, 3), DigestComparison(None, (), (1, 2))),
+        ({1: A, 2: B, 3: C}, (1, 2, 3), DigestComparison(None, (), (1, 2, 3))),
+        ({1: A, 2: B}, (1, 2), DigestComparison(None, (), (1, 2))),
+        ({1: A, 2: A}, (1, 2, 3, 4, 5), DigestComparison(None, (1, 2), ())),
+        ({1: A, 2: A, 3: B, 4: C, 5: A}, (1, 2, 3, 4, 5), DigestComparison(A, (1, 2, 5), (3, 4))),
+        ({1: A, 2: A, 3: B, 4: B}, (1, 2, 3, 4), DigestComparison(None, (), (1, 2, 3, 4))),
     ],
 )
 def test_more_than_half_of_the_voters_are_right(
-    digests: dict[int, bytes], voters: tuple[int, ...], expected: DigestJudgement
+    digests: dict[int, bytes], voters: tuple[int, ...], expected: DigestComparison
 ) -> None:
-    assert judge(digests, voters) == expected
+    assert compare_digests(digests, voters) == expected
 
 
 def test_learners_are_judged_and_do_not_judge() -> None:
-    assert judge({1: A, 2: B, 8: B, 9: B}, (1, 2)) == DigestJudgement(None, (), (1, 2, 8, 9))
-    assert judge({1: A, 2: A, 9: B}, (1, 2)) == DigestJudgement(A, (1, 2), (9,))
+    assert compare_digests({1: A, 2: B, 8: B, 9: B}, (1, 2)) == DigestComparison(
+        None, (), (1, 2, 8, 9)
+    )
+    assert compare_digests({1: A, 2: A, 9: B}, (1, 2)) == DigestComparison(A, (1, 2), (9,))
 
 
 FRAMES: list[Any] = [CheckReport(1, 2, 3, 4, 5, A, b"0.1.0"), CheckVerdict(1, 2, 3, 4, 5, True, A)]

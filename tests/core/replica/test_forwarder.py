@@ -35,7 +35,7 @@ def aimed(incarnation: int = 7) -> ForwardOutbox:
 
 def take(inbox: ForwardInbox, frame: Forward) -> ForwardReply:
     """Do as a leader with room does."""
-    return inbox.accept(frame) if inbox.expects(frame) else inbox.refuse(frame)
+    return inbox.accept(frame) if inbox.expects(frame) else inbox.reject(frame)
 
 
 def test_batches_are_tagged_numbered_and_accepted_in_order() -> None:
@@ -58,7 +58,7 @@ def test_a_repeated_batch_is_answered_but_not_taken_again() -> None:
     frame = outbox.send([pending(b"a")], False)
     take(inbox, frame)
     assert not inbox.expects(frame)
-    assert inbox.refuse(frame).verdict == ForwardVerdict.ACCEPTED
+    assert inbox.reject(frame).verdict == ForwardVerdict.ACCEPTED
 
 
 def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -> None:
@@ -66,8 +66,8 @@ def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -
     proposals = [pending(b"a"), pending(b"b")]
     first, second = (outbox.send([proposal], False) for proposal in proposals)
     reply = take(inbox, second)
-    assert (reply.verdict, reply.number) == (ForwardVerdict.REFUSED, 0)
-    assert take(inbox, first).verdict == ForwardVerdict.REFUSED, (
+    assert (reply.verdict, reply.number) == (ForwardVerdict.REJECTED, 0)
+    assert take(inbox, first).verdict == ForwardVerdict.REJECTED, (
         "it comes late, and is on its way again"
     )
     assert outbox.answer(reply) == proposals
@@ -75,7 +75,7 @@ def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -
     assert again.session > first.session
     assert take(inbox, again).verdict == ForwardVerdict.ACCEPTED
     assert not inbox.expects(first)
-    assert inbox.refuse(first).verdict == ForwardVerdict.UNKNOWN_SESSION
+    assert inbox.reject(first).verdict == ForwardVerdict.UNKNOWN_SESSION
 
 
 def test_only_what_is_behind_the_accepted_comes_back() -> None:
@@ -84,14 +84,14 @@ def test_only_what_is_behind_the_accepted_comes_back() -> None:
     frames = [outbox.send([proposal], False) for proposal in proposals]
     take(inbox, frames[0])
     assert inbox.expects(frames[1])
-    assert outbox.answer(inbox.refuse(frames[1])) == proposals[1:]
+    assert outbox.answer(inbox.reject(frames[1])) == proposals[1:]
 
 
 def test_a_leader_that_has_forgotten_the_session_gives_no_certainty() -> None:
     outbox, inbox = aimed(), ForwardInbox(LEADER)
     frame = outbox.send([pending(b"a")], False)
     take(inbox, frame)
-    reply = ForwardInbox(LEADER).refuse(frame)
+    reply = ForwardInbox(LEADER).reject(frame)
     assert reply.verdict == ForwardVerdict.UNKNOWN_SESSION
     assert outbox.answer(reply) == []
     assert outbox.tick() == [], "the log decides now"
@@ -105,7 +105,7 @@ def test_a_write_that_the_log_has_given_back_does_not_come_back_again() -> None:
     batch, _ = table.take_batch(2, 1000)
     frames = [outbox.send([proposal], False) for proposal in batch]
     reply = take(inbox, frames[1])
-    assert reply.verdict == ForwardVerdict.REFUSED
+    assert reply.verdict == ForwardVerdict.REJECTED
     table.requeue_lost(TERM + 1)
     first, _ = table.take_batch(1, 1000)
     first[0].term = TERM + 1
@@ -115,7 +115,7 @@ def test_a_write_that_the_log_has_given_back_does_not_come_back_again() -> None:
 def test_answers_from_elsewhere_change_nothing() -> None:
     outbox = aimed()
     frame = outbox.send([pending(b"a")], False)
-    reply = ForwardReply(FOLLOWER, LEADER, TERM, frame.session, 0, ForwardVerdict.REFUSED)
+    reply = ForwardReply(FOLLOWER, LEADER, TERM, frame.session, 0, ForwardVerdict.REJECTED)
     assert outbox.answer(reply._replace(sender=2)) == []
     assert outbox.answer(reply._replace(session=frame.session - 1)) == []
     assert len(outbox.answer(reply)) == 1
@@ -196,7 +196,7 @@ class World:
         self.incarnation += 1
         self.outbox = ForwardOutbox(FOLLOWER, self.incarnation)
         self.table = ProposalTable()
-        self.answered: dict[bytes, int] = {}
+        self.completed: dict[bytes, int] = {}
         self.view = (0, 0)
         self.applied = 0
 
@@ -205,7 +205,7 @@ class World:
         payload = b"%d" % self.count
 
         def done(_: Any) -> None:
-            self.answered[payload] = self.answered.get(payload, 0) + 1
+            self.completed[payload] = self.completed.get(payload, 0) + 1
 
         self.table.add(self.count, PendingWrite(payload, False, done, 0))
 
@@ -258,7 +258,7 @@ class World:
                 self.appended.add((frame.term, payload))
             self.replies.append(member.inbox.accept(frame))
         else:
-            self.replies.append(member.inbox.refuse(frame))
+            self.replies.append(member.inbox.reject(frame))
 
     def lose(self) -> None:
         for frames in (self.frames, self.replies):
@@ -319,7 +319,7 @@ class World:
         for log in (self.committed, *(member.log for member in self.members)):
             payloads = [payload for _, payload in log if payload]
             assert len(payloads) == len(set(payloads)), "appended twice"
-        assert all(count == 1 for count in self.answered.values()), "answered twice"
+        assert all(count == 1 for count in self.completed.values()), "answered twice"
 
 
 @settings(max_examples=300)
@@ -333,5 +333,5 @@ def test_the_test_reaches_what_it_is_for() -> None:
     worlds = [World(random.Random(seed)) for seed in range(20)]
     for world in worlds:
         world.run(400)
-    assert sum(len(world.answered) for world in worlds) > 20 * 5
+    assert sum(len(world.completed) for world in worlds) > 20 * 5
     assert sum(world.came_back for world in worlds) > 20

@@ -186,7 +186,7 @@ def test_a_leader_with_a_slow_clock_keeps_up_with_the_others() -> None:
     log_time.lead(1)
     for tick in range(1, 101):
         clock.advance(SECOND)
-        log_time.hurry(BOOT + tick * SECOND * 101 // 100)
+        log_time.note_follower_time(BOOT + tick * SECOND * 101 // 100)
         log_time.tick()
         assert log_time.now_ns() == BOOT + tick * SECOND * 101 // 100
 
@@ -196,8 +196,8 @@ def test_a_leader_does_not_jump_to_another_time() -> None:
     log_time = LogTime(clock, 0)
     log_time.lead(1)
     for tick in range(1, 11):
-        log_time.hurry(BOOT + HOUR)
-        log_time.hurry(BOOT)
+        log_time.note_follower_time(BOOT + HOUR)
+        log_time.note_follower_time(BOOT)
         clock.advance(SECOND)
         log_time.tick()
         assert log_time.now_ns() == BOOT + tick * SECOND * 51 // 50

@@ -7,7 +7,7 @@ import pytest
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.membership import ChangeContext, MembershipStatus
-from kvraft.core.replica.outcomes import ChangeRefusal, MemberInfo
+from kvraft.core.replica.outcomes import ChangeRejection, MemberInfo
 from kvraft.core.store.store import Store
 
 ONE = MemberInfo(0xABC, "one", ("http://a:1", "http://b:2"), ("http://c:3",))
@@ -59,7 +59,7 @@ def test_changes_count_as_the_reads_that_etcd_makes_for_them() -> None:
     store = Store()
 
     def counted() -> tuple[int, int]:
-        membership.count_look_up(store.stats, store.records())
+        membership.count_lookup(store.stats, store.records())
         return store.stats.gets_success, store.stats.gets_fail
 
     assert counted() == (0, 1)
@@ -145,9 +145,11 @@ MEMBERS = {member.id: member for member in (ONE, TWO)}
 GONE = 0xDEAD
 
 
-def objection(kind: ConfChangeKind, member: int, *urls: str) -> ChangeRefusal | None:
+def validation_error(kind: ConfChangeKind, member: int, *urls: str) -> ChangeRejection | None:
     change = ConfChange(kind, member, b"")
-    found = membership.objection(MEMBERS, lambda one: one == GONE, change, ChangeContext(urls))
+    found = membership.validation_error(
+        MEMBERS, lambda one: one == GONE, change, ChangeContext(urls)
+    )
     return None if found is None else found.reason
 
 
@@ -155,28 +157,28 @@ def objection(kind: ConfChangeKind, member: int, *urls: str) -> ChangeRefusal | 
     ("kind", "member", "urls", "reason"),
     [
         (ConfChangeKind.ADD_LEARNER, 5, ("http://new:1",), None),
-        (ConfChangeKind.ADD_LEARNER, GONE, ("http://new:1",), ChangeRefusal.REMOVED_MEMBER),
-        (ConfChangeKind.ADD_LEARNER, ONE.id, ("http://a:1",), ChangeRefusal.ID_EXISTS),
-        (ConfChangeKind.ADD_LEARNER, 5, ("http://new:1", "http://b:2"), ChangeRefusal.URL_EXISTS),
+        (ConfChangeKind.ADD_LEARNER, GONE, ("http://new:1",), ChangeRejection.REMOVED_MEMBER),
+        (ConfChangeKind.ADD_LEARNER, ONE.id, ("http://a:1",), ChangeRejection.ID_EXISTS),
+        (ConfChangeKind.ADD_LEARNER, 5, ("http://new:1", "http://b:2"), ChangeRejection.URL_EXISTS),
         (ConfChangeKind.UPDATE, ONE.id, ("http://a:1",), None),
-        (ConfChangeKind.UPDATE, ONE.id, ("http://d:4",), ChangeRefusal.URL_EXISTS),
-        (ConfChangeKind.UPDATE, GONE, ("http://d:4",), ChangeRefusal.REMOVED_MEMBER),
-        (ConfChangeKind.UPDATE, 5, ("http://d:4",), ChangeRefusal.UNKNOWN_MEMBER),
+        (ConfChangeKind.UPDATE, ONE.id, ("http://d:4",), ChangeRejection.URL_EXISTS),
+        (ConfChangeKind.UPDATE, GONE, ("http://d:4",), ChangeRejection.REMOVED_MEMBER),
+        (ConfChangeKind.UPDATE, 5, ("http://d:4",), ChangeRejection.UNKNOWN_MEMBER),
         (ConfChangeKind.REMOVE, ONE.id, (), None),
-        (ConfChangeKind.REMOVE, GONE, (), ChangeRefusal.REMOVED_MEMBER),
-        (ConfChangeKind.REMOVE, 5, (), ChangeRefusal.UNKNOWN_MEMBER),
+        (ConfChangeKind.REMOVE, GONE, (), ChangeRejection.REMOVED_MEMBER),
+        (ConfChangeKind.REMOVE, 5, (), ChangeRejection.UNKNOWN_MEMBER),
     ],
 )
 def test_objections(
-    kind: ConfChangeKind, member: int, urls: tuple[str, ...], reason: ChangeRefusal | None
+    kind: ConfChangeKind, member: int, urls: tuple[str, ...], reason: ChangeRejection | None
 ) -> None:
-    assert objection(kind, member, *urls) == reason
+    assert validation_error(kind, member, *urls) == reason
 
 
 # --- safety ------------------------------------------------------------------------------
 
 
-def danger(
+def quorum_risk(
     kind: ConfChangeKind, names: str, target: int = 0, *, silent: str = "", learners: str = ""
 ) -> str | None:
     """Members are letters, those in capitals have not started."""
@@ -185,7 +187,7 @@ def danger(
     }
     voters = tuple(ord(name) for name in names if name not in learners)
     status = MembershipStatus(members, voters, lambda member: chr(member) not in silent)
-    return membership.danger(status, ConfChange(kind, target, b""))
+    return membership.quorum_risk(status, ConfChange(kind, target, b""))
 
 
 @pytest.mark.parametrize(
@@ -203,7 +205,7 @@ def danger(
     ],
 )
 def test_additions_that_keep_the_quorum(names: str, silent: str, fine: bool) -> None:
-    assert (danger(ConfChangeKind.ADD_LEARNER, names, silent=silent) is None) is fine
+    assert (quorum_risk(ConfChangeKind.ADD_LEARNER, names, silent=silent) is None) is fine
 
 
 @pytest.mark.parametrize(
@@ -225,16 +227,16 @@ def test_additions_that_keep_the_quorum(names: str, silent: str, fine: bool) -> 
 def test_removals_that_keep_the_quorum(
     names: str, target: str, silent: str, learners: str, fine: bool
 ) -> None:
-    found = danger(ConfChangeKind.REMOVE, names, ord(target), silent=silent, learners=learners)
+    found = quorum_risk(ConfChangeKind.REMOVE, names, ord(target), silent=silent, learners=learners)
     assert (found is None) is fine
 
 
 def test_the_reason_names_the_numbers() -> None:
-    assert danger(ConfChangeKind.ADD_LEARNER, "abcDE") == (
+    assert quorum_risk(ConfChangeKind.ADD_LEARNER, "abcDE") == (
         "Reject add member request: the number of started member (3) will be less than the quorum "
         "number of the cluster (4)"
     )
 
 
 def test_addresses_may_always_be_changed() -> None:
-    assert danger(ConfChangeKind.UPDATE, "aBCD", ord("a"), silent="a") is None
+    assert quorum_risk(ConfChangeKind.UPDATE, "aBCD", ord("a"), silent="a") is None

@@ -8,7 +8,7 @@ from typing import Any
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.replica import limits
 from kvraft.core.replica.replica import SnapshotJob
-from kvraft.core.replica.rounds import Rounds, Snapshotting
+from kvraft.core.replica.rounds import ReadyLoop, SnapshotTask
 from kvraft.errors import DiskFull
 
 META = SnapshotMeta(1, 1, Membership((1,), ()))
@@ -36,8 +36,8 @@ class Timer(Silent):
 
 def test_attempts_at_a_snapshot_become_rarer_while_there_is_no_space() -> None:
     timer = Timer()
-    rounds = Rounds(Silent(), Silent(), timer, Silent(), max_snapshots=1, max_wals=1)
-    attempt = Snapshotting(timer, SnapshotJob(META, iter(())), Silent().ended)
+    rounds = ReadyLoop(Silent(), Silent(), timer, Silent(), max_snapshots=1, max_wals=1)
+    attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Silent().ended)
 
     def pause_s(error: DiskFull) -> float:
         rounds._ended(attempt, error)

@@ -12,7 +12,7 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from kvraft.core.store.view import View
+from kvraft.core.store.view import DirectoryView
 from kvraft.core.store.watch import Watcher
 
 NS: Final = 1_000_000_000
@@ -68,7 +68,7 @@ def text(
 ) -> bytes:
     """The whole document of a get."""
     body = store.get_body(path, recursive, sorted_, now_ns)
-    return b"".join(body.json_chunks(100)) if isinstance(body, View) else body
+    return b"".join(body.json_chunks(100)) if isinstance(body, DirectoryView) else body
 
 
 def shown(store: Store, path: bytes, **how: Any) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import pytest
 
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.limits import VIEW_CHUNK_BYTES
-from kvraft.core.store.names import Wanted
+from kvraft.core.store.names import NameQuery
 from kvraft.core.store.store import Store
 from tests.core.store.drive import NOW, put, remove, started
 
@@ -29,17 +29,17 @@ def store() -> Store:
     return store
 
 
-def names(store: Store, path: bytes, wanted: Wanted) -> dict[str, Any]:
+def names(store: Store, path: bytes, wanted: NameQuery) -> dict[str, Any]:
     document: dict[str, Any] = json.loads(b"".join(store.names(path, wanted, 0).json_chunks(2)))
     return document
 
 
-def found(store: Store, path: bytes, wanted: Wanted) -> list[str]:
+def found(store: Store, path: bytes, wanted: NameQuery) -> list[str]:
     return sorted(name for name, _, _ in names(store, path, wanted)["names"])
 
 
 def test_the_names_of_a_directory_come_with_their_sizes(store: Store) -> None:
-    document = names(store, b"/a/", Wanted(max_names=10))
+    document = names(store, b"/a/", NameQuery(max_names=10))
     assert document["names"] == [["one", False, 1], ["Two", False, 3], ["b", True, 1]]
     assert (document["count"], document["complete"]) == (3, True)
     assert (document["modifiedIndex"], document["createdIndex"]) == (1, 1)
@@ -48,34 +48,34 @@ def test_the_names_of_a_directory_come_with_their_sizes(store: Store) -> None:
 @pytest.mark.parametrize(
     ("wanted", "expected"),
     [
-        (Wanted(b"ONE", recursive=True), ["a/one", "one"]),
-        (Wanted(b"one", recursive=True, in_values=True), ["a/Two", "a/one", "one"]),
-        (Wanted(b"/b/", recursive=True), ["a/b/three"]),
-        (Wanted(b"one", recursive=True, hidden=True), ["a/_hidden/one", "a/one", "one"]),
-        (Wanted(b"one"), ["one"]),
-        (Wanted(b"nowhere", recursive=True, in_values=True), []),
+        (NameQuery(b"ONE", recursive=True), ["a/one", "one"]),
+        (NameQuery(b"one", recursive=True, in_values=True), ["a/Two", "a/one", "one"]),
+        (NameQuery(b"/b/", recursive=True), ["a/b/three"]),
+        (NameQuery(b"one", recursive=True, hidden=True), ["a/_hidden/one", "a/one", "one"]),
+        (NameQuery(b"one"), ["one"]),
+        (NameQuery(b"nowhere", recursive=True, in_values=True), []),
     ],
 )
 def test_a_text_is_looked_for_in_whole_paths(
-    store: Store, wanted: Wanted, expected: list[str]
+    store: Store, wanted: NameQuery, expected: list[str]
 ) -> None:
     assert found(store, b"/", wanted._replace(max_names=10)) == expected
 
 
 def test_no_more_than_wanted_are_told(store: Store) -> None:
-    document = names(store, b"/", Wanted(recursive=True, max_names=2))
+    document = names(store, b"/", NameQuery(recursive=True, max_names=2))
     assert (len(document["names"]), document["count"], document["complete"]) == (2, 2, False)
-    exact = names(store, b"/a", Wanted(max_names=3))
+    exact = names(store, b"/a", NameQuery(max_names=3))
     assert exact["complete"]
 
 
 def test_they_can_be_counted_only(store: Store) -> None:
-    document = names(store, b"/a", Wanted(recursive=True, hidden=True))
+    document = names(store, b"/a", NameQuery(recursive=True, hidden=True))
     assert (document["names"], document["count"]) == ([], 6)
 
 
 def test_they_are_those_of_the_moment_when_it_was_asked(store: Store) -> None:
-    picture = store.names(b"/", Wanted(recursive=True, max_names=10), 0)
+    picture = store.names(b"/", NameQuery(recursive=True, max_names=10), 0)
     chunks = picture.json_chunks(1)
     first = next(chunks)
     remove(store, b"/a", recursive=True)
@@ -95,14 +95,14 @@ def test_large_values_end_a_slice_early() -> None:
     store = Store()
     for number in range(8):
         put(store, b"/%d" % number, b"x" * (100 << 10))
-    wanted = Wanted(b"y", in_values=True, max_names=10)
+    wanted = NameQuery(b"y", in_values=True, max_names=10)
     assert len(list(store.names(b"/", wanted, 0).json_chunks(1000))) == 3
 
 
 def test_a_slice_ends_within_a_long_value() -> None:
     store = Store()
     put(store, b"/long", b"x" * (VIEW_CHUNK_BYTES - 2) + b"Needle" + b"x" * (3 * VIEW_CHUNK_BYTES))
-    wanted = Wanted(b"needle", in_values=True, max_names=10)
+    wanted = NameQuery(b"needle", in_values=True, max_names=10)
     assert found(store, b"/", wanted) == ["long"]
     nowhere = wanted._replace(text=b"haystack")
     assert found(store, b"/", nowhere) == []
@@ -116,7 +116,7 @@ def test_a_search_takes_as_long_for_every_text() -> None:
 
     def processor_s(text: bytes) -> float:
         begun = time.thread_time()
-        wanted = Wanted(text, in_values=True, max_names=10)
+        wanted = NameQuery(text, in_values=True, max_names=10)
         assert found(store, b"/", wanted) == []
         return time.thread_time() - begun
 
@@ -129,12 +129,12 @@ def test_a_search_takes_as_long_for_every_text() -> None:
 def test_a_lifetime_is_told() -> None:
     store = started()
     put(store, b"/short", b"", ttl_seconds=5, directory=True)
-    document = json.loads(b"".join(store.names(b"/short", Wanted(), NOW).json_chunks(1)))
+    document = json.loads(b"".join(store.names(b"/short", NameQuery(), NOW).json_chunks(1)))
     assert document["ttl"] == 5
     assert document["expiration"].startswith("20")
 
 
 def test_a_value_has_no_names(store: Store) -> None:
     with pytest.raises(StoreError) as refused:
-        store.names(b"/one", Wanted(), 0)
+        store.names(b"/one", NameQuery(), 0)
     assert refused.value.kind is ErrorKind.NOT_A_DIRECTORY

@@ -9,7 +9,7 @@ from kvraft.core.store.node import Directory
 from kvraft.core.store.reclaim import Reclaimer
 from kvraft.core.store.store import Store
 from kvraft.core.store.ttl import Expirations
-from kvraft.core.store.view import Pictures
+from kvraft.core.store.view import OpenViews
 from tests.core.store.drive import chunks_of, put, remove
 
 
@@ -28,7 +28,7 @@ class Value(bytes):
 def fill(store: Store, count: int) -> None:
     for number in range(count):
         put(store, b"/d/%d/%d" % (number % 10, number), Value(b"v"))
-    store._history.places.clear()
+    store._history.slots.clear()
 
 
 def steps(store: Store, budget: int) -> int:
@@ -89,7 +89,7 @@ def test_lists_that_pictures_share_go_with_the_last_of_them(store: Store) -> Non
 
 def test_writers_help_when_too_many_directories_wait() -> None:
     expirations = Expirations()
-    reclaimer = Reclaimer(Pictures(), expirations)
+    reclaimer = Reclaimer(OpenViews(), expirations)
     for _ in range(5 * RECLAIM_BACKLOG):
         reclaimer.add(b"/d", Directory(b"d", 1, 1, 0, 0))
     assert len(reclaimer._removed) <= RECLAIM_BACKLOG

@@ -12,7 +12,7 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.limits import GET_INLINE_NODES, SORT_RUN_NODES
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from kvraft.core.store.view import View
+from kvraft.core.store.view import DirectoryView
 from tests.core.store.drive import NOW, NS, at, chunks_of, keys_of, put, remove, shown, started
 
 
@@ -25,9 +25,9 @@ def wide(count: int, parent: bytes = b"/w") -> Store:
 
 def view_of(
     store: Store, path: bytes, *, recursive: bool = False, sorted_: bool = False, now_ns: int = 0
-) -> View:
+) -> DirectoryView:
     view = store.get_body(path, recursive, sorted_, now_ns)
-    assert isinstance(view, View)
+    assert isinstance(view, DirectoryView)
     return view
 
 
@@ -176,7 +176,9 @@ def test_pictures_read_in_slices_under_random_changes(seed: int) -> None:
                 order = rng.random() < 0.5
                 node = store.get(b"/")
                 now_ns = store.now_ns
-                views = [View(store._pictures, node, b"/", True, order, now_ns) for _ in range(2)]
+                views = [
+                    DirectoryView(store._views, node, b"/", True, order, now_ns) for _ in range(2)
+                ]
                 for view in views:
                     assert view.open_unless_small(3) is None
                 expected = b"".join(views[0].json_chunks(1000))

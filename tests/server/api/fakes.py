@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable, Iterator
 
 from kvraft.core.replica.outcomes import (
+    Authorizer,
     ChangeDone,
     ChangeOutcome,
-    Judge,
     MemberChange,
     MemberInfo,
     Unavailable,
@@ -96,7 +96,7 @@ class FakeService:
     def now_ns(self) -> int:
         return self.clock()
 
-    def propose(self, request: Request, done: WriteDone, judge: Judge | None = None) -> None:
+    def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
         if self.unavailable is not None:
             done(self.unavailable)
         elif self.held is not None:
@@ -147,7 +147,7 @@ class FakeService:
         return [MEMBER]
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Judge | None = None
+        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
     ) -> None:
         self.changes.append(change)
         done(self.change_outcome)

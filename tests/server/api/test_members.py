@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core.replica.outcomes import (
     ChangeKind,
-    ChangeRefusal,
+    ChangeRejection,
     MemberChange,
     MemberChangeError,
     MemberInfo,
@@ -172,16 +172,16 @@ def test_ids(text, number):
 @pytest.mark.parametrize(
     ("outcome", "status", "text"),
     [
-        (MemberChangeError(ChangeRefusal.BAD_URLS, "no valid URLs given"), 400, None),
-        (MemberChangeError(ChangeRefusal.ID_EXISTS), 409, "etcdserver: ID exists"),
-        (MemberChangeError(ChangeRefusal.URL_EXISTS), 409, "etcdserver: peerURL exists"),
-        (MemberChangeError(ChangeRefusal.UNKNOWN_MEMBER), 404, "No such member: ab"),
+        (MemberChangeError(ChangeRejection.BAD_URLS, "no valid URLs given"), 400, None),
+        (MemberChangeError(ChangeRejection.ID_EXISTS), 409, "etcdserver: ID exists"),
+        (MemberChangeError(ChangeRejection.URL_EXISTS), 409, "etcdserver: peerURL exists"),
+        (MemberChangeError(ChangeRejection.UNKNOWN_MEMBER), 404, "No such member: ab"),
         (
-            MemberChangeError(ChangeRefusal.REMOVED_MEMBER),
+            MemberChangeError(ChangeRejection.REMOVED_MEMBER),
             410,
             "Member permanently removed: ab",
         ),
-        (MemberChangeError(ChangeRefusal.NOT_SAFE, "secret"), 500, "Internal Server Error"),
+        (MemberChangeError(ChangeRejection.NOT_SAFE, "secret"), 500, "Internal Server Error"),
         (Unavailable("etcdserver: request timed out"), 500, "Internal Server Error"),
         (Unavailable("no space", definite=True), 500, "no space"),
     ],

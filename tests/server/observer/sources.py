@@ -96,7 +96,7 @@ class Member:
             self.work()
 
     def work(self) -> None:
-        self.replica.begin_turn()
+        self.replica.begin_iteration()
         while (work := self.replica.take_work()) is not None:
             if work.persist is not None:
                 self.replica.persisted(work.persist)
