@@ -27,3 +27,6 @@ ENTRY_OVERHEAD_BYTES: Final = 64  # what an entry costs beside its data: tuple, 
 MAX_CLIENT_CONNECTIONS: Final = 16384  # unless the limit of file descriptors is lower
 RESERVED_DESCRIPTORS: Final = 150  # kept for peers, log and snapshots; what etcd 2.3 keeps
 ACCEPT_SLACK: Final = 3072  # accepted but not counted yet: a backlog, and TLS before its end
+
+# --- supervised commands -----------------------------------------------------------------
+GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL for a supervised command, as `docker stop`

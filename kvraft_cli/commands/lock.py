@@ -23,9 +23,16 @@ from kvraft.client.lock import LOCKS
 from kvraft.client.lockqueue import queued
 from kvraft.client.readmodifywrite import rewrite
 from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import processtree
-from kvraft.lib.program.limits import DEADLINE_POLL_S, GRACE_S
-from kvraft.lib.program.supervisor import FATAL, FORWARDED, Supervisor, catch, exit_as
+from kvraft.lib.program.supervisor import (
+    DEADLINE_POLL_S,
+    FATAL,
+    FORWARDED,
+    Supervisor,
+    catch,
+    exit_as,
+)
 from kvraft_cli.extracommand import CommandFailed, Parser, Settings, add_value, parse_key, say
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 

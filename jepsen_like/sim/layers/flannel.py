@@ -18,8 +18,8 @@ from jepsen_like.base import Violation
 from jepsen_like.sim.layers.fakes import FakeKernel, Link
 from jepsen_like.sim.layers.run import LayerRun, wait_until_right
 from kvraft.client.errors import ClientError
-from kvraft.layers.flannel import limits, settings, subnetfile
-from kvraft.layers.flannel.daemon import Daemon
+from kvraft.layers.flannel import settings, subnetfile
+from kvraft.layers.flannel.daemon import HOLD_S, Daemon
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import read_listing
 from kvraft.layers.flannel.routes import Entry, Forwarding, Neighbour, Route
@@ -143,7 +143,7 @@ class FlannelTrial:
             with suppress(ClientError):  # that one lives on
                 await self.store.refresh(key, SHORT_S)
         await self.outage(SHORT_S * 2, self.hosts)
-        await wait_until_right(limits.HOLD_S, self.unleased)
+        await wait_until_right(HOLD_S, self.unleased)
 
 
 async def execute(run: LayerRun) -> list[str]:

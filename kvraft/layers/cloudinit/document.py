@@ -12,11 +12,12 @@ from collections import defaultdict
 from itertools import chain, takewhile
 from typing import Any, Final, NamedTuple
 
-from kvraft.layers.cloudinit import limits
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
 from kvraft.lib.program.optionaldeps import need
+
+MAX_VALUES: Final = 100_000  # and keys of a document; usual ones have a hundred
 
 MAP: Final = "map"
 LIST: Final = "slice"
@@ -73,7 +74,7 @@ EMPTY: Final = Item("", 0, MAP)
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
     yaml = need("yaml", "a cloud-config")
-    root, next_line = reader.read(text, yaml, limits.MAX_VALUES)
+    root, next_line = reader.read(text, yaml, MAX_VALUES)
     found = _item(root, "", root.line)
     return (EMPTY if found.kind == NULL else found)._replace(next_line=next_line)
 

@@ -14,9 +14,11 @@ from contextlib import ExitStack, suppress
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.cloudinit import limits
 from kvraft.layers.cloudinit.plan import Call, Mask, Step, Unmask, Write
 from kvraft.lib.atomicfile import AtomicFile, failed
+
+MAX_TABLE_CHARS: Final = 64 << 20  # of a file that is read on the host; /etc/passwd is the longest
+MAX_LINKS: Final = 40  # followed on the way to a file; what Linux does
 
 _DIRECTORY_MODE: Final = 0o755
 _DEV_NULL: Final = "/dev/null"
@@ -51,7 +53,7 @@ class RootDirectory:
             here = os.path.join(self.root, *found, part)
             if (parts or follow) and os.path.islink(here):
                 links += 1
-                if links > limits.MAX_LINKS:
+                if links > MAX_LINKS:
                     raise ApplyError(f"{path}: too many links")
                 target = os.readlink(here)
                 if target.startswith("/"):
@@ -69,12 +71,12 @@ class RootDirectory:
             with open(handle, encoding="utf-8", errors="surrogateescape") as file:
                 if not stat.S_ISREG(os.fstat(handle).st_mode):
                     return ""
-                text = file.read(limits.MAX_TABLE_CHARS + 1)
+                text = file.read(MAX_TABLE_CHARS + 1)
         except FileNotFoundError:
             return ""
         except OSError as error:
             raise failed("read", path, error) from None
-        if len(text) > limits.MAX_TABLE_CHARS:
+        if len(text) > MAX_TABLE_CHARS:
             raise ApplyError(f"read {path}: it is larger than a file of settings can be")
         return text
 

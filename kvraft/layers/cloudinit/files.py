@@ -8,9 +8,11 @@ from base64 import b64decode
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.cloudinit import limits
 from kvraft.layers.cloudinit.document import Item
 from kvraft.lib.go.quoting import quote
+
+MAX_FILE_BYTES: Final = 64 << 20  # of one unpacked file: a few bytes can unpack to gigabytes
+MAX_CONTENT_BYTES: Final = 256 << 20  # of all files together, which are held in memory
 
 DEFAULT_MODE: Final = 0o644
 _GZIP: Final = 16 + zlib.MAX_WBITS
@@ -51,7 +53,7 @@ def gunzip(data: bytes) -> bytes:
     """Decompress, up to a bound. Raises BadContent."""
     unpacker = zlib.decompressobj(_GZIP)
     try:
-        content = unpacker.decompress(data, limits.MAX_FILE_BYTES)
+        content = unpacker.decompress(data, MAX_FILE_BYTES)
     except zlib.error as error:
         raise BadContent(f"Unable to decode gzip: {quote(str(error))}") from None
     if not unpacker.eof:

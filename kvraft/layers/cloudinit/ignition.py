@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from kvraft.layers.cloudinit import document, limits
+from kvraft.layers.cloudinit import document
 from kvraft.layers.cloudinit.document import EMPTY, INT, TEXT, Item
-from kvraft.layers.cloudinit.files import DEFAULT_MODE, BadContent, gunzip
+from kvraft.layers.cloudinit.files import DEFAULT_MODE, MAX_CONTENT_BYTES, BadContent, gunzip
 from kvraft.layers.cloudinit.plan import DropIn, NotApplied, Step, Unit, Write, unit_steps
 from kvraft.lib.go.quoting import quote
 
@@ -56,7 +56,7 @@ def _not_applied(root: Item) -> Iterator[NotApplied]:
 
 
 def _files(root: Item) -> Iterator[Step]:
-    left = limits.MAX_CONTENT_BYTES
+    left = MAX_CONTENT_BYTES
     for file in (root.child("storage") or EMPTY).each("files"):
         system, path = file.word("filesystem"), file.word("path")
         if system != _ROOT:
@@ -66,7 +66,7 @@ def _files(root: Item) -> Iterator[Step]:
         contents = _contents(file)
         left -= len(contents)
         if left < 0:
-            size = f"{limits.MAX_CONTENT_BYTES >> 20} MiB"
+            size = f"{MAX_CONTENT_BYTES >> 20} MiB"
             raise BadContent(f"line {file.line}: all files together are larger than {size}")
         mode = int(file.word("mode") or DEFAULT_MODE)
         yield Write(path, contents, mode, ":".join(ids).removesuffix(":"))

@@ -19,7 +19,6 @@ from kvraft.layers.cloudinit import (
     document,
     executor,
     ignition,
-    limits,
     schema,
     settings,
     validator,
@@ -34,6 +33,8 @@ from kvraft.layers.cloudinit.validator import Finding
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
 from kvraft.lib.go.quoting import visible
 from kvraft.lib.program.flags import Exit
+
+MAX_DOCUMENT_BYTES: Final = 16 << 20  # clouds pass 16 KiB at most, and people write less
 
 _HEADER: Final = "#cloud-config"
 _LINE_END: Final = re.compile("[\r\n]")
@@ -140,13 +141,13 @@ def _read(path: str) -> str:
     """Read and unpack the document. Raises CallerError."""
     try:
         with open(0 if path == "-" else path, "rb") as file:
-            data = file.read(limits.MAX_DOCUMENT_BYTES + 1)
+            data = file.read(MAX_DOCUMENT_BYTES + 1)
     except OSError as error:
         raise CallerError(f"{path}: {(error.strerror or str(error)).lower()}") from None
     try:
         if data.startswith(_GZIP):
             data = gunzip(data)
-        if len(data) <= limits.MAX_DOCUMENT_BYTES:
+        if len(data) <= MAX_DOCUMENT_BYTES:
             return decode(data)
     except (BadContent, DocumentError) as error:
         raise BadDocument(str(error)) from None

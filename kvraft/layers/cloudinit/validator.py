@@ -10,11 +10,13 @@ import stat
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from kvraft.layers.cloudinit import limits, schema
+from kvraft.layers.cloudinit import schema
 from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, LIST, MAP, NULL, TEXT, Item
-from kvraft.layers.cloudinit.files import BadContent, content_of, mode_of
+from kvraft.layers.cloudinit.files import MAX_CONTENT_BYTES, BadContent, content_of, mode_of
 from kvraft.layers.cloudinit.schema import Field, ListOf, Schema
 from kvraft.lib.go.quoting import quote
+
+MAX_SHOWN_CHARS: Final = 100  # of a wrong value: enough to find it
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -73,7 +75,7 @@ def _check_discovery(root: Item) -> Iterator[Finding]:
 
 
 def _check_contents(root: Item) -> Iterator[Finding]:
-    left = limits.MAX_CONTENT_BYTES
+    left = MAX_CONTENT_BYTES
     for file in root.each("write_files"):
         content = file.child("content") or file
         try:
@@ -82,7 +84,7 @@ def _check_contents(root: Item) -> Iterator[Finding]:
             text = f"content cannot be decoded as {quote(file.word('encoding'))}"
             yield Finding(content.line, ERROR, text, "write_files.content")
         if left < 0:
-            text = f"all files together are larger than {limits.MAX_CONTENT_BYTES >> 20} MiB"
+            text = f"all files together are larger than {MAX_CONTENT_BYTES >> 20} MiB"
             yield Finding(content.line, ERROR, text, "write_files.content")
             return
 
@@ -126,8 +128,8 @@ def _check_values(item: Item, expected: Schema, key: str) -> Iterator[Finding]:
     if isinstance(expected, Field):
         if item.text and expected.pattern is not None and not expected.pattern.fullmatch(item.text):
             text = item.text
-            if len(text) > limits.MAX_SHOWN_CHARS:
-                text = f"{text[: limits.MAX_SHOWN_CHARS]}..."
+            if len(text) > MAX_SHOWN_CHARS:
+                text = f"{text[:MAX_SHOWN_CHARS]}..."
             yield Finding(item.line, ERROR, f"invalid value {text}", key)
     elif isinstance(expected, ListOf):
         for each in item.items:

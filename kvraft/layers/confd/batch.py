@@ -10,20 +10,21 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd.backends.listing import Listing, without_prefix
 from kvraft.layers.confd.each import NAME_FIELD, file_of, matching, variables_of
-from kvraft.layers.confd.errors import KeySkipped, RunError, retry_delay_s
+from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError, retry_delay_s
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.limits import RETRY_S, SHOWN_ERRORS
 from kvraft.layers.confd.lines import log
 from kvraft.layers.confd.renderer import render
 from kvraft.layers.confd.resource import Group, Resource
 from kvraft.layers.confd.stagedfile import Manifest, StagedFile
 from kvraft.lib.atomicfile import AtomicFile
 from kvraft.lib.go.quoting import quote
+
+SHOWN_ERRORS: Final = 10  # of one run, in one line
 
 
 class Change(NamedTuple):

@@ -17,8 +17,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.layers.confd.commands import SHELL, Commands
-from kvraft.layers.confd.limits import HANDLER_POLL_S, HANDLER_S
 from kvraft.layers.confd.lines import log
+
+HANDLER_S: Final = 10.0  # until a program that starts handles the signal for changes; most do soon
+HANDLER_POLL_S: Final = 0.05  # how often that is checked; it takes microseconds
 
 # Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
 _PLAIN_WORDS: Final = r"""(?:[\w @%+=:,./-]|'[^']*'|"[^"$`\\]*")+"""

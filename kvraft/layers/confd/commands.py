@@ -22,13 +22,14 @@ import threading
 from typing import IO, TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.confd.limits import MAX_OUTPUT_BYTES
 from kvraft.layers.confd.lines import log
 from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template import Template
 
 if TYPE_CHECKING:
     import subprocess
+
+MAX_OUTPUT_BYTES: Final = 16 << 10  # of a command, in one log line: its last lines say what failed
 
 SHELL: Final = "/bin/sh"
 FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")

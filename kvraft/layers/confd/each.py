@@ -13,9 +13,11 @@ from typing import Final
 from kvraft.errors import CallerError
 from kvraft.layers.confd.errors import KeySkipped
 from kvraft.layers.confd.functions.strings import base
-from kvraft.layers.confd.limits import MAX_EACH, MAX_NAME_BYTES
 from kvraft.lib.go.globs import translate
 from kvraft.lib.go.quoting import quote
+
+MAX_EACH: Final = 100_000  # files of one resource: a runaway client must not use up all inodes
+MAX_NAME_BYTES: Final = 255  # of a file name, on all common file systems
 
 NAME_FIELD: Final = re.compile(r"\{\{\s*\.name\s*\}\}")
 _USABLE: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")

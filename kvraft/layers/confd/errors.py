@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.confd.limits import RETRY_S
+
+RETRY_S: Final = 2.0  # after a failure while watching: what confd waits
 
 
 class RunError(CallerError):

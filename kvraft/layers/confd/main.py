@@ -18,8 +18,7 @@ from kvraft.layers.confd import lines, settings, toml
 from kvraft.layers.confd.backends.listing import Backend
 from kvraft.layers.confd.child import Child
 from kvraft.layers.confd.commands import Commands
-from kvraft.layers.confd.errors import KeySkipped
-from kvraft.layers.confd.limits import RETRY_S
+from kvraft.layers.confd.errors import RETRY_S, KeySkipped
 from kvraft.layers.confd.lines import log
 from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, grouped, load
 from kvraft.layers.confd.settings import ConfdSettings

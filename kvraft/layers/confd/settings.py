@@ -17,6 +17,7 @@ from kvraft.layers.confd.lines import LEVELS
 from kvraft.layers.confd.toml import Table, TomlError
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.go.quoting import quote
+from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program.flags import (
     Exit,
     Flag,
@@ -28,7 +29,6 @@ from kvraft.lib.program.flags import (
     read_time,
     refuse,
 )
-from kvraft.lib.program.limits import GRACE_S
 
 BACKENDS: Final = ("etcd", "env", "file")
 DEFAULT_NODE: Final = "http://127.0.0.1:4001"

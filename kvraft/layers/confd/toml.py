@@ -12,7 +12,9 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.confd.limits import MAX_FILE_BYTES
+
+MAX_FILE_BYTES: Final = 1 << 20  # settings and resources; the longest in use have some thousand
+
 
 _TYPES: Final[dict[type, str]] = {
     str: "string",

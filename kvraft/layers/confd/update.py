@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvraft.client.errors import KeyNotFound, NotADirectory
 from kvraft.errors import CallerError
@@ -18,11 +18,12 @@ from kvraft.layers.confd.batch import Batch, Change
 from kvraft.layers.confd.child import Child
 from kvraft.layers.confd.commands import CommandError, Commands
 from kvraft.layers.confd.errors import ReloadFailed
-from kvraft.layers.confd.limits import LOCK_TTL_S
 from kvraft.layers.confd.lines import log
 from kvraft.layers.confd.resource import Group, Resource, check_group
 from kvraft.layers.confd.stagedfile import ReloadMarker
 from kvraft.lib.go.template import TemplateError
+
+LOCK_TTL_S: Final = 30  # how long others may have to wait for a machine that has died
 
 
 class Held(Protocol):

@@ -24,11 +24,12 @@ from typing import Final, NamedTuple
 from kvraft.client.errors import KeyNotFound
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Backend, Change, Closed, Listing, NextChange
-from kvraft.layers.confd.errors import retry_delay_s
-from kvraft.layers.confd.limits import FINISH_S, RETRY_S
+from kvraft.layers.confd.errors import RETRY_S, retry_delay_s
 from kvraft.layers.confd.lines import log
 from kvraft.layers.confd.resource import Group
 from kvraft.layers.confd.update import Updater, read
+
+FINISH_S: Final = 2.0  # for runs under way when the program is to end; most take milliseconds
 
 Clock = Callable[[], float]
 

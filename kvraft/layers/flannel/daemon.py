@@ -29,7 +29,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
 from kvraft.errors import StorageError
-from kvraft.layers.flannel import iptables, limits, networkconfig, subnetfile
+from kvraft.layers.flannel import iptables, networkconfig, subnetfile
 from kvraft.layers.flannel.interface import choose, public_address
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
@@ -48,6 +48,13 @@ from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnetfile import SubnetFile
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.troublelog import DedupLogger
+
+REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as flanneld
+SETTLE_S: Final = 0.05  # after a change: when a hundred hosts join, few passes do for all of them
+RETRY_S: Final = 1.0  # while the configuration is missing or the store is away, as flanneld
+RENEW_RETRY_S: Final = 60.0  # after a renewal failed: an hour is left, as flanneld
+HOLD_S: Final = 10.0  # how long other hosts may need to take back what the store has lost
+WAKE_S: Final = 60.0  # how late a renewal may be after the machine has slept
 
 _log = logger("flannel")
 KeepRules = Callable[[Iterable[RuleSet], Iterable[RuleSet]], Coroutine[Any, Any, None]]
@@ -79,7 +86,7 @@ class Daemon:
         self._tree = Tree(self._leases.directory)
         self._changed = asyncio.Event()
         self._own_changed = asyncio.Event()
-        self._hold_s = limits.HOLD_S if settings.keep_subnet else 0.0
+        self._hold_s = HOLD_S if settings.keep_subnet else 0.0
         self._lost = LostLeases(self._hold_s)
         self._invalid_keys = DedupLogger(_log)
 
@@ -148,7 +155,7 @@ class Daemon:
             except (ConfigError, ClientError) as error:
                 problem = str(error)
             problems.update(f"Couldn't fetch network config: {problem}")
-            await asyncio.sleep(limits.RETRY_S)
+            await asyncio.sleep(RETRY_S)
 
     async def _wrote_config(self, key: str) -> bool:
         """Write the configuration of `-net-config`, unless another host was faster."""
@@ -172,7 +179,7 @@ class Daemon:
                 lease, lines = await self._leases.acquire(network, attributes, previous, self._rng)
             except _STORE_UNAVAILABLE as error:
                 failures.update(f"failed to acquire lease (trying again): {error}")
-                await asyncio.sleep(limits.RETRY_S)
+                await asyncio.sleep(RETRY_S)
             except (LeaseError, ClientError) as error:
                 raise LeaseError(f"failed to acquire lease: {error}") from error
             else:
@@ -215,14 +222,14 @@ class Daemon:
                 if str(error) != logged:
                     logged = str(error)
                     _log.error("the leases cannot be watched (trying again): %s", logged)
-            await asyncio.sleep(limits.RETRY_S)
+            await asyncio.sleep(RETRY_S)
 
     async def _repair(self, sync: KernelSync, own: IPv4Network) -> None:
         """Repair the kernel's state whenever leases change, and at intervals."""
         began_s = self._clock()
         while True:
             try:
-                async with asyncio.timeout(limits.REPAIR_INTERVAL_S):
+                async with asyncio.timeout(REPAIR_INTERVAL_S):
                     await self._changed.wait()
             except TimeoutError:
                 pass
@@ -241,7 +248,7 @@ class Daemon:
                 await sync.apply(leases, keep_inherited=now_s < began_s + self._hold_s)
                 self.ready.set()
             # With a thousand hosts one pass takes a second; the loop has other work to do.
-            await asyncio.sleep(limits.SETTLE_S + 4 * (self._clock() - now_s))
+            await asyncio.sleep(SETTLE_S + 4 * (self._clock() - now_s))
 
     # --- the own lease --------------------------------------------------------------------------
 
@@ -251,7 +258,7 @@ class Daemon:
         failed_checks = DedupLogger(_log, logging.ERROR)
         while True:
             try:
-                async with asyncio.timeout(min(max(0.0, due_s - self._clock()), limits.WAKE_S)):
+                async with asyncio.timeout(min(max(0.0, due_s - self._clock()), WAKE_S)):
                     await self._own_changed.wait()
             except TimeoutError:
                 if self._clock() < due_s:
@@ -269,11 +276,11 @@ class Daemon:
             except ClientError as error:
                 if changed:  # other hosts keep the routes of a lost lease for a few seconds only
                     failed_checks.update(f"the lease cannot be looked at (trying again): {error}")
-                    await asyncio.sleep(limits.RETRY_S)
+                    await asyncio.sleep(RETRY_S)
                     self._own_changed.set()
                 else:
                     _log.error("Error renewing lease (trying again in 1 min): %s", error)
-                    due_s = self._clock() + limits.RENEW_RETRY_S
+                    due_s = self._clock() + RENEW_RETRY_S
             else:
                 failed_checks.update()
                 if found is None:
@@ -281,7 +288,7 @@ class Daemon:
                 if found.index != lease.index:
                     lease, due_s = found, self._due_s(found)
                 if found.attributes != own:
-                    due_s = self._clock() + limits.RENEW_RETRY_S
+                    due_s = self._clock() + RENEW_RETRY_S
 
     def _due_s(self, lease: Lease) -> float:
         """When to renew the lease; a reservation is never renewed."""

@@ -16,9 +16,11 @@ from ipaddress import IPv4Network
 from typing import Final, NamedTuple
 
 from kvraft.errors import KvraftError
-from kvraft.layers.flannel.limits import IPTABLES_TIMEOUT_S, RULES_INTERVAL_S
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.troublelog import DedupLogger
+
+IPTABLES_TIMEOUT_S: Final = 30.0  # it waits while other programs change rules, which takes seconds
+RULES_INTERVAL_S: Final = 5.0  # the same for rules of iptables
 
 _log = logger("flannel")
 _PROGRAM: Final = "iptables"

@@ -18,9 +18,10 @@ from typing import Any, Final, Self
 
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel.interface import Interface
-from kvraft.layers.flannel.limits import LIST_TRIES
 from kvraft.layers.flannel.routes import Attachment, Entry, Forwarding, Neighbour, Route, Tunnel
 from kvraft.lib.program.optionaldeps import missing
+
+LIST_TRIES: Final = 100  # containers that start and end interrupt some, each of a few milliseconds
 
 # The kernel's constants for routes, neighbours and devices, and the right to change them.
 _MAIN_TABLE: Final = 254

@@ -20,8 +20,11 @@ from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
-from kvraft.layers.flannel.limits import LEASE_TTL_S, MAX_ATTEMPTS, MAX_CANDIDATES
 from kvraft.layers.flannel.networkconfig import ALLOC, UDP, NetworkConfig, lower_names
+
+LEASE_TTL_S: Final = 86_400  # a host that is gone frees its subnet after a day, as with flanneld
+MAX_CANDIDATES: Final = 100  # free subnets to choose from: enough for few to meet at the same one
+MAX_ATTEMPTS: Final = 10  # lost races for a subnet before the start is given up, as flanneld does
 
 _KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")
 _MAC: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}")

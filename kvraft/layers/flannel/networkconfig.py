@@ -13,8 +13,9 @@ from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueE
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.flannel.limits import MAX_CONFIG_BYTES
 from kvraft.lib.go import gojson
+
+MAX_CONFIG_BYTES: Final = 64 << 10  # a network configuration has some hundred
 
 UDP: Final = "udp"
 VXLAN: Final = "vxlan"

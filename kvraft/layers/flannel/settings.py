@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 from kvraft import __version__
 from kvraft.client.from_settings import StoreAccess
 from kvraft.layers.flannel import networkconfig
-from kvraft.layers.flannel.limits import MAX_MARGIN_MIN
 from kvraft.layers.flannel.networkconfig import ConfigError
 from kvraft.lib.program.flags import (
     Exit,
@@ -27,6 +26,8 @@ from kvraft.lib.program.flags import (
     refuse,
 )
 from kvraft.lib.program.logs import LogLine
+
+MAX_MARGIN_MIN: Final = 1439  # a lease lives a day: renewed earlier, it would be so all the time
 
 PREFIX: Final = "FLANNELD"
 _SYNTAX_STATUS: Final = 2

@@ -18,8 +18,9 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from kvraft.layers.flannel.kernel import KernelError
-from kvraft.layers.flannel.limits import PACKETS_PER_BATCH
 from kvraft.layers.flannel.packets import Switch, hop, unreachable
+
+PACKETS_PER_BATCH: Final = 64  # read in a row from one side: below a millisecond, then the other
 
 _TUN: Final = "/dev/net/tun"
 _TUNSETIFF: Final = 0x400454CA

@@ -20,11 +20,14 @@ from typing import Any, Final
 
 from kvraft.errors import StorageError
 from kvraft.lib.files import has_terminal
-from kvraft.lib.program import limits, logs, process
+from kvraft.lib.program import logs, process
 from kvraft.lib.program.descriptors import count_descriptors
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus
 from kvraft.lib.program.refusal import StartRefused
+
+HANGUP_S: Final = 2  # after SIGHUP, for the terminal or the shell to go: they end just after it
+HANGUP_POLL_S: Final = 0.05  # how often that is checked
 
 _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
 SHUTDOWN_SIGNALS: Final = tuple(_SIGNAL_NAMES)
@@ -173,7 +176,7 @@ class Hangup:
     def _on_signal(self, reload: Callable[[], None]) -> None:
         if self._from_terminal:
             now_s = asyncio.get_running_loop().time()
-            self._die_with_terminal(os.getppid(), now_s + limits.HANGUP_S)
+            self._die_with_terminal(os.getppid(), now_s + HANGUP_S)
         reload()
 
     def _die_with_terminal(self, parent: int, deadline_s: float) -> None:
@@ -182,7 +185,7 @@ class Hangup:
             process.die_by(signal.SIGHUP)
         loop = asyncio.get_running_loop()
         if loop.time() < deadline_s:
-            loop.call_later(limits.HANGUP_POLL_S, self._die_with_terminal, parent, deadline_s)
+            loop.call_later(HANGUP_POLL_S, self._die_with_terminal, parent, deadline_s)
 
 
 class StatusReporter:

@@ -22,7 +22,9 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, TextIO
 
 from kvraft.lib.go.quoting import one_line, without_credentials
-from kvraft.lib.program.limits import MAX_MERGED_LINES
+
+MAX_MERGED_LINES: Final = 256  # different lines whose repetitions are counted in one second
+
 
 ROOT: Final = "kvraft"
 NOTICE: Final = 25

@@ -16,8 +16,9 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from kvraft.lib.program import limits
 from kvraft.lib.program.logs import logger
+
+NOTIFY_RETRY_S: Final = 0.05  # until a busy systemd has read earlier messages
 
 _MICROSECONDS: Final = 1_000_000
 _FULL: Final = frozenset((errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM))
@@ -102,7 +103,7 @@ class Notifier:
             except OSError as error:
                 if error.errno in _FULL:
                     loop = asyncio.get_running_loop()
-                    self._retry = loop.call_later(limits.NOTIFY_RETRY_S, self._flush)
+                    self._retry = loop.call_later(NOTIFY_RETRY_S, self._flush)
                     return
                 _log.warning("could not notify systemd (%s): %s", text, error)
             del self._unsent[kind]

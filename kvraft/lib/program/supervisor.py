@@ -31,12 +31,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
 from kvraft.lib.program import processtree
-from kvraft.lib.program.limits import (
-    DEADLINE_POLL_S,
-    GROUP_SIGNAL_S,
-    LEFTOVER_S,
-    MAX_SUPERVISOR_MESSAGE_BYTES,
-)
+
+LEFTOVER_S: Final = 2.0  # for processes that outlive a command: a `tee` still writes its last lines
+DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps
+GROUP_SIGNAL_S: Final = 5.0  # two processes note one signal within this time, even under load
+MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096  # a message is a word and a few numbers
+
 
 _FAULTS: Final = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
 _IGNORED_BY_PYTHON: Final = {signal.SIGPIPE, signal.SIGXFSZ}

@@ -21,8 +21,9 @@ from ipaddress import IPv6Address
 from typing import Any, Final, NamedTuple
 
 from kvraft.lib.go.urls import MAX_PORT, Address, address
-from kvraft.server.bootstrap import limits
 from kvraft.server.http.listener import bind_error
+
+FREE_PORT_ATTEMPTS: Final = 20  # at a name: one is rarely free at one address and taken at another
 
 Sockets = tuple[socket.socket, ...]
 Bound = Mapping[str, Sequence[socket.socket]]
@@ -168,7 +169,7 @@ def _bind_url(
     for target in free:
         if any(map(target.overlaps, holders)):  # the kernel would tell only once both listen
             return target.error(errno.EADDRINUSE)
-    attempts = 1 if targets[0].port else limits.FREE_PORT_ATTEMPTS
+    attempts = 1 if targets[0].port else FREE_PORT_ATTEMPTS
     for left in reversed(range(attempts)):
         try:
             sockets = _bind_existing(free, backlog, needed=free == targets)

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvraft.client.errors import (
     CompareFailed,
@@ -45,6 +45,10 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource, TlsFiles
 
+ADMISSION_S: Final = 60  # for a cluster to add a member that asks: others wait for their turn too
+ADMISSION_ATTEMPTS: Final = 4  # of one change in a row: a balancer may have three joiners in turn
+NAME_RESERVATION_S: Final = 30  # from being added to publishing the name; below ADMISSION_S
+
 _TRANSIENT = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
 _log = logger("etcdserver")
 
@@ -58,7 +62,7 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
     """
     why = "no response"
     try:
-        async with asyncio.timeout(limits.ADMISSION_S):
+        async with asyncio.timeout(ADMISSION_S):
             while True:
                 try:
                     async with _connected(settings, context) as client:
@@ -69,7 +73,7 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
                         _log.info("waiting to be added to the cluster: %s", why)
                 await asyncio.sleep(limits.ADMISSION_PAUSE_S)
     except TimeoutError:
-        raise _failed(settings, f"not added within {limits.ADMISSION_S} s: {why}") from None
+        raise _failed(settings, f"not added within {ADMISSION_S} s: {why}") from None
     except KvraftError as error:
         raise _failed(settings, error) from error
 
@@ -226,7 +230,7 @@ def _reservation(settings: ServerSettings) -> tuple[str, str]:
 
 async def _reserve_name(client: Client, settings: ServerSettings) -> None:
     key, holder = _reservation(settings)
-    ttl_s = limits.NAME_RESERVATION_S
+    ttl_s = NAME_RESERVATION_S
     with suppress(KeyExists):
         await _retried(partial(client.create, key, holder, ttl=ttl_s))
         return
@@ -241,7 +245,7 @@ async def _retried(change: Callable[[], Awaitable[T]]) -> T:
 
     A round-robin load balancer could otherwise send it to the same dead backend in every round.
     """
-    for _ in range(limits.ADMISSION_ATTEMPTS - 1):
+    for _ in range(ADMISSION_ATTEMPTS - 1):
         with suppress(OutcomeUnknown):
             return await change()
     return await change()

@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.troublelog import DedupLogger
-from kvraft.server.bootstrap import limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
+
+CERTIFICATE_CHECK_S: Final = 60  # how often the files are looked at; renewals have days
 
 _log = logger("etcdmain")
 
@@ -73,7 +74,7 @@ class Certificates:
     async def _watch(self) -> None:
         while True:
             try:
-                async with asyncio.timeout(limits.CERTIFICATE_CHECK_S):
+                async with asyncio.timeout(CERTIFICATE_CHECK_S):
                     await self._reload_requested.wait()
             except TimeoutError:
                 pass

@@ -33,6 +33,9 @@ from kvraft.server.bootstrap.discoveryclient import (
 )
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
 
+DISCOVERY_MAX_BACKOFF_S: Final = 64  # the pause doubles up to here; a mended service is found soon
+DISCOVERY_EMPTY_WAIT_PAUSE_S: Final = 0.5  # after a wait that ended without an event: no busy loop
+
 _log = logs.logger("discovery")
 _DELETE_ACTIONS: Final = frozenset(("delete", "expire", "compareAndDelete"))
 _WRITE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
@@ -190,7 +193,7 @@ class _Discovery:
 
     async def _back_off(self, doing: str, error: ServiceUnreachable) -> None:
         self._retries += 1
-        delay_s = min(2**self._retries, limits.DISCOVERY_MAX_BACKOFF_S)
+        delay_s = min(2**self._retries, DISCOVERY_MAX_BACKOFF_S)
         _log.error("error #0: %s", error.text)
         _log.info(
             "%s: error connecting to %s, retrying in %s",
@@ -238,7 +241,7 @@ class _Discovery:
                 raise
             if event is not None:
                 return event
-            await self._sleep(limits.DISCOVERY_EMPTY_WAIT_PAUSE_S)
+            await self._sleep(DISCOVERY_EMPTY_WAIT_PAUSE_S)
 
     def _count(self, event: Event, directory: str, known: dict[str, Registration]) -> None:
         """Add or drop the member that an event is about; other events mean nothing."""

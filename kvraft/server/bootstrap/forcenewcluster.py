@@ -31,7 +31,7 @@ from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.program import logs
-from kvraft.server.bootstrap.limits import FORCE_PROBE_TIMEOUT_MS, PROBE_BODY_BYTES
+from kvraft.server.bootstrap.limits import PROBE_BODY_BYTES
 from kvraft.server.bootstrap.peerdocument import LEADER_PATH, fetch
 from kvraft.server.bootstrap.replay import last_index, members_at
 
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Recovered, Storage
     from kvraft.core.store.store import Store
     from kvraft.server.transport.tls import ContextSource
+
+FORCE_PROBE_TIMEOUT_MS: Final = 2000  # a member that takes longer leads no cluster
 
 _log: Final = logs.logger("etcdserver")
 

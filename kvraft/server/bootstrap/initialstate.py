@@ -11,7 +11,7 @@ import asyncio
 import posixpath
 import time
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core import ids
 from kvraft.core.ids import format_id
@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
     FollowUp = Callable[[Service], Coroutine[None, None, None]]
+
+START_RETRY_S: Final = 5  # a start without space for its copy reads the log anew each time
 
 _NOTHING_TO_FORCE = (
     "--force-new-cluster needs the data of a member, and %s holds none; give the --data-dir of the"
@@ -175,7 +177,7 @@ async def _open_when_there_is_space(
             if not waiting:
                 _log.error("%s; the member goes on starting once there is space", error)
             waiting = True
-        await asyncio.sleep(limits.START_RETRY_S)
+        await asyncio.sleep(START_RETRY_S)
 
 
 async def _has_moved(

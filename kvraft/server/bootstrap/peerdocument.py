@@ -21,6 +21,8 @@ from kvraft.server.transport.peer import context_for
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
+MAX_HEAD_BYTES: Final = 1 << 16  # what stands before a document; ours have 200 bytes there
+
 CALLERS_PATH: Final = "/raft/callers"
 """Who has called a member since it was started; kvraft's own document."""
 LEADER_PATH: Final = "/raft/leader"
@@ -52,7 +54,7 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
     try:
         head = f"GET {path} HTTP/1.1\r\nHost: {address.header}\r\nConnection: close\r\n\r\n"
         writer.write(head.encode("ascii"))
-        left = max_bytes + limits.MAX_HEAD_BYTES
+        left = max_bytes + MAX_HEAD_BYTES
         while not response.complete:
             data = await reader.read(left)
             left -= len(data)

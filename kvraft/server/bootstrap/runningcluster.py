@@ -12,7 +12,7 @@ import asyncio
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.ids import format_id, parse_id
 from kvraft.core.storage import Identity
@@ -36,6 +36,8 @@ from kvraft.server.transport.handshake import (
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.server.transport.tls import ContextSource
+
+MEMBERS_RESPONSE_S: Final = 5  # for one that was reached to list the members: it may be busy
 
 _log = logger("etcdserver")
 
@@ -239,7 +241,7 @@ async def describe(
             return None
         # A peer is there. Its answer may keep a member that has lost its data from voting
         # again, so a slow answer is worth waiting for.
-        async with asyncio.timeout(max(timeout_s, limits.MEMBERS_RESPONSE_S)):
+        async with asyncio.timeout(max(timeout_s, MEMBERS_RESPONSE_S)):
             return await _documents(url, context)
     except (OSError, HandshakeError, ValueError, RecursionError):
         return None

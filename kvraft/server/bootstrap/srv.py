@@ -21,8 +21,9 @@ from kvraft.lib.net import services
 from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LogLine
-from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.discoveryerrors import SrvFailed
+
+DNS_MAX_RECORDS: Final = 1000  # SRV records of one name: each costs a look-up of an address
 
 _log = logs.logger("discovery")
 _SERVICES: Final = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
@@ -57,7 +58,7 @@ class SystemResolver:
             found = await services.find(name)
         except services.ServicesUnknown as error:
             raise LookupFailed(str(error)) from None
-        return [SrvTarget(each.host, each.port) for each in found[: limits.DNS_MAX_RECORDS]]
+        return [SrvTarget(each.host, each.port) for each in found[:DNS_MAX_RECORDS]]
 
     async def address(self, host: str) -> str:
         try:

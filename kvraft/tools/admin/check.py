@@ -36,6 +36,7 @@ from kvraft.server.bootstrap import (
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.addresses import ListenGroup
+from kvraft.server.bootstrap.admission import ADMISSION_S
 from kvraft.server.bootstrap.certificates import (
     open_proxy_warning,
     peer_port_warnings,
@@ -304,7 +305,7 @@ def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     if obstacle:
         return warning(
             f"The cluster at {urls} cannot add this member now ({obstacle}); a start retries for "
-            f"{start_limits.ADMISSION_S} s."
+            f"{ADMISSION_S} s."
         )
     return ok(f"A start has the cluster at {urls} add this member.")
 

@@ -16,11 +16,14 @@ from kvraft.errors import StorageError
 from kvraft.lib.files import DIRECTORY_MODE, parent
 from kvraft.server.bootstrap import proxystate
 from kvraft.server.bootstrap.datadirkind import ProcessKind, lock_held, name_warning
-from kvraft.tools.admin import limits
 from kvraft.tools.admin.findings import Finding, error, ok, warning
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
+
+DISK_TOO_FULL_BYTES: Final = 128 << 20  # two segments of the log: the present one and the next
+DISK_NEARLY_FULL_BYTES: Final = 2 << 30  # two snapshots of a million keys, and the log between
+CLOCK_BACKWARD_S: Final = 60  # a file may be that much younger than now: file servers' clocks
 
 _SYNCS: Final = 50
 _BLOCK: Final = b"\xa5" * 4096
@@ -129,7 +132,7 @@ def _member(files: PosixFiles, settings: ServerSettings, paths: Paths) -> Iterat
     for text in [*found.remarks, *recovered.repaired]:
         yield warning(f"{text}.")
     newest = max(files.modified_s(f"{paths.wal}/{name}") for name in files.list_dir(paths.wal))
-    if newest > time.time() + limits.CLOCK_BACKWARD_S:
+    if newest > time.time() + CLOCK_BACKWARD_S:
         yield warning(
             "The clock of this machine is behind the newest file of the log, so it was set back "
             "or has not been set yet: check that the time service runs."
@@ -160,9 +163,9 @@ def _modes(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:
 def _space(files: PosixFiles, path: str) -> Iterator[Finding]:
     free = files.free_bytes(path)
     text = f"{free / 2**30:.1f} GiB are free in {path}"
-    if free < limits.DISK_TOO_FULL_BYTES:
+    if free < DISK_TOO_FULL_BYTES:
         yield error(f"Only {text}; the log needs at least a segment of 64 MB: make room.")
-    elif free < limits.DISK_NEARLY_FULL_BYTES:
+    elif free < DISK_NEARLY_FULL_BYTES:
         yield warning(f"Only {text}; a full disk stops all writes: make room.")
     else:
         yield ok(f"{text}.")

@@ -22,10 +22,11 @@ from kvraft.lib.http.blocking import Connection, get
 from kvraft.lib.http.fields import value_of
 from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 from kvraft.lib.net.addresses import path_prefix
-from kvraft.tools.admin.limits import BACKUP_READ_TIMEOUT_S
 
 if TYPE_CHECKING:
     from kvraft.lib.outputfile import OutputFile, Write
+
+BACKUP_READ_TIMEOUT_S: Final = 60  # a member that sends nothing for so long will not go on
 
 Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""

@@ -8,7 +8,6 @@ from gzip import compress
 
 import pytest
 
-from kvraft.layers.cloudinit import limits
 from kvraft.layers.cloudinit.main import validate
 
 HEADER = "#cloud-config\n"
@@ -86,7 +85,7 @@ def test_a_document_without_its_first_line(text):
 
 
 def test_too_large_documents_are_refused_at_once(monkeypatch):
-    monkeypatch.setattr(limits, "MAX_CONTENT_BYTES", 4 << 20)
+    monkeypatch.setattr("kvraft.layers.cloudinit.files.MAX_CONTENT_BYTES", 4 << 20)
     values = "the document has more than 100000 values"
     lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]

@@ -10,9 +10,8 @@ import pytest
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd.commands import Commands
-from kvraft.layers.confd.each import file_of, matching
-from kvraft.layers.confd.errors import KeySkipped, RunError
-from kvraft.layers.confd.limits import MAX_EACH, RETRY_S
+from kvraft.layers.confd.each import MAX_EACH, file_of, matching
+from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError
 from kvraft.layers.confd.stagedfile import StagedFile
 from kvraft.layers.confd.update import RunSettings, Updater, read
 from kvraft.lib.atomicfile import AtomicFile

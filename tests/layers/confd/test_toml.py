@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvraft.layers.confd import toml
-from kvraft.layers.confd.limits import MAX_FILE_BYTES
-from kvraft.layers.confd.toml import TomlError
+from kvraft.layers.confd.toml import MAX_FILE_BYTES, TomlError
 
 TEXT = '[template]\nsrc = "a.tmpl"\nkeys = [\n  "/a",\n]\nuid = 3'
 

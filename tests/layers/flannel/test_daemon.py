@@ -16,6 +16,7 @@ from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
 from kvraft.client.refresher import boot_time
 from kvraft.embedded.node import Node
 from kvraft.layers.flannel import iptables, limits
+from kvraft.layers.flannel.daemon import HOLD_S
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.networkconfig import BackendError
@@ -37,8 +38,8 @@ def _soon(monkeypatch):
     """Repeat at once what is usually repeated after seconds."""
     for name in ("REPAIR_INTERVAL_S", "RETRY_S", "RENEW_RETRY_S"):
         monkeypatch.setattr(limits, name, 0.01)
-    monkeypatch.setattr(limits, "SETTLE_S", 0.0)
-    monkeypatch.setattr(limits, "HOLD_S", 0.2)
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.SETTLE_S", 0.0)
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.HOLD_S", 0.2)
 
 
 @pytest.fixture(autouse=True)
@@ -151,7 +152,7 @@ async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_p
         assert again.value == before.value
         await until(lambda: kernel.state == [])
         # others need time to take theirs back, too
-        assert boot_time() - lost_s >= limits.HOLD_S
+        assert boot_time() - lost_s >= HOLD_S
         await store.set(key, OTHERS.replace("77.2", "77.9"))
         await until(daemon.done)
         daemon.result()
@@ -160,7 +161,7 @@ async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_p
 async def test_the_network_stays_up_while_all_hosts_take_their_leases_back(
     store, kernel, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(limits, "HOLD_S", 3600.0)
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.HOLD_S", 3600.0)
     async with running(store, kernel, given(tmp_path, "-keep-subnet")):
         key = await own_key(store)
         await store.delete(SECOND)  # the daemon sees the end of this lease before that of its own

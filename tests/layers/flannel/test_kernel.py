@@ -11,8 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.layers.flannel.kernel import Kernel, KernelError
-from kvraft.layers.flannel.limits import LIST_TRIES
+from kvraft.layers.flannel.kernel import LIST_TRIES, Kernel, KernelError
 from kvraft.layers.flannel.routes import Forwarding, Tunnel
 
 pytestmark = pytest.mark.asyncio

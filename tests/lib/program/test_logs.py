@@ -8,8 +8,8 @@ import re
 import pytest
 
 from kvraft.lib.program import logs
-from kvraft.lib.program.limits import MAX_MERGED_LINES
 from kvraft.lib.program.logs import (
+    MAX_MERGED_LINES,
     NOTICE,
     TRACE,
     JsonFormatter,

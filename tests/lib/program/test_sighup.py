@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from kvraft.lib.program import daemon, limits, process
+from kvraft.lib.program import daemon, process
 from kvraft.lib.program.daemon import Hangup
 
 pytestmark = pytest.mark.asyncio
@@ -35,7 +35,7 @@ def world(monkeypatch):
     monkeypatch.setattr(daemon, "has_terminal", lambda: made.terminal)
     monkeypatch.setattr(process, "die_by", made.die)
     monkeypatch.setattr(os, "getppid", lambda: made.shell)
-    monkeypatch.setattr(limits, "HANGUP_POLL_S", 0.001)
+    monkeypatch.setattr("kvraft.lib.program.daemon.HANGUP_POLL_S", 0.001)
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
     yield made
     signal.signal(signal.SIGHUP, before)
@@ -65,7 +65,7 @@ async def test_a_terminal_that_goes_just_after_the_signal(world, what):
 
 
 async def test_files_are_read_while_the_terminal_is_there(world, monkeypatch):
-    monkeypatch.setattr(limits, "HANGUP_S", 0)
+    monkeypatch.setattr("kvraft.lib.program.daemon.HANGUP_S", 0)
     Hangup().handle(world.reload)
     world.shell = 1  # the script that started it has ended long ago
     await heard(world)

@@ -9,6 +9,7 @@ import pytest
 
 from kvraft.client.http import basic
 from kvraft.server.bootstrap import admission, limits, settings
+from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_S
 from kvraft.server.bootstrap.initialstate import open_member
 from kvraft.server.bootstrap.peerdocument import CALLERS_PATH
 from kvraft.server.bootstrap.runningcluster import JoinError
@@ -138,7 +139,7 @@ async def test_without_an_answer_there_is_still_one_entry_for_one_member(lost):
 async def test_it_waits_while_others_join(caplog):
     caplog.set_level("INFO")
     async with FakeCluster() as cluster:
-        count = 2 * limits.ADMISSION_ATTEMPTS
+        count = 2 * ADMISSION_ATTEMPTS
         refusals = [answer(500, {"message": "Internal Server Error"})] * count
         cluster.trouble = lambda _: refusals.pop() if refusals else None
         await _admit(cluster.url)
@@ -154,7 +155,7 @@ def _one_round(monkeypatch):
 
     def noted(limit_s):
         timer = timeout(limit_s)
-        if limit_s == limits.ADMISSION_S:
+        if limit_s == ADMISSION_S:
             timers.append(timer)
         return timer
 

@@ -15,7 +15,13 @@ from kvraft.core.store import limits as store_limits
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LineFormatter
 from kvraft.server.bootstrap import limits as start_limits
-from kvraft.server.bootstrap.discovery import Timing, get_cluster, join_cluster, proxy_url
+from kvraft.server.bootstrap.discovery import (
+    DISCOVERY_EMPTY_WAIT_PAUSE_S,
+    Timing,
+    get_cluster,
+    join_cluster,
+    proxy_url,
+)
 from kvraft.server.bootstrap.discoveryclient import DiscoveryClient, RequestFailed
 from kvraft.server.bootstrap.discoveryerrors import (
     ClusterFull,
@@ -628,7 +634,7 @@ async def test_waits_that_end_without_an_event(world, monkeypatch):
     sleeps = Sleeps(second_member_comes)
     found = await join(world.url + path, 0, timing=sleeps.timing)
     assert found == f"m0={peer(0)},other=http://h:1"
-    assert set(sleeps.slept_s) == {start_limits.DISCOVERY_EMPTY_WAIT_PAUSE_S}
+    assert set(sleeps.slept_s) == {DISCOVERY_EMPTY_WAIT_PAUSE_S}
 
 
 async def test_a_registration_that_cannot_be_confirmed(world):

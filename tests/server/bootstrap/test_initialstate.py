@@ -10,7 +10,7 @@ from kvraft.core.storage import PosixFiles
 from kvraft.lib.program import process
 from kvraft.lib.program.daemon import Shutdown
 from kvraft.lib.program.refusal import StartRefused
-from kvraft.server.bootstrap import limits, settings
+from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initialstate import open_member
 from kvraft.server.bootstrap.settings import ServerSettings
 from tests.server.inprocess import FaultyFiles
@@ -122,7 +122,7 @@ async def test_flags_that_describe_another_cluster_are_warned_of(tmp_path, caplo
 
 
 async def test_a_start_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(limits, "START_RETRY_S", 0.01)
+    monkeypatch.setattr("kvraft.server.bootstrap.initialstate.START_RETRY_S", 0.01)
     first = await _open(_settings(tmp_path))
     files = FaultyFiles()
     files.full = ".wal"

@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.core.replica.outcomes import MemberInfo
-from kvraft.server.bootstrap import limits, runningcluster
+from kvraft.server.bootstrap import runningcluster
 from kvraft.server.bootstrap.peerdocument import CALLERS_PATH
 from kvraft.server.bootstrap.runningcluster import JoinError, RemoteCluster, RemovedError
 from kvraft.server.transport.handshake import ACCEPTANCE
@@ -204,7 +204,7 @@ def test_peers_that_are_down_cost_nothing():
 
 
 def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
-    monkeypatch.setattr(limits, "MEMBERS_RESPONSE_S", 0.05)
+    monkeypatch.setattr("kvraft.server.bootstrap.runningcluster.MEMBERS_RESPONSE_S", 0.05)
 
     async def work(peer, url):
         peer.silent = True

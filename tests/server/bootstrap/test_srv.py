@@ -9,10 +9,15 @@ from kvraft.lib.net import services
 from kvraft.lib.net.services import Service, ServicesUnknown
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LineFormatter
-from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.discoveryerrors import SrvFailed
 from kvraft.server.bootstrap.settings import parse_cluster
-from kvraft.server.bootstrap.srv import LookupFailed, SrvTarget, SystemResolver, srv_cluster
+from kvraft.server.bootstrap.srv import (
+    DNS_MAX_RECORDS,
+    LookupFailed,
+    SrvTarget,
+    SystemResolver,
+    srv_cluster,
+)
 
 pytestmark = pytest.mark.asyncio
 SSL = "_etcd-server-ssl._tcp.example.com"
@@ -157,11 +162,11 @@ async def test_the_records_of_the_system(monkeypatch):
     async def find(name):
         if name != PLAIN:
             raise ServicesUnknown(f"lookup {name}: connection refused")
-        return [Service("a.example.com.", 2381, 10, 5)] * (limits.DNS_MAX_RECORDS + 1)
+        return [Service("a.example.com.", 2381, 10, 5)] * (DNS_MAX_RECORDS + 1)
 
     monkeypatch.setattr(services, "find", find)
     found = await SystemResolver().services(PLAIN)
-    assert found == [SrvTarget("a.example.com", 2381)] * limits.DNS_MAX_RECORDS
+    assert found == [SrvTarget("a.example.com", 2381)] * DNS_MAX_RECORDS
     with pytest.raises(LookupFailed, match="connection refused"):
         await SystemResolver().services(SSL)
 

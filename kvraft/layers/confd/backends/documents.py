@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Final
 
 from kvraft.layers.confd.backends.listing import (
     BackendError,
@@ -23,12 +24,15 @@ from kvraft.layers.confd.backends.listing import (
     Read,
 )
 from kvraft.layers.confd.functions.strings import clean
-from kvraft.layers.confd.limits import FILE_POLL_S, MAX_FILE_VALUES, MAX_KEYS_CHARS
 from kvraft.lib.files import PosixFiles
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
 from kvraft.lib.program.optionaldeps import need
+
+FILE_POLL_S: Final = 1.0  # to notice changed files; mounts of containers send no events
+MAX_FILE_VALUES: Final = 2_000_000  # and keys of a YAML file: a million pairs, aliases included
+MAX_KEYS_CHARS: Final = 256 << 20  # of all keys of a YAML file: each repeats the names above it
 
 
 def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client import answers, requests
 from kvraft.client.answers import ApiResponse, Disposition
@@ -30,7 +30,6 @@ from kvraft.layers.confd.backends.listing import (
     NextChange,
     Read,
 )
-from kvraft.layers.confd.limits import QUICK_READ_S, SNAPSHOT_PASSES
 from kvraft.lib.http import blocking
 from kvraft.lib.http.answer import ConnectError, ConnectionLost
 from kvraft.lib.http.fields import Headers, end_to_end
@@ -40,6 +39,9 @@ if TYPE_CHECKING:
 
     from kvraft.client.client import Client
     from kvraft.client.syncrecipes import SyncLock
+
+QUICK_READ_S: Final = 3.0  # until a member answers the first try; then all are tried, and longer
+SNAPSHOT_PASSES: Final = 5  # over the keys of a group; if these fail, the keys change constantly
 
 
 class _ClientThread:

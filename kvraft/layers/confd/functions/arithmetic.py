@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvraft.layers.confd.limits import MAX_SEQUENCE
 from kvraft.lib.go.template.numbers import parse_bool, parse_integer, wrap
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import INTEGERS, Slice
+
+MAX_SEQUENCE: Final = (
+    1_000_000  # numbers of one `seq`: 40 MB; a key with a wrong count asks for more
+)
 
 
 @function("(int, int) int")

@@ -12,11 +12,14 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from kvraft.layers.confd.limits import MAX_JSON_DEPTH
 from kvraft.lib.go.gojson import syntax_error
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.strings import to_bytes, well_formed
 from kvraft.lib.go.template.values import ANYTHING, MAP, Slice
+
+MAX_JSON_DEPTH: Final = (
+    100  # lists and objects in each other: people use 10; printing recurses, too
+)
 
 _NAMES: Final = {
     dict: "object",

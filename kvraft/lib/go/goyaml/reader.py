@@ -14,9 +14,11 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.lib.go.goyaml import limits
 from kvraft.lib.go.goyaml.scalars import TAG, BadScalar, Value, resolve, tagged
 from kvraft.lib.go.quoting import quote
+
+MAX_DEPTH: Final = 100  # of lists and maps within each other, aliases included; people use ten
+CHARS_PER_VALUE: Final = 1024  # longer text counts as several values: an alias repeats it for free
 
 _MERGE: Final = "<<"
 _NO_BLANK: Final = "a no-break space stands where YAML wants a blank"
@@ -178,8 +180,8 @@ class _Builder:
         self._left -= size
         if self._left < 0:
             raise DocumentError(f"the document has more than {self._max} values", line)
-        if len(self._open) + height > limits.MAX_DEPTH:
-            raise DocumentError(f"nested more than {limits.MAX_DEPTH} levels deep", line)
+        if len(self._open) + height > MAX_DEPTH:
+            raise DocumentError(f"nested more than {MAX_DEPTH} levels deep", line)
 
     def _add(self, node: Node, height: int) -> None:
         if self._open:
@@ -191,7 +193,7 @@ class _Builder:
 
     def _scalar(self, event: Any, line: int) -> None:
         text, tag, is_plain = event.value, event.tag, event.implicit[0]
-        size = 1 + len(text) // limits.CHARS_PER_VALUE
+        size = 1 + len(text) // CHARS_PER_VALUE
         self._count(size, 0, line)
         if text == _MERGE and (is_plain or tag == f"{TAG}merge") and self._open:
             self._open[-1].merges.add(len(self._open[-1].items))

@@ -13,7 +13,6 @@ from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template import constants
 from kvraft.lib.go.template.cursor import Cursor
 from kvraft.lib.go.template.lexer import Kind, Token
-from kvraft.lib.go.template.limits import MAX_PARENTHESES
 from kvraft.lib.go.template.nodes import (
     Chain,
     Command,
@@ -26,6 +25,8 @@ from kvraft.lib.go.template.nodes import (
     Pipeline,
     Variable,
 )
+
+MAX_PARENTHESES: Final = 50  # within each other: people use 5; each costs some frames of Python
 
 _OPERANDS: Final = frozenset(
     (

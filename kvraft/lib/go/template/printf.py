@@ -15,9 +15,10 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
-from kvraft.lib.go.template.limits import MAX_PRINTF_NUMBER
 from kvraft.lib.go.template.values import MISSING, type_name
 from kvraft.lib.go.template.verbs import PLAIN, Style, text_of, written
+
+MAX_PRINTF_NUMBER: Final = 1_000_000  # a width, precision or operand's number: what Go allows
 
 # Most directives have neither `*` nor `[n]`, and short numbers.
 _USUAL: Final = re.compile(r"([-+# 0]*)([0-9]{0,6})(?:\.([0-9]{0,6}))?([a-zA-Z%])")

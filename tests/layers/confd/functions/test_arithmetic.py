@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.layers.confd.functions.arithmetic import FUNCTIONS
-from kvraft.layers.confd.limits import MAX_SEQUENCE
+from kvraft.layers.confd.functions.arithmetic import FUNCTIONS, MAX_SEQUENCE
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.verbs import text_of
 

@@ -9,8 +9,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from kvraft.layers.confd.functions.jsontext import FUNCTIONS
-from kvraft.layers.confd.limits import MAX_JSON_DEPTH
+from kvraft.layers.confd.functions.jsontext import FUNCTIONS, MAX_JSON_DEPTH
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.values import ANYTHING
 from kvraft.lib.go.template.verbs import text_of

@@ -5,8 +5,15 @@ from __future__ import annotations
 import pytest
 import yaml
 
-from kvraft.lib.go.goyaml import limits
-from kvraft.lib.go.goyaml.reader import DocumentError, Mapping, Scalar, decode, read
+from kvraft.lib.go.goyaml.reader import (
+    CHARS_PER_VALUE,
+    MAX_DEPTH,
+    DocumentError,
+    Mapping,
+    Scalar,
+    decode,
+    read,
+)
 
 MAX = 1000
 
@@ -88,13 +95,13 @@ def test_values_are_counted_while_they_are_read():
     bomb = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     bomb += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]
     assert refusal("\n".join(bomb)) == f"line 3: the document has more than {MAX} values"
-    text = f"a: &a {'x' * 100 * limits.CHARS_PER_VALUE}\nb: [{'*a, ' * 50}]"
+    text = f"a: &a {'x' * 100 * CHARS_PER_VALUE}\nb: [{'*a, ' * 50}]"
     assert refusal(text) == f"line 2: the document has more than {MAX} values"
-    deep = f"line 1: nested more than {limits.MAX_DEPTH} levels deep"
+    deep = f"line 1: nested more than {MAX_DEPTH} levels deep"
     assert refusal("[" * 1_000_000) == deep
     assert refusal("- " * 1_000_000) == deep
     assert plain(read(f"a:\n  {'-' * 500_000}b", yaml, MAX).root) == {"a": f"{'-' * 500_000}b"}
-    half = limits.MAX_DEPTH // 2
+    half = MAX_DEPTH // 2
     nested = f"- &a {'[' * half}{']' * half}\n- {'[' * half}*a{']' * half}"
     assert refusal(nested) == deep.replace("line 1", "line 2")
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from kvraft.lib.go.template.errors import TemplateError
-from kvraft.lib.go.template.limits import MAX_PARENTHESES
 from kvraft.lib.go.template.nodes import Break, Call, If, Range, Text, With
 from kvraft.lib.go.template.parser import parse
+from kvraft.lib.go.template.pipelines import MAX_PARENTHESES
 
 FUNCTIONS = frozenset(("f", "g"))
 
