@@ -166,7 +166,7 @@ class Life:
 
     def end(self) -> None:
         """Cut all connections at once and acknowledge nothing more; `stop` is still due."""
-        self.member.end()
+        self.member.abort()
         if self._listener is not None:
             self._listener.close()
         for connection in list(self.http.connections):
