@@ -23,7 +23,7 @@ from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 from benchmarks.load import KEYS, load_keys, run_wrk
-from benchmarks.report import aligned, in_words
+from benchmarks.report import aligned, describe_machine
 from benchmarks.runner import (
     MISSING,
     add_server_options,
@@ -121,7 +121,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             for server in in_turn(list(members), number):
                 run_round(members[server], server, options.seconds, figures)
             progress(f"round {number + 1} of {options.rounds}")
-    print(in_words(machine(servers)), table(figures), sep="\n\n")
+    print(describe_machine(machine(servers)), table(figures), sep="\n\n")
     if options.json is not None:
         named = {f"{case}, {KINDS[kind]}": seen for (case, kind), seen in figures.items()}
         options.json.write_text(json.dumps(named, indent=1, ensure_ascii=False) + "\n")

@@ -18,9 +18,9 @@ from typing import Final, NamedTuple
 
 import uvloop
 
-from benchmarks.connections import Crowd, Writer, get, watch
+from benchmarks.connections import ConnectionGroup, Writer, get, watch
 from benchmarks.load import KEYS, load_keys
-from benchmarks.report import aligned, in_words
+from benchmarks.report import aligned, describe_machine
 from benchmarks.runner import (
     FLAGS_MANY_KEYS,
     MISSING,
@@ -67,11 +67,13 @@ def with_memory(what: str, held: int, member: Member, before: int, already: int 
 async def add_connections(member: Member, counts: Sequence[int], steps: list[Step]) -> None:
     """Each has had one answer, and is kept."""
     before = member.resident_bytes()
-    async with Crowd([(member.host, member.ports[0])], 0, get(member.host, "/version")) as crowd:
+    async with ConnectionGroup(
+        [(member.host, member.ports[0])], 0, get(member.host, "/version")
+    ) as group:
         for count in counts:
-            await crowd.grow(count)
-            if crowd.lost:
-                raise ConnectionError(f"{crowd.lost} of {count} were closed")
+            await group.grow(count)
+            if group.lost:
+                raise ConnectionError(f"{group.lost} of {count} were closed")
             steps.append(with_memory("idle connections", count, member, before))
 
 
@@ -81,17 +83,17 @@ async def add_watchers(
     """All follow one key, each with a streaming request."""
     address = member.host, member.ports[0]
     before = member.resident_bytes()
-    async with Crowd([address], 0, watch(member.host, KEY)) as crowd:
+    async with ConnectionGroup([address], 0, watch(member.host, KEY)) as group:
         for count in counts:
-            await crowd.grow(count)
-            crowd.expect(1)
+            await group.grow(count)
+            group.expect(1)
             async with Writer(
                 *address
             ) as writer:  # a new one: a full member closes idle connections
                 await writer.change(KEY)
-            await crowd.arrived()
+            await group.arrived()
             step = with_memory("watchers", count, member, before)
-            rate = await changes_per_s(crowd, member, seconds)
+            rate = await changes_per_s(group, member, seconds)
             steps.append(step._replace(changes_per_s=rate))
 
 
@@ -169,7 +171,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         record = {"machine": where, "server": options.server}
         text = json.dumps({**record, "steps": [step._asdict() for step in steps]}, indent=1)
         options.json.write_text(f"{text}\n")
-    print(f"{in_words(where)}.\n\nOne member of {options.server}:\n\n{table(steps)}")
+    print(f"{describe_machine(where)}.\n\nOne member of {options.server}:\n\n{table(steps)}")
     return 0
 
 

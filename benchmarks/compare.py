@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from benchmarks.load import KEYS, Measured, load_keys, run_wrk
-from benchmarks.report import as_table, goals_in_words, missed_bars
+from benchmarks.report import as_table, missed_bars, missed_goals
 from benchmarks.runner import (
     MISSING,
     SETTLE_S,
@@ -186,7 +186,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     result = compare(servers, cases, options)
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
-    print(as_table(result), *goals_in_words(result), sep="\n")
+    print(as_table(result), *missed_goals(result), sep="\n")
     missed = missed_bars(result)
     if missed:
         print("", *missed, sep="\n")

@@ -18,7 +18,7 @@ from typing import Final, Self, cast
 
 from benchmarks.load import VALUE_BYTES
 
-ANSWER_TIMEOUT_S: Final = 120.0  # for all of a crowd; the machine may be small
+RESPONSE_TIMEOUT_S: Final = 120.0  # for all of a crowd; the machine may be small
 PER_ADDRESS: Final = 25_000  # below the 28 232 ports that Linux gives out
 OPENING: Final = 200  # connections begun at once: less than any server's backlog
 # See ip(7): without it each socket searches all ports that are taken, which costs seconds in all.
@@ -36,39 +36,39 @@ def watch(host: str, key: str) -> bytes:
     return get(host, f"/v2/keys{key}?wait=true&stream=true")
 
 
-class CrowdConnection(asyncio.Protocol):
-    def __init__(self, crowd: Crowd) -> None:
-        self.crowd = crowd
-        self.answered = False
+class CountingConnection(asyncio.Protocol):
+    def __init__(self, group: ConnectionGroup) -> None:
+        self.group = group
+        self.has_response = False
         self.tail = b""  # the last byte, since an event's end may come in two pieces
         self.events = 0
         self.transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
-        if self.crowd.request:
-            self.transport.write(self.crowd.request)
+        if self.group.request:
+            self.transport.write(self.group.request)
 
     def data_received(self, data: bytes) -> None:
-        if not self.answered:
+        if not self.has_response:
             head, end, data = (self.tail + data).partition(HEAD_END)
             if not end:
                 self.tail = head
                 return
-            self.answered, self.tail = True, b""
-            self.crowd.on_answer(head)
+            self.has_response, self.tail = True, b""
+            self.group.on_response(head)
         data = self.tail + data
         self.tail = data[-1:]
         count = data.count(EVENT_END)
         if count:
             self.events += count
-            self.crowd.on_events(self, count)
+            self.group.on_events(self, count)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.crowd.on_end()
+        self.group.on_end()
 
 
-class Crowd:
+class ConnectionGroup:
     """Connections to one or more servers by turns; leaving it closes them."""
 
     def __init__(
@@ -77,10 +77,10 @@ class Crowd:
         self.addresses = addresses
         self.count = count
         self.request = request
-        self.connections: list[CrowdConnection] = []
-        self.answers = 0
+        self.connections: list[CountingConnection] = []
+        self.responses = 0
         self.lost = 0  # ended by the server, or broken
-        self.refusal = b""
+        self.rejection = b""
         self.arrivals_s: list[float] = []  # when each watcher had all events that are waited for
         self._wanted = 0
         self._closing = False
@@ -101,9 +101,9 @@ class Crowd:
             numbers = range(begin, min(begin + OPENING, self.count))
             self.connections += await asyncio.gather(*map(self._connect, numbers))
             if self.request:
-                await self._until(lambda: self.answers == len(self.connections), "an answer")
+                await self._until(lambda: self.responses == len(self.connections), "an answer")
 
-    async def _connect(self, number: int) -> CrowdConnection:
+    async def _connect(self, number: int) -> CountingConnection:
         """One connection, from the loopback address whose turn it is."""
         loop = asyncio.get_running_loop()
         sock = socket.socket()
@@ -112,7 +112,7 @@ class Crowd:
             sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((f"127.0.0.{1 + number // PER_ADDRESS}", 0))
             await loop.sock_connect(sock, self.addresses[number % len(self.addresses)])
-            _, one = await loop.create_connection(lambda: CrowdConnection(self), sock=sock)
+            _, one = await loop.create_connection(lambda: CountingConnection(self), sock=sock)
         except BaseException:
             sock.close()
             raise
@@ -140,14 +140,14 @@ class Crowd:
         await self._until(lambda: len(self.arrivals_s) == len(self.connections), "its events")
         return self.arrivals_s
 
-    def on_answer(self, head: bytes) -> None:
+    def on_response(self, head: bytes) -> None:
         if not head.startswith(b"HTTP/1.1 200"):
-            self.refusal = head
-        self.answers += 1
-        if self.answers == len(self.connections) or self.refusal:
+            self.rejection = head
+        self.responses += 1
+        if self.responses == len(self.connections) or self.rejection:
             self._changed.set()
 
-    def on_events(self, one: CrowdConnection, count: int) -> None:
+    def on_events(self, one: CountingConnection, count: int) -> None:
         if one.events - count < self._wanted <= one.events:
             self.arrivals_s.append(time.monotonic())
             if len(self.arrivals_s) == len(self.connections):
@@ -160,10 +160,10 @@ class Crowd:
 
     async def _until(self, done: Callable[[], bool], what: str) -> None:
         """Raises ConnectionError as soon as a server gives up on one, TimeoutError if it waits."""
-        async with asyncio.timeout(ANSWER_TIMEOUT_S):
-            while self.refusal or not done():
-                if self.lost or self.refusal:
-                    said = self.refusal.decode(errors="replace").partition("\r\n")[0]
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            while self.rejection or not done():
+                if self.lost or self.rejection:
+                    said = self.rejection.decode(errors="replace").partition("\r\n")[0]
                     raise ConnectionError(
                         f"{self.lost} of {len(self.connections)} connections ended before each had "
                         f"{what}; last refusal: {said!r}"
@@ -197,7 +197,7 @@ class Writer:
         )
         self._writer.write(head.encode() + body)
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 answer = await self._reader.readuntil(EVENT_END)
         except asyncio.IncompleteReadError as error:
             raise ConnectionError("the server hung up on a writer") from error

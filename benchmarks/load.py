@@ -93,10 +93,10 @@ def load_range(url: str, path: Callable[[int], str], first: int, end: int) -> No
                 for number in range(start, min(start + PIPELINE, end))
             ]
             connection.sendall(b"".join(batch))
-            read_answers(connection, len(batch))
+            read_responses(connection, len(batch))
 
 
-def read_answers(connection: socket.socket, count: int) -> None:
+def read_responses(connection: socket.socket, count: int) -> None:
     """Read that many answers to writes; each ends with its JSON document and a line feed."""
     received = b""
     while received.count(b"}\n") < count:

@@ -124,10 +124,10 @@ def _serve(server: socket.socket) -> None:
     """Answer questions about the hosts, for ever."""
     while True:
         data, caller = server.recvfrom(1 << 16)
-        server.sendto(_answer(dns.message.from_wire(data)).to_wire(), caller)
+        server.sendto(_respond(dns.message.from_wire(data)).to_wire(), caller)
 
 
-def _answer(query: dns.message.Message) -> dns.message.Message:
+def _respond(query: dns.message.Message) -> dns.message.Message:
     answer = dns.message.make_response(query)
     answer.flags |= dns.flags.RA
     (question,) = query.question

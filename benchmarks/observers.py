@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 
 import uvloop
 
-from benchmarks.connections import Crowd, Writer, watch
+from benchmarks.connections import ConnectionGroup, Writer, watch
 from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.report import aligned
 from benchmarks.runner import FLAGS_MANY_KEYS, progress
@@ -46,7 +46,7 @@ MANY_KEYS: Final = 1_000_000
 WRITES: Final = 4000
 CHANGES: Final = 50  # of the key that is watched
 PACE_S: Final = 0.3  # from one to the next; two cores need most of it for ten thousand watchers
-ROOM: Final = 4  # observers at each process
+MAX_OBSERVERS: Final = 4  # observers at each process
 EVENTS: Final = 50
 READERS: Final = 32
 
@@ -68,7 +68,7 @@ def started(
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
         cluster = stack.enter_context(Cluster(command, 3, directory))
         for member in cluster.members:
-            member.extra_flags = (f"--max-observers={ROOM}", *flags)
+            member.extra_flags = (f"--max-observers={MAX_OBSERVERS}", *flags)
         cluster.start()
         observers = []
         for number in range(count):
@@ -83,7 +83,7 @@ def start_observer(directory: Path, cluster: Cluster, number: int) -> Observer:
     member = cluster.members[0]
     observer = Observer(member.command, f"observer{number}", directory, (client_port, peer_port))
     observer.initial_cluster = member.initial_cluster
-    observer.extra_flags = (f"--max-observers={ROOM}",)
+    observer.extra_flags = (f"--max-observers={MAX_OBSERVERS}",)
     observer.start()
     observer.wait_ready()
     return observer
@@ -106,13 +106,13 @@ def measure(command: Sequence[str], count: int) -> Sample:
     """A new cluster with so many observers."""
     with started(command, count) as (cluster, observers):
         leader = cluster.leader()
-        asked: Member = observers[-1] if observers else leader
+        target: Member = observers[-1] if observers else leader
         load_keys(leader.client_url, KEYS)
         before = cpu_s(cluster)
         load_keys(leader.client_url, WRITES)
         spent = spent_ms(cluster, before, WRITES)
-        reads = run_wrk(asked.client_url, "get", READERS, 2)
-        event_ms = 1000 * event_s(leader, asked)
+        reads = run_wrk(target.client_url, "get", READERS, 2)
+        event_ms = 1000 * event_s(leader, target)
         per_s = (reads.requests - reads.failed) / reads.seconds
         return Sample(count, max(spent), min(spent), event_ms, per_s)
 
@@ -127,19 +127,19 @@ def spent_ms(cluster: Cluster, before: Sequence[float], changes: int) -> list[fl
     return [1000 * (s - b) / changes for s, b in zip(cpu_s(cluster), before, strict=True)]
 
 
-async def busy_percent(cluster: Cluster, entrances: Sequence[Member], watchers: int) -> float:
+async def busy_percent(cluster: Cluster, frontends: Sequence[Member], watchers: int) -> float:
     """How busy a core is with the busiest member while so many watchers hear of each change."""
     leader = cluster.leader()
-    addresses = [(entrance.host, entrance.ports[0]) for entrance in entrances]
+    addresses = [(frontend.host, frontend.ports[0]) for frontend in frontends]
     async with (
-        Crowd(addresses, watchers, watch(leader.host, "/watched")) as crowd,
+        ConnectionGroup(addresses, watchers, watch(leader.host, "/watched")) as group,
         Writer(leader.host, leader.ports[0]) as writer,
     ):
         began_s, before = time.monotonic(), cpu_s(cluster)
         for number in range(1, CHANGES + 1):
-            crowd.expect(1)
+            group.expect(1)
             await writer.change("/watched")
-            await crowd.arrived()
+            await group.arrived()
             await asyncio.sleep(began_s + number * PACE_S - time.monotonic())
         return max(spent_ms(cluster, before, CHANGES)) / PACE_S / 10
 
@@ -186,13 +186,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.watchers:
         progress(f"{options.watchers} watchers")
         raise_file_limit()
-        with started(command, ROOM) as (cluster, observers):
+        with started(command, MAX_OBSERVERS) as (cluster, observers):
             few, many = (
                 uvloop.run(busy_percent(cluster, observers, count))
-                for count in (ROOM, options.watchers)
+                for count in (MAX_OBSERVERS, options.watchers)
             )
         print(
-            f"\n{ROOM} observers with {ROOM} watchers in all, {1 / PACE_S:.1f} changes a second: "
+            f"\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} watchers in all, {1 / PACE_S:.1f} changes a second: "
             f"the busiest member takes {few:.1f} % of a core; "
             f"with {options.watchers} watchers: {many:.1f} %"
         )

@@ -63,7 +63,7 @@ def change(port: int, per_s: float, count: int, ended: threading.Event) -> None:
         time.sleep(max(0.0, begun + number / per_s - time.monotonic()))
 
 
-def noticed_ms(port: int) -> tuple[float, float]:
+def write_latency_ms(port: int) -> tuple[float, float]:
     """Median and 99th percentile of a write, while others change keys."""
     ended = threading.Event()
     share = CHANGES_PER_S / WRITERS
@@ -91,7 +91,7 @@ def until_ms(page: Page, act: str, selector: str) -> float:
     return (time.perf_counter() - begun) * 1e3
 
 
-def first_picture_ms(browser: Browser, url: str) -> float:
+def first_paint_ms(browser: Browser, url: str) -> float:
     """From the address to the first keys, in a browser that has never been there."""
     context = browser.new_context()
     page = context.new_page()
@@ -116,9 +116,9 @@ def tell(what: str, *figures: float, unit: str) -> None:
 
 
 def measure(url: str, port: int, browser: Browser) -> None:
-    first = statistics.median(first_picture_ms(browser, url) for _ in range(STARTS))
+    first = statistics.median(first_paint_ms(browser, url) for _ in range(STARTS))
     tell("from the address to the first keys", first, unit="ms")
-    alone = noticed_ms(port)
+    alone = write_latency_ms(port)
     page = browser.new_page()
     page.goto(url)
     page.wait_for_selector(ROW)
@@ -126,7 +126,7 @@ def measure(url: str, port: int, browser: Browser) -> None:
     tell(f"a folder of {KEYS} keys", until_ms(page, "text=many/", "text=key000001"), unit="ms")
     load = f"beside {CHANGES_PER_S} changes a second"
     tell(f"a write {load}: median, p99", *alone, unit="ms")
-    tell("the same while this page is open", *noticed_ms(port), unit="ms")
+    tell("the same while this page is open", *write_latency_ms(port), unit="ms")
     before = heap_mb(page)
     never = threading.Event()
     with ThreadPoolExecutor(HOUR_WRITERS) as pool:

@@ -29,7 +29,7 @@ from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
 from benchmarks.compare import Case, Sample, measure, medians
 from benchmarks.load import KEYS, load_keys
-from benchmarks.report import KIND_NAMES, in_words
+from benchmarks.report import KIND_NAMES, describe_machine
 from benchmarks.runner import (
     FLAGS_MANY_KEYS,
     MISSING,
@@ -195,7 +195,7 @@ def short(number: float, _position: int | None = None) -> str:
 def caption(result: Mapping[str, Any]) -> str:
     """The command and the machine."""
     return (
-        f"make plots: {in_words(result['machine'])};\n"
+        f"make plots: {describe_machine(result['machine'])};\n"
         f"median of {result['rounds']} runs of {result['seconds']} s"
     )
 

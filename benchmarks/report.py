@@ -35,7 +35,7 @@ GOALS: Final = {
 P99_GOAL: Final = 0.6  # of etcd's p99 at most, in each of these cases
 
 
-def in_words(machine: Mapping[str, str]) -> str:
+def describe_machine(machine: Mapping[str, str]) -> str:
     """Versions and machine in one line, without which figures mean nothing."""
     return (
         f"kvraft {machine['kvraft']} (Python {machine['python']}) against etcd {machine['etcd']}, "
@@ -46,7 +46,7 @@ def in_words(machine: Mapping[str, str]) -> str:
 def as_table(result: Mapping[str, Any]) -> str:
     machine = result["machine"]
     how = (
-        f"{in_words(machine)}, median of {result['rounds']} runs of {result['seconds']} s. "
+        f"{describe_machine(machine)}, median of {result['rounds']} runs of {result['seconds']} s. "
         "CPU is that of all members."
     )
     lines = [how, "", *aligned([HEAD, *(row(case) for case in result["cases"])])]
@@ -91,7 +91,7 @@ def p99_ratio(case: Mapping[str, Any]) -> float:
     return float(case["kvraft"]["p99_ms"] / case["etcd"]["p99_ms"])
 
 
-def goals_in_words(result: Mapping[str, Any]) -> list[str]:
+def missed_goals(result: Mapping[str, Any]) -> list[str]:
     """The closing list: every measured case that falls short of its goal, or that none does."""
     cases = [case for case in result["cases"] if case["name"] in GOALS]
     short = []

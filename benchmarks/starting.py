@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from benchmarks.first_write import POLL_S, first_write_s
 from benchmarks.load import key_path, load_keys
-from benchmarks.report import aligned, in_words
+from benchmarks.report import aligned, describe_machine
 from benchmarks.runner import (
     FLAGS_MANY_KEYS,
     MISSING,
@@ -40,7 +40,7 @@ KEYS: Final = 1_000_000
 RUNS: Final = 5
 RESTARTS: Final = 3  # each may take many seconds
 SIZES: Final = {1: "first write, a new member", 3: "first write, a new cluster of three"}
-ANSWER_TIMEOUT_S: Final = 300.0  # a million keys on a machine with other work
+RESPONSE_TIMEOUT_S: Final = 300.0  # a million keys on a machine with other work
 
 Times = dict[str, dict[str, list[float]]]
 """Seconds, by what was measured and by server."""
@@ -60,15 +60,15 @@ def first_writes(servers: Servers, runs: int) -> Times:
 def restart_s(member: Member, keys: int) -> float:
     """Stop a member in order, start it, and ask for its last key."""
 
-    def answers() -> bool:
+    def responses() -> bool:
         assert member.running, member.log_tail()
-        return member.call("GET", key_path(keys), timeout_s=ANSWER_TIMEOUT_S).status == 200
+        return member.call("GET", key_path(keys), timeout_s=RESPONSE_TIMEOUT_S).status == 200
 
     with contextlib.suppress(subprocess.TimeoutExpired):  # then it was killed, which will do
         member.terminate()
     began_s = time.monotonic()
     member.start()
-    wait_until(f"{member.name} answers", answers, ANSWER_TIMEOUT_S, POLL_S)
+    wait_until(f"{member.name} answers", responses, RESPONSE_TIMEOUT_S, POLL_S)
     return time.monotonic() - began_s
 
 
@@ -112,7 +112,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.json:
         result: dict[str, Any] = {"machine": where, "seconds": times}
         options.json.write_text(json.dumps(result, indent=1) + "\n")
-    print(f"{in_words(where)}.\n\n{table(times)}")
+    print(f"{describe_machine(where)}.\n\n{table(times)}")
     return 0
 
 

@@ -24,8 +24,8 @@ from typing import Any, Final, NamedTuple
 
 import uvloop
 
-from benchmarks.connections import Crowd, Writer, watch
-from benchmarks.report import aligned, in_words
+from benchmarks.connections import ConnectionGroup, Writer, watch
+from benchmarks.report import aligned, describe_machine
 from benchmarks.runner import (
     MISSING,
     SETTLE_S,
@@ -53,7 +53,7 @@ SECONDS: Final = 3.0  # of changes without a pause
 MIB: Final = 1 << 20
 
 
-class Way(NamedTuple):
+class Topology(NamedTuple):
     server: str
     proxies: int = 0
 
@@ -63,10 +63,15 @@ class Way(NamedTuple):
         return f"{self.server}, {self.proxies} prox{'y' if self.proxies == 1 else 'ies'}"
 
 
-WAYS: Final = (Way("kvraft"), Way("etcd"), Way("kvraft", 1), Way("kvraft", 2))
+TOPOLOGIES: Final = (
+    Topology("kvraft"),
+    Topology("etcd"),
+    Topology("kvraft", 1),
+    Topology("kvraft", 2),
+)
 
 
-class Spread(NamedTuple):
+class Delivery(NamedTuple):
     """How changes reach watchers; times from the moment before a change is sent."""
 
     watchers: int
@@ -78,7 +83,7 @@ class Spread(NamedTuple):
     bytes_each: float  # of the member's, for each watcher
 
 
-def most_watchers(wanted: int, proxies: int, files: int) -> int:
+def max_watchers(wanted: int, proxies: int, files: int) -> int:
     """How many watchers a way can carry, where a process may open so many files."""
     room = files - SPARE_FILES
     if proxies:
@@ -86,18 +91,18 @@ def most_watchers(wanted: int, proxies: int, files: int) -> int:
     return min(wanted, room)
 
 
-async def one_change(crowd: Crowd, writer: Writer) -> tuple[float, float, float]:
+async def one_change(group: ConnectionGroup, writer: Writer) -> tuple[float, float, float]:
     """Milliseconds until the first, the median and the last watcher has a change."""
-    crowd.expect(1)
+    group.expect(1)
     sent_s = time.monotonic()
     await writer.change(KEY)
-    arrivals_s = await crowd.arrived()
+    arrivals_s = await group.arrived()
     taken = arrivals_s[0], statistics.median(arrivals_s), arrivals_s[-1]
     first, median, last = (1000 * (arrived_s - sent_s) for arrived_s in taken)
     return first, median, last
 
 
-async def changes_per_s(crowd: Crowd, member: Member, seconds: float) -> float:
+async def changes_per_s(group: ConnectionGroup, member: Member, seconds: float) -> float:
     """Changes a second that reach every watcher."""
     async with contextlib.AsyncExitStack() as stack:
         writers = [
@@ -107,34 +112,34 @@ async def changes_per_s(crowd: Crowd, member: Member, seconds: float) -> float:
         began_s = time.monotonic()
         count, took_s = 0, 0.0
         while not count or took_s < seconds:
-            crowd.expect(WRITERS)
+            group.expect(WRITERS)
             await asyncio.gather(*(writer.change(KEY) for writer in writers))
-            await crowd.arrived()
+            await group.arrived()
             count += WRITERS
             took_s = time.monotonic() - began_s
     return count / took_s
 
 
 async def measure(
-    member: Member, entrances: Sequence[Member], watchers: int, seconds: float = SECONDS
-) -> Spread:
-    """Watchers connect to the `entrances`; changes are written to the member itself."""
-    addresses = [(entrance.host, entrance.ports[0]) for entrance in entrances]
+    member: Member, frontends: Sequence[Member], watchers: int, seconds: float = SECONDS
+) -> Delivery:
+    """Watchers connect to the `frontends`; changes are written to the member itself."""
+    addresses = [(frontend.host, frontend.ports[0]) for frontend in frontends]
     before = member.resident_bytes()
     async with (
-        Crowd(addresses, watchers, watch(member.host, KEY)) as crowd,
+        ConnectionGroup(addresses, watchers, watch(member.host, KEY)) as group,
         Writer(member.host, member.ports[0]) as writer,
     ):
-        await one_change(crowd, writer)  # what comes with a first event is there from now on
+        await one_change(group, writer)  # what comes with a first event is there from now on
         held = member.resident_bytes()
-        times = [await one_change(crowd, writer) for _ in range(CHANGES)]
-        rate = await changes_per_s(crowd, member, seconds)
+        times = [await one_change(group, writer) for _ in range(CHANGES)]
+        rate = await changes_per_s(group, member, seconds)
     first, median, last = (statistics.median(column) for column in zip(*times, strict=True))
-    return Spread(watchers, first, median, last, rate, held, (held - before) / watchers)
+    return Delivery(watchers, first, median, last, rate, held, (held - before) / watchers)
 
 
 @contextlib.contextmanager
-def entrances(member: Member, proxies: int, directory: Path) -> Iterator[list[Member]]:
+def frontends(member: Member, proxies: int, directory: Path) -> Iterator[list[Member]]:
     """What watchers connect to: the member itself, or proxies in front of it."""
     started: list[Member] = []
     try:
@@ -151,15 +156,15 @@ def entrances(member: Member, proxies: int, directory: Path) -> Iterator[list[Me
             proxy.kill()
 
 
-def measure_way(servers: Servers, way: Way, watchers: int, seconds: float) -> Spread:
-    with servers.cluster(way.server, 1) as cluster:
+def measure_way(servers: Servers, topology: Topology, watchers: int, seconds: float) -> Delivery:
+    with servers.cluster(topology.server, 1) as cluster:
         (member,) = cluster.members
-        with entrances(member, way.proxies, member.data_dir.parent) as servers_asked:
+        with frontends(member, topology.proxies, member.data_dir.parent) as servers_asked:
             time.sleep(SETTLE_S)
             return uvloop.run(measure(member, servers_asked, watchers, seconds))
 
 
-def table(spreads: dict[str, Spread]) -> str:
+def table(deliveries: dict[str, Delivery]) -> str:
     head = ("to all watchers", "watchers", "first ms", "median ms", "last ms", "changes/s")
     rows = [
         (
@@ -170,7 +175,7 @@ def table(spreads: dict[str, Spread]) -> str:
             f"{seen.member_bytes / MIB:.0f}",
             f"{seen.bytes_each / 1024:.1f}",
         )
-        for name, seen in spreads.items()
+        for name, seen in deliveries.items()
     ]
     return "\n".join(aligned([(*head, "member MiB", "KiB each"), *rows], left=1))
 
@@ -190,20 +195,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if lacks_programs(servers):
         return MISSING
     files = raise_file_limit()
-    spreads: dict[str, Spread] = {}
-    for way in WAYS:
-        watchers = most_watchers(options.watchers, way.proxies, files)
-        progress(f"{way.name()}: {watchers} watchers")
+    deliveries: dict[str, Delivery] = {}
+    for topology in TOPOLOGIES:
+        watchers = max_watchers(options.watchers, topology.proxies, files)
+        progress(f"{topology.name()}: {watchers} watchers")
         try:
-            spreads[way.name()] = measure_way(servers, way, watchers, options.seconds)
+            deliveries[topology.name()] = measure_way(servers, topology, watchers, options.seconds)
         except OSError as error:  # a small machine may not carry so many by every way
-            progress(f"{way.name()} is left out: {error}")
+            progress(f"{topology.name()} is left out: {error}")
     if options.json:
         result: dict[str, Any] = {"machine": machine(servers)}
-        result["ways"] = {name: seen._asdict() for name, seen in spreads.items()}
+        result["ways"] = {name: seen._asdict() for name, seen in deliveries.items()}
         options.json.write_text(json.dumps(result, indent=1) + "\n")
-    print(f"{in_words(machine(servers))}.\n\n{table(spreads)}")
-    return int(len(spreads) < len(WAYS))
+    print(f"{describe_machine(machine(servers))}.\n\n{table(deliveries)}")
+    return int(len(deliveries) < len(TOPOLOGIES))
 
 
 if __name__ == "__main__":

@@ -14,9 +14,16 @@ import sys
 import traceback
 from typing import Final
 
-from jepsen_like.options import NO_VERDICT, PROGRAM, STATUSES, WRONG_USE, error_text, interruptible
+from jepsen_like.options import (
+    NO_VERDICT,
+    PROGRAM,
+    STATUSES,
+    USAGE_ERROR,
+    error_text,
+    interruptible,
+)
 
-OWN: Final = ("jepsen_like", "kvraft", "benchmarks", "tests")
+OWN_PACKAGES: Final = ("jepsen_like", "kvraft", "benchmarks", "tests")
 ENVIRONMENT: Final = "`make venv`, then `. .venv/bin/activate`"
 INTERRUPTED: Final = 128 + 2
 BROKEN_PIPE: Final = 128 + 13  # as a program that SIGPIPE has ended
@@ -60,7 +67,7 @@ def main(arguments: list[str] | None = None) -> int:
     words = sys.argv[1:] if arguments is None else arguments
     if not words:
         print(usage(), file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     if words[0] in ("-h", "--help", "help"):
         print(usage())
         return 0
@@ -69,14 +76,14 @@ def main(arguments: list[str] | None = None) -> int:
         near = difflib.get_close_matches(name, COMMANDS)
         hint = f"; did you mean {' or '.join(near)}?" if near else ""
         print(f"{PROGRAM}: no command is called {name!r}{hint}", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     try:
         module = importlib.import_module(COMMANDS[name][0])
     except ModuleNotFoundError as error:
-        if (error.name or "").partition(".")[0] in OWN:
+        if (error.name or "").partition(".")[0] in OWN_PACKAGES:
             raise
         print(f"{PROGRAM}: {error}; say {ENVIRONMENT}", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     parser = argparse.ArgumentParser(prog=f"{PROGRAM} {name}")
     module.add_arguments(parser)
     status: int = module.run(parser.parse_args(rest))
@@ -89,7 +96,7 @@ def usage() -> str:
     return "\n".join([*lines, "", EXAMPLES])
 
 
-def guarded() -> int:
+def run_main() -> int:
     """`main`, to be interrupted, or by a reader who has seen enough (`| head`).
 
     What goes wrong on the way is no verdict: a status of 1 would say that a promise was broken.
@@ -102,10 +109,10 @@ def guarded() -> int:
         print(f"{PROGRAM}: interrupted", file=sys.stderr)
         return INTERRUPTED
     except BrokenPipeError:
-        _write_nothing_more()
+        _discard_stdout()
         return BROKEN_PIPE
     except OSError as error:
-        _write_nothing_more()
+        _discard_stdout()
         print(f"{PROGRAM}: {error_text(error)}", file=sys.stderr)
         return NO_VERDICT
     except Exception:
@@ -114,10 +121,10 @@ def guarded() -> int:
     return status
 
 
-def _write_nothing_more() -> None:
+def _discard_stdout() -> None:
     """Else Python would try to write what is still buffered at its end."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 if __name__ == "__main__":
-    sys.exit(guarded())
+    sys.exit(run_main())

@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 PROGRAM: Final = "python -m jepsen_like"
 EXAMPLE_CHARS: Final = 32  # what explains longer ones follows them at once
-WRONG_USE: Final = 2  # the exit status
+USAGE_ERROR: Final = 2  # the exit status
 NO_VERDICT: Final = 3
 DEFAULT_RUNS: Final = 2000
 BAR: Final = 40  # characters
@@ -33,7 +33,7 @@ STATUSES: Final = (
 T = TypeVar("T")
 
 
-def explain(parser: argparse.ArgumentParser, description: str, examples: dict[str, str]) -> None:
+def set_help(parser: argparse.ArgumentParser, description: str, examples: dict[str, str]) -> None:
     """Set the text of `--help` around the flags. Examples: words behind PROGRAM -> their effect."""
     width = min(EXAMPLE_CHARS, max(len(words) for words in examples))
     lines = [f"  {PROGRAM} {words:<{width}}  {what}" for words, what in examples.items()]
@@ -126,14 +126,14 @@ def interruptible() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before[1])
 
 
-def run_to_end(coroutine: Coroutine[object, object, None]) -> None:
+def run_interruptibly(coroutine: Coroutine[object, object, None]) -> None:
     """`asyncio.run`, where an interruption stays one, however what it struck has ended.
 
     Ctrl-C reaches the members, too. That they die of it breaks no promise.
     """
     interrupted = False
 
-    async def noting() -> None:
+    async def cancel_on_sigint() -> None:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()
 
         def interrupt() -> None:
@@ -152,13 +152,13 @@ def run_to_end(coroutine: Coroutine[object, object, None]) -> None:
             loop.remove_signal_handler(signal.SIGINT)
 
     try:
-        asyncio.run(noting())
+        asyncio.run(cancel_on_sigint())
     finally:
         if interrupted:
             raise KeyboardInterrupt
 
 
-def begin_worker() -> None:
+def init_worker() -> None:
     """Prepare a process of a pool. Ctrl-C is for the parent, which ends this one by SIGTERM."""
     # a handler, for programs started here must not ignore it as this process does
     signal.signal(signal.SIGINT, lambda *_: None)
@@ -166,7 +166,7 @@ def begin_worker() -> None:
 
 
 @contextlib.contextmanager
-def folder(prefix: str) -> Iterator[Path]:
+def output_directory(prefix: str) -> Iterator[Path]:
     """A temporary directory. It goes in the end unless something is left in it."""
     path = Path(tempfile.mkdtemp(prefix=prefix))
     try:
@@ -195,12 +195,12 @@ def seeds_of(options: argparse.Namespace) -> range:
 def run_seeds(run: Callable[[int], T], seeds: range, jobs: int) -> Iterator[T]:
     """The results as they come, on so many processes."""
     work = partial(_run_one, run)
-    with few_collections():
+    with gc_disabled():
         if jobs == 1:
             yield from map(work, seeds)
             return
         # forks, with the collector as it is set
-        with multiprocessing.Pool(jobs, begin_worker) as pool:
+        with multiprocessing.Pool(jobs, init_worker) as pool:
             yield from pool.imap_unordered(work, seeds, chunksize=1)
 
 
@@ -211,7 +211,7 @@ def _run_one(run: Callable[[int], T], seed: int) -> T:
 
 
 @contextlib.contextmanager
-def few_collections() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Collect cycles between runs only: during one it takes a tenth of the time for nothing.
 
     What the caller has hidden from the collector stays hidden.
@@ -228,7 +228,7 @@ def few_collections() -> Iterator[None]:
             gc.unfreeze()
 
 
-def draw_bar(done: int, runs: int, began_s: float, more: str) -> None:
+def show_progress(done: int, runs: int, began_s: float, more: str) -> None:
     """On a terminal: how far many runs are."""
     if not sys.stderr.isatty() or runs == 1:
         return

@@ -12,7 +12,7 @@ from typing import Final
 from jepsen_like.campaign import plan, runner
 from jepsen_like.faults import daemons
 from jepsen_like.mutants.registry import MUTANTS
-from jepsen_like.options import PROGRAM, WRONG_USE, add_seed, error_text, explain, positive
+from jepsen_like.options import PROGRAM, USAGE_ERROR, add_seed, error_text, positive, set_help
 from jepsen_like.workloads.registry import WORKLOADS
 from jepsen_like.workloads.workload import LAYERS
 from kvraft import __version__
@@ -37,7 +37,7 @@ EXAMPLES: Final = {
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(parser, DESCRIPTION, EXAMPLES)
+    set_help(parser, DESCRIPTION, EXAMPLES)
     add = parser.add_argument
     add("--minutes", type=positive, default=DEFAULT_MINUTES, help="for all stages (30)")
     add("--seconds", type=positive, help="of load for each stage, instead of --minutes")
@@ -69,7 +69,7 @@ def run(options: argparse.Namespace) -> int:
             plan.known("workload", name, WORKLOADS)
     except plan.UnknownNameError as error:
         print(f"{error}; `{PROGRAM} {listing}` lists them all", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     if set(workloads) & set(LAYERS) and not options.fault:
         faults = list(daemons.FAULTS)
     sizes = [size for sizes in options.members for size in sizes] or list(plan.SIZES)
@@ -78,14 +78,14 @@ def run(options: argparse.Namespace) -> int:
     stages = plan.stages(faults, sizes, options.seed, 0.0 if options.seconds else seconds, mix=mix)
     if not stages:
         print("none of these faults makes sense in a cluster of that size", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     out = options.out or Path("build") / f"jepsen-{datetime.now():%Y%m%d-%H%M%S}-{options.seed}"
     try:
         out.mkdir(parents=True, exist_ok=True)
         (out / runner.STAGES).mkdir(exist_ok=True)  # it may be there, and not for this user
     except OSError as error:
         print(f"the result cannot go there: {error_text(error)}; say --out DIR", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     print(
         f"kvraft {__version__}, seed {options.seed}, {len(stages)} stages, into {out}", flush=True
     )

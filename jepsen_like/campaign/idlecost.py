@@ -22,7 +22,15 @@ from jepsen_like.cluster.connection import once
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.processcluster import ProcessCluster
 from jepsen_like.faults.fault import Setting, Wires
-from jepsen_like.options import NO_VERDICT, add_seed, count, explain, natural, positive, run_to_end
+from jepsen_like.options import (
+    NO_VERDICT,
+    add_seed,
+    count,
+    natural,
+    positive,
+    run_interruptibly,
+    set_help,
+)
 from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.flannelpackets import FlannelPackets
 from jepsen_like.workloads.fleetunits import FleetUnits
@@ -143,7 +151,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "rest --machines 50 --units 1000 --hosts 0": "a large fleet",
         "rest --machines 0 --hosts 250": "a large network",
     }
-    explain(parser, (__doc__ or "").partition("\n\n")[2], examples)
+    set_help(parser, (__doc__ or "").partition("\n\n")[2], examples)
     add = parser.add_argument
     add("--machines", type=count, default=4, help="with a kvraft-fleetd each (4)")
     add("--units", type=count, default=40, help="that run on them (40)")
@@ -165,7 +173,7 @@ def run(options: argparse.Namespace) -> int:
         ProcessCluster(MEMBERS, Path(place), setting=setting) as cluster,
     ):
         rest = IdleDaemons(cluster, options)
-        run_to_end(rest.run())
+        run_interruptibly(rest.run())
     for problem in rest.problems:
         print(problem)
     return 1 if rest.problems else 0

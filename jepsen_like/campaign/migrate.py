@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 from jepsen_like.check.history import Outcome as Answered
 from jepsen_like.cluster.members import ETCD, Member
 from jepsen_like.cluster.processcluster import ProcessCluster
-from jepsen_like.options import WRONG_USE, add_seed, count, explain, natural, positive
+from jepsen_like.options import USAGE_ERROR, add_seed, count, natural, positive, set_help
 from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.load import always
 from jepsen_like.workloads.pace import work
@@ -331,7 +331,7 @@ def report(outcome: MigrationOutcome) -> str:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     examples = {"migrate --seconds 10 --kills 0": "a short one, and nobody dies"}
-    explain(parser, __doc__ or "", examples)
+    set_help(parser, __doc__ or "", examples)
     add = parser.add_argument
     add("--seconds", type=positive, default=60.0, help="of writing at the source (60)")
     add("--members", type=natural, default=3, help="of the kvraft cluster (3)")
@@ -343,7 +343,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(chosen: argparse.Namespace) -> int:
     if shutil.which(ETCD[0]) is None:
         print("there is no etcd here (Debian: etcd-server)", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     print(f"seed {chosen.seed}", flush=True)
     with tempfile.TemporaryDirectory(prefix="kvraft-migrate-") as directory:
         outcome = migrate(

@@ -19,7 +19,7 @@ from jepsen_like.campaign.trial import Job, Trial
 from jepsen_like.campaign.verdicts import HARNESS_LOG, all_verdicts, evidence_of
 from jepsen_like.check import records
 from jepsen_like.faults.mix import Mix, parts_of
-from jepsen_like.options import run_to_end
+from jepsen_like.options import run_interruptibly
 
 COMMAND: Final = "python -m jepsen_like run"
 HISTORY: Final = "history.jsonl"
@@ -91,7 +91,7 @@ def place_of(job: Job, parent: Path) -> Path:
 
 def _carry_out(trial: Trial, stage: Stage, directory: Path) -> None:
     try:
-        run_to_end(trial.execute())
+        run_interruptibly(trial.execute())
     except* Violation as group:
         texts = [str(error) for error in _leaves(group)]
         stage.verdicts.append(StageVerdict("trial", FAILED, "; ".join(texts)))

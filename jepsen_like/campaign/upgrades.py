@@ -32,7 +32,7 @@ from jepsen_like.cluster.packages import RELEASED, TODAY, NotBuiltError, Package
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.versions import stop
-from jepsen_like.options import NO_VERDICT, add_seed, explain, folder
+from jepsen_like.options import NO_VERDICT, add_seed, output_directory, set_help
 from jepsen_like.workloads.load import Load, always
 from jepsen_like.workloads.steady import Steady
 from jepsen_like.workloads.workload import Context
@@ -104,7 +104,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "upgrades --from 1cd5379-plain --to now-plain": "one of them",
         "upgrades --to now-compiled": "from every released package to one",
     }
-    explain(parser, __doc__ or "", examples)
+    set_help(parser, __doc__ or "", examples)
     for flag, every in (("--from", RELEASED), ("--to", TODAY)):
         names = [str(package) for package in every]
         text = f"{', '.join(names)} (all of them)"
@@ -125,7 +125,7 @@ def run(options: argparse.Namespace) -> int:
     print(f"seed {options.seed}")
     print(ROW.format("from", "to", "writes", "lost", "longest pause", *ALONE), flush=True)
     found = set() if pairs else {UNKNOWN}
-    with folder("kvraft-upgrades-") as place:
+    with output_directory("kvraft-upgrades-") as place:
         for number, pair in enumerate(pairs):
             fault = Fault(f"upgrade from {pair[0]} to {pair[1]}", 28, steps.heal, MEMBERS)
             job = Job(fault, MEMBERS, options.seed, SECONDS, workloads=WORKLOADS)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from jepsen_like.check import records
 from jepsen_like.check.judge import FAILED, UNKNOWN, judge, worst
 from jepsen_like.check.linear import BUDGET_STEPS
-from jepsen_like.options import error_text, explain, natural
+from jepsen_like.options import error_text, natural, set_help
 
 if TYPE_CHECKING:
     import argparse
@@ -18,7 +18,7 @@ STATUS: Final = {FAILED: 1, UNKNOWN: 3}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Judge recorded histories again. A stage that did not pass keeps its history.",
         {"check build/jepsen-20261121-200000-7/stages/*/history.jsonl": ""},

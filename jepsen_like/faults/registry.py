@@ -25,7 +25,7 @@ from jepsen_like.faults import (
 )
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.matrix import ROWS
-from jepsen_like.options import explain
+from jepsen_like.options import set_help
 
 KINDS: Final = (
     absence,
@@ -52,7 +52,7 @@ BY_NAME: Final[dict[str, Fault]] = {fault.name: fault for fault in FAULTS}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "All rows of the fault matrix, and why some cannot be tested here.",
         {"run --fault 'two halves' --members 3 --seconds 20": "one of them"},

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from jepsen_like.mutants import trial
 from jepsen_like.mutants.mutant import Mutant, Staged
 from jepsen_like.mutants.registry import MUTANTS, by_name
-from jepsen_like.options import WRONG_USE, begin_worker, explain, natural
+from jepsen_like.options import USAGE_ERROR, init_worker, natural, set_help
 from kvraft.core.raft import core
 from kvraft.core.raft.core import RaftCore
 
@@ -20,7 +20,7 @@ TEXT_WIDTH = 110  # of a verdict's text in the table
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Plant each known bug in the production code, and see that the run named for it objects.\n"
         "One that survives is a blind spot of the harness: status 1.",
@@ -50,7 +50,7 @@ def run(options: argparse.Namespace) -> int:
         chosen = [by_name(name) for name in options.only] or list(MUTANTS)
     except KeyError as missing:
         print(f"no such mutant: {missing}; --list names them", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     if options.list:
         for mutant in chosen:
             _print_entry(mutant)
@@ -60,7 +60,7 @@ def run(options: argparse.Namespace) -> int:
             f"no bug can be planted in {core.__file__}, which is compiled: run this on the sources",
             file=sys.stderr,
         )
-        return WRONG_USE
+        return USAGE_ERROR
     began = time.monotonic()
     survived = []
     if options.procs:
@@ -90,7 +90,7 @@ def _hunted(
         yield from ((mutant, trial.hunt(mutant)) for mutant in chosen)
         return
     names = [mutant.name for mutant in chosen]
-    with multiprocessing.Pool(jobs, begin_worker) as pool:
+    with multiprocessing.Pool(jobs, init_worker) as pool:
         yield from zip(chosen, pool.imap(_hunt, names, chunksize=1), strict=True)
 
 

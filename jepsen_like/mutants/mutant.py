@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action
 
 ROOT: Final = Path(__file__).parents[2]
@@ -20,7 +20,7 @@ Patch = tuple[Any, str, Any]
 class Simulated(NamedTuple):
     """Runs of the simulator; one of the seeds has to end as expected."""
 
-    shape: Shape
+    config: SimConfig
     expects: str
     """A pattern that the verdict must contain: the reason for which the run is to fail."""
     seeds: int = 40

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.operator import NAMES
 from jepsen_like.sim.world import EPOCH_NS
@@ -20,7 +20,7 @@ from kvraft.core.replica.outcomes import ChangeKind
 
 RESTARTS: Final = ("kill", "kill leader", "power", "power everywhere", "kill at a step")
 CUTS: Final = ("partition", "isolate leader", "one way", "pause", "loss")
-ROUGH: Final = Shape(
+ROUGH: Final = SimConfig(
     faults=RESTARTS + CUTS, fault_every_ms=400, safety_ms=8_000, think_ms=30, snapshot_count=50,
     check_core=False,
 )  # fmt: skip

@@ -139,7 +139,7 @@ def _try_seeds(
 def _failure_of(run: Simulated | LayerRuns, seed: int) -> str:
     if isinstance(run, LayerRuns):
         return run_layer(run.layer, seed).failure
-    return Run(seed, run.shape, run.script or None).execute().failure
+    return Run(seed, run.config, run.script or None).execute().failure
 
 
 # --- tests of the suite ----------------------------------------------------------------

@@ -36,51 +36,51 @@ RECORDS: Final = BASES[1] + BASES[2][1:]
 PASSWORD_MS: Final = 50  # that the check of a password may take
 
 
-class WriteJudge:
+class WriteAuthorizer:
     """Allows one write, and notes by which records; implements `api.service.Judge`."""
 
-    def __init__(self, authority: Authority, member: Member) -> None:
-        self._authority = authority
+    def __init__(self, auth: AuthWorkload, member: Member) -> None:
+        self._auth = auth
         self._member = member
-        self._life = member.life
-        self.records = authority.rng.choice(BASES)
+        self._incarnation = member.incarnation
+        self.records = auth.rng.choice(BASES)
         self.auth_records = sum(map(record_bit, self.records))
-        self._look()
+        self._read_records()
 
-    def _look(self) -> None:
+    def _read_records(self) -> None:
         store = self._member.replica.store
         self.seen = {name: store.get_record(name) for name in self.records}
 
-    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
         world = self._member.world
         world.faults["write judged again"] += 1
 
-        def judge() -> None:
-            self._look()
-            go_on()
+        def authorizer() -> None:
+            self._read_records()
+            resume()
 
-        delay_ns = self._authority.rng.choice((0, 0, PASSWORD_MS)) * MILLISECOND_NS
+        delay_ns = self._auth.rng.choice((0, 0, PASSWORD_MS)) * MILLISECOND_NS
         if delay_ns:
-            world.after(delay_ns, partial(self._member.soon, self._life, judge))
+            world.after(delay_ns, partial(self._member.deliver, self._incarnation, authorizer))
         else:
-            judge()
+            authorizer()
 
-    def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
+    def judge_read_again(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
         """Reads are not judged here."""
-        go_on()
+        resume()
 
 
-class Authority:
+class AuthWorkload:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.rng = cluster.world.rng("authority")
         self.stopped = False  # no more changes
-        self._judges: dict[int, WriteJudge] = {}
+        self._authorizers: dict[int, WriteAuthorizer] = {}
         self._changes = 0
 
     def start(self) -> None:
         """Begin to change users and roles, if the run has any."""
-        every_ms = self._cluster.shape.auth_every_ms
+        every_ms = self._cluster.config.auth_every_ms
         if every_ms:
             delay_ns = self.rng.randint(every_ms // 4, 2 * every_ms) * MILLISECOND_NS
             self._cluster.world.after(delay_ns, self._change)
@@ -94,36 +94,38 @@ class Authority:
             self._changes += 1
             member, record = self.rng.choice(running), self.rng.choice(RECORDS)
             request = Request(Op.PUT_RECORD, record, b"%d" % self._changes)
-            member.soon(member.life, partial(self.propose, member, request, lambda _: None))
+            member.deliver(
+                member.incarnation, partial(self.propose, member, request, lambda _: None)
+            )
 
     def propose(self, member: Member, request: Request, done: Done) -> None:
         """Have a member propose a write that it has judged."""
-        self._judged(member, partial(member.replica.propose, request, done))
+        self._authorized(member, partial(member.replica.propose, request, done))
 
     def change_members(self, member: Member, change: MemberChange, done: ChangeDone) -> None:
         """The same for a change of the membership."""
-        self._judged(member, partial(member.replica.change_membership, change, done))
+        self._authorized(member, partial(member.replica.change_membership, change, done))
 
-    def _judged(self, member: Member, ask: Callable[[WriteJudge | None], None]) -> None:
-        if not self._cluster.shape.auth_every_ms:
-            ask(None)
+    def _authorized(self, member: Member, submit: Callable[[WriteAuthorizer | None], None]) -> None:
+        if not self._cluster.config.auth_every_ms:
+            submit(None)
             return
-        judge, before = WriteJudge(self, member), member.replica._next_request_id
-        ask(judge)
+        authorizer, before = WriteAuthorizer(self, member), member.replica._next_request_id
+        submit(authorizer)
         request = member.replica._next_request_id
         if request != before:  # else it was refused before anything was made of it
-            self._judges[request] = judge
+            self._authorizers[request] = authorizer
 
     def check(self) -> None:
         """Each entry was judged by the records as the log has them before it."""
         records: dict[bytes, bytes] = {}
         for applied in self._cluster.agreed.entries:
-            judge = self._judges.get(_request_of(applied.entry))
-            if judge is not None:
-                present = {name: records.get(name) for name in judge.records}
-                if judge.seen != present:
+            authorizer = self._authorizers.get(_request_of(applied.entry))
+            if authorizer is not None:
+                present = {name: records.get(name) for name in authorizer.records}
+                if authorizer.seen != present:
                     raise Violation(
-                        f"log index {applied.entry.index} was judged by {judge.seen}, but the log "
+                        f"log index {applied.entry.index} was judged by {authorizer.seen}, but the log "
                         f"before it has {present}"
                     )
             request = applied.request

@@ -37,7 +37,7 @@ class ClientWatches:
 
     def begin(self, member: Source) -> None:
         """A watch on anything, from now or from some changes ago."""
-        rng, shape = self._rng, self._cluster.shape
+        rng, config = self._rng, self._cluster.config
         watch = self._new(member, rng.choice(WATCHED))
         if watch is None:
             return
@@ -45,9 +45,9 @@ class ClientWatches:
         watch.stream = rng.random() < 0.7
         back = rng.choice((0, 0, 1, 10, 100, OLDEST, OLDEST + 1, 1100))
         slow_ns = 0
-        if rng.random() < shape.slow_watch_share:
+        if rng.random() < config.slow_watch_share:
             slow_ns = rng.choice((500, 3000)) * MILLISECOND_NS
-        if rng.random() < shape.abandoned_watch_share:
+        if rng.random() < config.abandoned_watch_share:
             slow_ns = NEVER
 
         def since() -> int:
@@ -85,7 +85,7 @@ class ClientWatches:
             self._cluster.own(member, owner)
             owner.watch_ready(watcher)
 
-        member.soon(member.life, register)
+        member.deliver(member.incarnation, register)
 
     # --- resuming -------------------------------------------------------------------------
 
@@ -96,8 +96,8 @@ class ClientWatches:
 
     def _resume_later(self, old: Watch, index: int) -> None:
         """From this index on, at any member or observer."""
-        world, shape = self._cluster.world, self._cluster.shape
-        if self._rng.random() >= shape.resumed_watch_share:
+        world, config = self._cluster.world, self._cluster.config
+        if self._rng.random() >= config.resumed_watch_share:
             return
 
         def again() -> None:
@@ -122,9 +122,9 @@ class WatchOwner:
         self, member: Source, watch: Watch, slow_ns: int, ended: Callable[[Watch], None]
     ) -> None:
         self._member = member
-        self._life = member.life
+        self._incarnation = member.incarnation
         self._slow_ns = slow_ns
-        self._asked = False
+        self._drain_scheduled = False
         self._ended = ended
         self.watch = watch
         self.watcher: Watcher | None = None
@@ -144,13 +144,13 @@ class WatchOwner:
         return self._member.number in self._member.cluster.without_clients
 
     def _drain_in(self, delay_ns: int) -> None:
-        if not self._asked:
-            self._asked = True
+        if not self._drain_scheduled:
+            self._drain_scheduled = True
             self._member.world.after(delay_ns, self._drain_later)
 
     def _drain_later(self) -> None:
-        self._asked = False
-        if not self._member.up or self._member.life != self._life:
+        self._drain_scheduled = False
+        if not self._member.up or self._member.incarnation != self._incarnation:
             return
         if self._stuck():
             self._drain_in(STUCK_NS)

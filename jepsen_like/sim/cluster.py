@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.agreed import AgreedLog, TagOf
-from jepsen_like.sim.auth import Authority
+from jepsen_like.sim.auth import AuthWorkload
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
 from jepsen_like.sim.observer import FIRST_NUMBER, Observer
-from jepsen_like.sim.state_comparison import ShownStates
+from jepsen_like.sim.state_comparison import ReferenceStates
 from jepsen_like.sim.world import World
 from kvraft.core.raft import invariants
 from kvraft.core.raft.core import Role
@@ -23,7 +23,7 @@ from kvraft.core.replica.outcomes import MemberInfo
 
 if TYPE_CHECKING:
     from jepsen_like.sim.client_watches import WatchOwner
-    from jepsen_like.sim.config import Shape
+    from jepsen_like.sim.config import SimConfig
     from jepsen_like.sim.state_comparison import LogHistory
 
 Source = Member | Observer
@@ -31,28 +31,28 @@ Source = Member | Observer
 
 
 class Cluster:
-    def __init__(self, world: World, shape: Shape) -> None:
+    def __init__(self, world: World, config: SimConfig) -> None:
         self.world = world
-        self.shape = shape
+        self.config = config
         self.network = Network(world)
         self.agreed = AgreedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
-        self.known = ShownStates()
-        self.authority = Authority(self)
+        self.known = ReferenceStates()
+        self.auth = AuthWorkload(self)
         self.without_clients: set[int] = set()  # members that no client reaches
         self.frozen = False  # the liveness phase: only healed members are restarted
         self._rng = world.rng("cluster")
         self._owners: dict[int, list[WatchOwner]] = {}
-        numbers = range(1, shape.members + 1)
-        self.founders = [
+        numbers = range(1, config.members + 1)
+        self.initial_members = [
             MemberInfo(number, f"m{number}", (f"http://m{number}:2380",), ()) for number in numbers
         ]
         self.members: dict[int, Member] = {
-            info.id: Member(self, info.id, info.name) for info in self.founders
+            info.id: Member(self, info.id, info.name) for info in self.initial_members
         }
         self.observers: dict[int, Observer] = {
             number: Observer(self, number)
-            for number in range(FIRST_NUMBER, FIRST_NUMBER + shape.observers)
+            for number in range(FIRST_NUMBER, FIRST_NUMBER + config.observers)
         }
         self.healed: list[Member] = []
         self.histories: list[LogHistory] = []  # from the phase of replacements on
@@ -63,7 +63,7 @@ class Cluster:
             self.world.after(self._rng.randint(0, 50) * MILLISECOND_NS, member.start)
         for observer in self.observers.values():
             self.world.after(observer.rng.randint(0, 2000) * MILLISECOND_NS, observer.start)
-        self.authority.start()
+        self.auth.start()
 
     def join(self, number: int) -> Member:
         """The process of a member that has been added to the running cluster."""
@@ -129,7 +129,7 @@ class Cluster:
 
     def check(self) -> None:
         """The invariants that need more than one member."""
-        if not self.shape.check_core:
+        if not self.config.check_core:
             return
         invariants.check_cluster([member.replica.core for member in self.running()])
 
@@ -172,12 +172,12 @@ class Cluster:
         applied = {member.replica.applied_index for member in self._healed()}
         return applied == {leader.replica.core.commit}
 
-    def observed(self) -> bool:
+    def observers_caught_up(self) -> bool:
         """Whether all observers show the whole log."""
         last = len(self.agreed.entries)
         return all(one.up and one.replica.applied_index == last for one in self.observers.values())
 
-    def voteless(self) -> list[int]:
+    def learners(self) -> list[int]:
         """The healed members that follow a leader, and have not been given a vote yet."""
         leader = self.leader()
         learners = leader.replica.core.membership.learners if leader is not None else ()

@@ -12,8 +12,16 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.options import add_seeds, commit, draw_bar, explain, natural, run_seeds, seeds_of
-from jepsen_like.sim.faults import ACTS
+from jepsen_like.options import (
+    add_seeds,
+    commit,
+    natural,
+    run_seeds,
+    seeds_of,
+    set_help,
+    show_progress,
+)
+from jepsen_like.sim.faults import ACTIONS
 from jepsen_like.sim.operator import NAMES
 from jepsen_like.sim.run import Run, RunVerdict, prepared_run
 
@@ -22,7 +30,7 @@ HOUR_NS: Final = 3600 * SECOND_NS
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Simulate whole clusters under faults, one from each seed, and check every promise.",
         {
@@ -38,9 +46,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     seeds = seeds_of(options)
-    if options.shape:
+    if options.config:
         for seed in seeds:
-            print(seed, Run(seed).shape)
+            print(seed, Run(seed).config)
         return 0
     total = Total()
     for verdict in run_seeds(partial(_run_one, options.safety_ms), seeds, options.jobs):
@@ -77,10 +85,10 @@ class Total:
 
     def show_progress(self, runs: int) -> None:
         hours = self._virtual_ns / HOUR_NS
-        draw_bar(self._done, runs, self._began_s, f"{hours:.1f} h simulated")
+        show_progress(self._done, runs, self._began_s, f"{hours:.1f} h simulated")
 
     def print_summary(self) -> None:
-        actions = {*ACTS, *NAMES.values(), "start member", "lose machine"}
+        actions = {*ACTIONS, *NAMES.values(), "start member", "lose machine"}
         done = {name: n for name, n in self._faults.items() if name in actions}
         _print_counts("done to the clusters:", done)
         _print_counts(
@@ -110,7 +118,7 @@ def report_failure(verdict: RunVerdict, safety_ms: int | None) -> None:
     print(f"\nseed {verdict.seed}, last events:")
     for line in verdict.trace:
         print("   ", line)
-    print("shape:", verdict.shape)
+    print("shape:", verdict.config)
     print(f"seed {verdict.seed} at commit {commit()} FAILED: {verdict.failure}")
     length = "" if safety_ms is None else f" --safety-ms {safety_ms}"
     seed = f"--seed {verdict.seed}{length}"

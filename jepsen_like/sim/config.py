@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     import random
 
 
-class Shape(NamedTuple):
+class SimConfig(NamedTuple):
     members: int = 3
     tick_ms: int = 100
     election_ticks: int = 10
@@ -95,8 +95,8 @@ OBSERVER_FAULTS = (
 )  # fmt: skip
 
 
-QUARREL_SHARE = 0.1  # of the runs: hardly any leader lasts, and unsynced data is lost often
-QUARREL_FAULTS = (
+ELECTION_STORM_SHARE = 0.1  # of the runs: hardly any leader lasts, and unsynced data is lost often
+ELECTION_STORM_FAULTS = (
     "kill leader", "kill leader", "isolate leader", "isolate leader", "kill at a disk call",
     "power at a disk call", "kill at a step", "power", "slow disk", "one way", "loss", "duplicate",
     "reorder", "clog", "pause",
@@ -118,34 +118,34 @@ AUTH_SHARE = 0.3  # of the runs: users and roles change, and writes are judged b
 AUTH_EVERY_MS = (50, 300, 1500)
 
 
-HURRY_SHARE = 0.25  # of the runs: members give up on requests long before production would
-HURRIES_MS = (200, 1000)  # so late answers, which take a long run else, come all the time
+SHORT_TIMEOUT_SHARE = 0.25  # of the runs: members give up on requests long before production would
+SHORT_TIMEOUTS_MS = (200, 1000)  # so late answers, which take a long run else, come all the time
 
 
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms
 SETTINGS = ((True, True), (True, False), (False, True), (False, False))
-DAMAGE = ("bit flip", "empty disk")
+CORRUPTION_FAULTS = ("bit flip", "empty disk")
 
 
-def draw_shape(rng: random.Random) -> Shape:
+def draw_config(rng: random.Random) -> SimConfig:
     """A cluster, what is done to it, and for how long its members keep a request."""
-    shape = _draw_cluster(rng)
-    if rng.random() < HURRY_SHARE:
-        shape = shape._replace(request_timeout_ms=rng.choice(HURRIES_MS))
-    shape = shape._replace(encoded=rng.random() < ENCODED_SHARE)
+    config = _draw_cluster(rng)
+    if rng.random() < SHORT_TIMEOUT_SHARE:
+        config = config._replace(request_timeout_ms=rng.choice(SHORT_TIMEOUTS_MS))
+    config = config._replace(encoded=rng.random() < ENCODED_SHARE)
     if rng.random() < AUTH_SHARE:
-        shape = shape._replace(auth_every_ms=rng.choice(AUTH_EVERY_MS))
+        config = config._replace(auth_every_ms=rng.choice(AUTH_EVERY_MS))
     if rng.random() < OBSERVER_SHARE:
-        shape = _observed(rng, shape)
-    return shape
+        config = _with_observers(rng, config)
+    return config
 
 
-def _draw_cluster(rng: random.Random) -> Shape:
+def _draw_cluster(rng: random.Random) -> SimConfig:
     """A cluster and a mix of faults: each present or absent, and with a rate of its own."""
     tick_ms, election_ms = rng.choice(TIMINGS)
     density = rng.choice((0.15, 0.35, 0.6))
     mix = tuple(name for name in FAULTS if rng.random() < density)
-    shape = Shape(
+    config = SimConfig(
         members=rng.choice((1, 3, 3, 3, 3, 5)),
         tick_ms=tick_ms,
         election_ticks=election_ms // tick_ms,
@@ -171,15 +171,15 @@ def _draw_cluster(rng: random.Random) -> Shape:
         proof_share=rng.choice((0.0, 0.1, 0.5)),
     )
     if rng.random() < SNAPSHOT_SHARE:
-        return shape._replace(
+        return config._replace(
             members=rng.choice((3, 5)), snapshot_count=50, snapshot_keep_entries=1, think_ms=10,
             faults=SNAPSHOT_FAULTS, rates=(), safety_ms=15_000,
         )  # fmt: skip
-    if rng.random() < QUARREL_SHARE:
-        return _quarrelling(rng, shape)
+    if rng.random() < ELECTION_STORM_SHARE:
+        return _with_election_storms(rng, config)
     if rng.random() < CHANGE_SHARE:
-        return _changing(rng, shape)
-    return shape
+        return _with_membership_changes(rng, config)
+    return config
 
 
 def _draw_settings(rng: random.Random) -> tuple[tuple[bool, bool], ...]:
@@ -192,34 +192,34 @@ def _draw_settings(rng: random.Random) -> tuple[tuple[bool, bool], ...]:
     return tuple(rng.choice(SETTINGS) for _ in range(5))
 
 
-def _quarrelling(rng: random.Random, shape: Shape) -> Shape:
+def _with_election_storms(rng: random.Random, config: SimConfig) -> SimConfig:
     """Short election timeouts, no pre-vote: several candidates in one term, and many terms."""
-    return shape._replace(
+    return config._replace(
         members=rng.choice((3, 5, 5)), tick_ms=29, election_ticks=rng.choice((4, 6)),
         settings=((False, rng.random() < 0.5),), think_ms=20, max_append_bytes=300,
-        faults=QUARREL_FAULTS, rates=(), fault_every_ms=150, safety_ms=12_000,
+        faults=ELECTION_STORM_FAULTS, rates=(), fault_every_ms=150, safety_ms=12_000,
     )  # fmt: skip
 
 
-def _changing(rng: random.Random, shape: Shape) -> Shape:
+def _with_membership_changes(rng: random.Random, config: SimConfig) -> SimConfig:
     """Members come and go. No damaged disks: the operator decides which members are lost."""
-    kept = [place for place, name in enumerate(shape.faults) if name not in DAMAGE]
-    return shape._replace(
+    kept = [place for place, name in enumerate(config.faults) if name not in CORRUPTION_FAULTS]
+    return config._replace(
         change_every_ms=rng.choice((100, 400, 1500)),
         strict_reconfig=rng.random() < 0.8,
-        faults=tuple(shape.faults[place] for place in kept),
-        rates=tuple(shape.rates[place] for place in kept),
+        faults=tuple(config.faults[place] for place in kept),
+        rates=tuple(config.rates[place] for place in kept),
     )
 
 
-def _observed(rng: random.Random, shape: Shape) -> Shape:
+def _with_observers(rng: random.Random, config: SimConfig) -> SimConfig:
     """A few observers, so little room at each source that they form a tree."""
-    rates = shape.rates or (1,) * len(shape.faults)
-    return shape._replace(
+    rates = config.rates or (1,) * len(config.faults)
+    return config._replace(
         observers=rng.choice((1, 2, 3, 5)),
         feeds_of_member=rng.choice((1, 1, 2, 5)),
         feeds_of_observer=rng.choice((1, 2)),
-        faults=shape.faults + OBSERVER_FAULTS,
+        faults=config.faults + OBSERVER_FAULTS,
         rates=rates + (rng.choice((1, 2)),) * len(OBSERVER_FAULTS),
         replacements=rng.choice((1, 2, 3)),
     )

@@ -50,7 +50,7 @@ def operation(one: Operation) -> str:
     return request(one.request)
 
 
-def answer(one: Operation) -> str:
+def response(one: Operation) -> str:
     words = [one.outcome.value]
     if one.error:
         words.append(one.error)
@@ -61,17 +61,17 @@ def answer(one: Operation) -> str:
     return shorten(" ".join(words))
 
 
-def request(asked: Request) -> str:
-    words = [Op(asked.op).name.lower().replace("_", "-"), text(asked.path)]
-    if asked.value:
-        words.append(text(asked.value))
-    if asked.prev_value:
-        words.append(f"if {text(asked.prev_value)}")
-    if asked.prev_index:
-        words.append(f"if index {asked.prev_index}")
-    if asked.ttl_seconds is not None:
-        words.append(f"ttl {asked.ttl_seconds}")
-    words += [name for name in ("directory", "recursive", "refresh") if getattr(asked, name)]
+def request(command: Request) -> str:
+    words = [Op(command.op).name.lower().replace("_", "-"), text(command.path)]
+    if command.value:
+        words.append(text(command.value))
+    if command.prev_value:
+        words.append(f"if {text(command.prev_value)}")
+    if command.prev_index:
+        words.append(f"if index {command.prev_index}")
+    if command.ttl_seconds is not None:
+        words.append(f"ttl {command.ttl_seconds}")
+    words += [name for name in ("directory", "recursive", "refresh") if getattr(command, name)]
     return shorten(" ".join(words))
 
 

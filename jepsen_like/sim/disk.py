@@ -296,7 +296,7 @@ class Disk:
         start."""
         self.directories.add(path)
 
-    def byte_to_damage(self, rng: random.Random) -> tuple[str, int] | None:
+    def byte_to_corrupt(self, rng: random.Random) -> tuple[str, int] | None:
         """A stored byte away from the end of the newest log segment, where a tear could be."""
         paths = sorted(
             path
@@ -308,18 +308,18 @@ class Disk:
         path = rng.choice(paths)
         return path, rng.randrange(len(self.names[path].cached) // 2)
 
-    def copied(self) -> Disk:
+    def copy(self) -> Disk:
         """Another disk with what programs see on this one, all of it durable."""
-        twin = Disk(self._rng)
-        twin.directories = set(self.directories)
+        copy = Disk(self._rng)
+        copy.directories = set(self.directories)
         for path, inode in self.names.items():
-            twin.put(path, inode.cached)
-        return twin
+            copy.put(path, inode.cached)
+        return copy
 
-    def damage(self, seed: int) -> bool:
+    def corrupt_bit(self, seed: int) -> bool:
         """Flip one stored bit; False if there is none that may be damaged."""
         rng = random.Random(seed)
-        place = self.byte_to_damage(rng)
+        place = self.byte_to_corrupt(rng)
         if place is None:
             return False
         path, offset = place
@@ -461,7 +461,7 @@ class DiskQueue:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        self._life = member.life
+        self._incarnation = member.incarnation
         self._jobs: deque[tuple[Job, Finished]] = deque()
         self.busy = False
         self.ends_ns = 0
@@ -482,7 +482,7 @@ class DiskQueue:
 
     def _complete(self) -> None:
         member = self._member
-        if not self._lasts():
+        if not self._is_running():
             return
         if member.defer(self._complete):
             return
@@ -501,13 +501,13 @@ class DiskQueue:
 
         if member.enter(run):
             member.enter(lambda: finished(result, error), member.work)
-        if self._jobs and self._lasts():
+        if self._jobs and self._is_running():
             self._begin()
         else:
             self.busy = False
 
-    def _lasts(self) -> bool:
-        return self._member.up and self._member.life == self._life
+    def _is_running(self) -> bool:
+        return self._member.up and self._member.incarnation == self._incarnation
 
     def tear(self) -> None:
         """The power fails: carry the job under way as far as the disk allows."""

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from kvraft.server.observer.feeds import Feed
 
 UNSENT_BYTES: Final = 4 << 10  # far less than in production, so that sources have to wait
-AGAIN_NS: Final = 50 * MILLISECOND_NS  # until what was held back is sent again
-NOTICED_NS: Final = 15 * SECOND_NS  # until a source gives up on an observer that is cut off
+RETRANSMIT_NS: Final = 50 * MILLISECOND_NS  # until what was held back is sent again
+SOURCE_TIMEOUT_NS: Final = 15 * SECOND_NS  # until a source gives up on an observer that is cut off
 
 
 class FeedLink:
@@ -31,8 +31,8 @@ class FeedLink:
         self._observer = observer
         self._feed = feed
         self._world = observer.world
-        self._lives = source.life, observer.life
-        self._under_way: deque[tuple[int, bytes]] = deque()
+        self._incarnations = source.incarnation, observer.incarnation
+        self._in_flight: deque[tuple[int, bytes]] = deque()
         self._unsent = 0
         self._last_ns = 0
         self._ended = False
@@ -46,18 +46,18 @@ class FeedLink:
         source.fed_frames += 1
         source.fed_bytes += len(data)
         self._last_ns = max(self._last_ns, now_ns + self._observer.delay_ns(source.number))
-        self._under_way.append((self._last_ns, data))
+        self._in_flight.append((self._last_ns, data))
         self._unsent += len(data)
         if self._unsent > UNSENT_BYTES and not self._feed.paused:
             self._world.faults["observer read too slowly"] += 1
             source.feeds.pause(self._feed)
-        if len(self._under_way) == 1:
+        if len(self._in_flight) == 1:
             self._world.after(self._last_ns - now_ns, self._arrive)
 
     def abort(self) -> None:
         self._ended = True
         lost = partial(self._observer.lose, self)
-        self._when_passing(partial(self._observer.soon, self._lives[1], lost), 0)
+        self._when_connected(partial(self._observer.deliver, self._incarnations[1], lost), 0)
 
     # --- the observer's end ---------------------------------------------------------------
 
@@ -67,13 +67,15 @@ class FeedLink:
         if self._observer.reaches(source.number):
             hear = partial(source.feeds.receive_report, self._feed, data, 0)
             delay_ns = self._observer.delay_ns(source.number)
-            self._world.after(delay_ns, partial(source.soon, self._lives[0], hear))
+            self._world.after(delay_ns, partial(source.deliver, self._incarnations[0], hear))
 
     def close(self) -> None:
         """The observer leaves its source."""
         self._ended = True
         end = partial(self.source.feeds.end, self._feed)
-        self._when_passing(partial(self.source.soon, self._lives[0], end), NOTICED_NS)
+        self._when_connected(
+            partial(self.source.deliver, self._incarnations[0], end), SOURCE_TIMEOUT_NS
+        )
 
     # --- in between -----------------------------------------------------------------------
 
@@ -82,32 +84,32 @@ class FeedLink:
         if self._ended:
             return
         if self._observer.paused or not self._observer.reaches(self.source.number):
-            self._world.after(AGAIN_NS, self._arrive)
+            self._world.after(RETRANSMIT_NS, self._arrive)
             return
         now_ns, arrived = self._world.now_ns, []
-        while self._under_way and self._under_way[0][0] <= now_ns:
-            arrived.append(self._under_way.popleft()[1])
+        while self._in_flight and self._in_flight[0][0] <= now_ns:
+            arrived.append(self._in_flight.popleft()[1])
         data = b"".join(arrived)
         self._unsent -= len(data)
         self._observer.receive(self, data)
         if self._feed.paused and self._unsent < UNSENT_BYTES // 4:
-            self.source.soon(self._lives[0], self._resume)
-        if self._under_way:
-            self._world.after(self._under_way[0][0] - now_ns, self._arrive)
+            self.source.deliver(self._incarnations[0], self._resume)
+        if self._in_flight:
+            self._world.after(self._in_flight[0][0] - now_ns, self._arrive)
 
     def _resume(self) -> None:
         if not self._ended:
             self.source.feeds.resume(self._feed)
 
-    def _when_passing(self, tell: partial[None], limit_ns: int) -> None:
+    def _when_connected(self, notify: partial[None], limit_ns: int) -> None:
         """Tell the other side once they are connected, or after the limit, if there is one."""
         ends_ns = self._world.now_ns + limit_ns
 
         def attempt() -> None:
             late = limit_ns and self._world.now_ns >= ends_ns
             if late or self._observer.reaches(self.source.number):
-                tell()
+                notify()
             elif limit_ns or self._observer.listens_to(self):
-                self._world.after(AGAIN_NS, attempt)
+                self._world.after(RETRANSMIT_NS, attempt)
 
         self._world.after(MILLISECOND_NS, attempt)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.core.storage.datadir import Recovered
 
 
-class Promises:
+class DurableState:
     """The durable state of one member as its storage has confirmed it."""
 
     def __init__(self) -> None:
@@ -34,11 +34,11 @@ class Promises:
         self.snapshot = 0
         self.pending: Persist | None = None
 
-    def copy(self) -> Promises:
-        twin = Promises()
-        twin.term, twin.vote, twin.snapshot = self.term, self.vote, self.snapshot
-        twin.log = dict(self.log)
-        return twin
+    def copy(self) -> DurableState:
+        copy = DurableState()
+        copy.term, copy.vote, copy.snapshot = self.term, self.vote, self.snapshot
+        copy.log = dict(self.log)
+        return copy
 
     def take(self, persist: Persist) -> None:
         if persist.hard_state is not None:
@@ -83,30 +83,30 @@ class Promises:
 
 class Ledger:
     def __init__(self) -> None:
-        self._promises: defaultdict[int, Promises] = defaultdict(Promises)
+        self._durable: defaultdict[int, DurableState] = defaultdict(DurableState)
         self._leaders: dict[int, int] = {}
         self._commits: dict[int, int] = {}  # term -> the commit index that its leader began with
 
     def saving(self, member: Member, persist: Persist) -> None:
-        self._promises[member.number].pending = persist
+        self._durable[member.number].pending = persist
 
     def saved(self, member: Member, persist: Persist) -> None:
-        promises = self._promises[member.number]
-        promises.take(persist)
-        promises.pending = None
+        durable = self._durable[member.number]
+        durable.take(persist)
+        durable.pending = None
 
     def recovered(self, member: Member, recovered: Recovered) -> None:
         """A member has read its disk: everything promised must be there."""
-        promises = self._promises[member.number]
-        found = Promises()
+        durable = self._durable[member.number]
+        found = DurableState()
         found.term, found.vote = recovered.hard_state.term, recovered.hard_state.vote
         found.snapshot = recovered.snapshot.index if recovered.snapshot is not None else 0
         found.log = {entry.index: entry.term for entry in recovered.entries}
-        if promises.known and not member.rolled_back:
-            candidates = [promises]
-            if promises.pending is not None:
-                written = promises.copy()
-                written.take(promises.pending)
+        if durable.known and not member.rolled_back:
+            candidates = [durable]
+            if durable.pending is not None:
+                written = durable.copy()
+                written.take(durable.pending)
                 candidates.append(written)
             if not any(_covers(found, candidate) for candidate in candidates):
                 raise Violation(
@@ -114,11 +114,11 @@ class Ledger:
                     f"{_summary(found)}; confirmed {[_summary(one) for one in candidates]}"
                 )
         found.known = True
-        self._promises[member.number] = found
+        self._durable[member.number] = found
 
     def sending(self, member: Member, frame: Frame) -> None:
         """A frame leaves: what it promises must outlast any crash."""
-        if not self._promises[member.number].covers(frame):
+        if not self._durable[member.number].covers(frame):
             raise Violation(f"member {member.number} promises what it has not saved: {frame}")
 
     def step(self, member: Member) -> None:
@@ -130,7 +130,7 @@ class Ledger:
         leader = self._leaders.setdefault(core.term, member.number)
         if leader != member.number:
             raise Violation(f"members {leader} and {member.number} both lead term {core.term}")
-        if not self._promises[member.number].has_voted(core.term, member.number):
+        if not self._durable[member.number].has_voted(core.term, member.number):
             raise Violation(f"member {member.number} leads term {core.term} by a vote not saved")
         commit = self._commits.setdefault(core.term, core.commit)
         if core.commit != commit and core.log.term_at(core.commit) not in (core.term, -1):
@@ -140,7 +140,7 @@ class Ledger:
             )
 
 
-def _covers(found: Promises, promised: Promises) -> bool:
+def _covers(found: DurableState, promised: DurableState) -> bool:
     """Whether the disk gave back all that was promised; an older snapshot will do if the log
     reaches back to it."""
     if (found.term, found.vote) != (promised.term, promised.vote):
@@ -157,9 +157,9 @@ def _covers(found: Promises, promised: Promises) -> bool:
     )
 
 
-def _summary(promises: Promises) -> str:
-    last = max(promises.log, default=promises.snapshot)
+def _summary(durable: DurableState) -> str:
+    last = max(durable.log, default=durable.snapshot)
     return (
-        f"term {promises.term} vote {promises.vote} snapshot {promises.snapshot} last {last} "
-        f"({len(promises.log)} entries)"
+        f"term {durable.term} vote {durable.vote} snapshot {durable.snapshot} last {last} "
+        f"({len(durable.log)} entries)"
     )

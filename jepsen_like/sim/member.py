@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from kvraft.errors import DiskFull
 
 
-class Steps:
+class KillableReplica:
     """The replica of a member's process, which may be killed before and after each step."""
 
     def __init__(self, member: Member) -> None:
@@ -130,7 +130,7 @@ class RoundsListener:
 
 
 FOREVER_NS = 1 << 62
-MAX_TURNS = 125  # in a row with work left over: this member would never be done
+MAX_BUSY_ITERATIONS = 125  # in a row with work left over: this member would never be done
 FILES_KEPT = 2  # snapshots, and segments of the log
 
 
@@ -155,11 +155,11 @@ class Member:
         self.gone = False  # its process has ended for good
         self.rng: random.Random = cluster.world.rng(f"member {name.removeprefix('m')}")
         self.disk = Disk(cluster.world.rng(f"disk {name}"))
-        self.clock = Clock(self.world, self.rng, cluster.shape.tick_ns, cluster.shape.drift)
-        self.life = 0  # how often its process has been started
+        self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
+        self.incarnation = 0  # how often its process has been started
         self.up = False
         self.lost = False  # its disk is damaged and it refused to start
-        self.damaged = False  # its disk; it may still start
+        self.corrupted = False  # its disk; it may still start
         self.steps_until_kill = 0  # 0: it is not going to be killed
         self.only_killed = False  # at the armed disk call the process ends, not the machine
         self.recovery_cuts: list[int] = []  # the next starts end at these disk calls
@@ -175,7 +175,7 @@ class Member:
         self.callers: set[int] = set()  # who has called this member in this life
         self.sending_snapshots: set[int] = set()  # to whom
         self.highest_term = 0
-        self.comparing = StateComparison(number, cluster.known, cluster.agreed)
+        self.comparison = StateComparison(number, cluster.known, cluster.agreed)
         self._encoder = FrameEncoder(FRAME_NUMBERS)
         self._waiting: list[Callable[[], None]] = []
 
@@ -185,14 +185,14 @@ class Member:
         """Start the process: recover, or bootstrap at the very first time."""
         if self.up or self.lost or self.gone:
             return
-        self.life += 1
+        self.incarnation += 1
         self.clock.wall_offset_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
-        self.world.note("member", self.number, "starts, life", self.life)
+        self.world.note("member", self.number, "starts, life", self.incarnation)
         self.files = DiskFiles(self.disk)
         if self.recovery_cuts:
             self.disk.cut_after_calls = self.recovery_cuts.pop(0)
         try:
-            if not recovery.may_begin(self):
+            if not recovery.may_start(self):
                 return
             recovery.recover(self)
         except PowerCut:
@@ -200,7 +200,7 @@ class Member:
             self.cluster.restart_later(self)
             return
         except Corrupt as error:
-            self._refused(error)
+            self._start_refused(error)
             return
         except (DiskFull, DiskFailed) as error:
             self.world.fault("start given up on a disk error", self.number, repr(error))
@@ -213,10 +213,10 @@ class Member:
         self.receivers = {}
         self.callers = set()
         self.sending_snapshots = set()
-        self.feeds = Feeds(self.replica, self.cluster.shape.feeds_of_member, self._next_turn)
-        self._turns = 0
+        self.feeds = Feeds(self.replica, self.cluster.config.feeds_of_member, self._call_soon)
+        self._busy_iterations = 0
         self.rounds = ReadyLoop(
-            Steps(self), self.storage, self, RoundsListener(self),
+            KillableReplica(self), self.storage, self, RoundsListener(self),
             max_snapshots=FILES_KEPT, max_wals=FILES_KEPT,
         )  # fmt: skip
         self._decoder = FrameDecoder(frame_from_wire)
@@ -225,8 +225,8 @@ class Member:
         self._schedule_tick()
         self.enter(self.rounds.purge_regularly, self.work)
 
-    def _refused(self, error: Corrupt) -> None:
-        if not self.damaged:
+    def _start_refused(self, error: Corrupt) -> None:
+        if not self.corrupted:
             raise Violation(f"member {self.number} refuses its undamaged disk: {error}")
         self.lost = True
         self.world.fault("damage refused at start", self.number, str(error))
@@ -234,13 +234,13 @@ class Member:
     def lose_disk(self) -> None:
         """The data directory of this member, which is down, is gone."""
         self.disk = Disk(self.world.rng(f"disk {self.name} again"))
-        self.damaged = self.emptied = True
+        self.corrupted = self.emptied = True
 
     def roll_back(self) -> None:
         """The data directory of this member, which is down, is replaced by its copy."""
         assert self.disk_copy is not None
         self.disk, self.disk_copy = self.disk_copy, None
-        self.damaged = self.rolled_back = True
+        self.corrupted = self.rolled_back = True
 
     def kill(self) -> None:
         """The process ends; the machine and its page cache stay."""
@@ -337,14 +337,14 @@ class Member:
         self.cluster.restart_later(self)
         return False
 
-    def soon(self, life: int, action: Callable[[], None]) -> None:
+    def deliver(self, incarnation: int, action: Callable[[], None]) -> None:
         """Run an input and the work that follows from it, unless the process has ended since."""
-        if life != self.life or not self.up:
+        if incarnation != self.incarnation or not self.up:
             return
         if not self.paused:
             self.enter(action, self.work)
         else:
-            self.defer(partial(self.soon, life, action))
+            self.defer(partial(self.deliver, incarnation, action))
 
     def may_be_killed_here(self) -> None:
         """Raises Killed if this is the step of an armed kill."""
@@ -371,8 +371,8 @@ class Member:
     # --- inputs -------------------------------------------------------------------------
 
     def _schedule_tick(self) -> None:
-        life = self.life
-        self.world.after(self.clock.next_tick_ns(), partial(self.soon, life, self._tick))
+        incarnation = self.incarnation
+        self.world.after(self.clock.next_tick_ns(), partial(self.deliver, incarnation, self._tick))
 
     def _tick(self) -> None:
         self._schedule_tick()
@@ -397,12 +397,12 @@ class Member:
                 continue
             peer.callers.add(own)
             if peer.replica.may_report_removal(own):
-                told = partial(self.replica.removal_reported, number)
-                self.world.after(MILLISECOND_NS, partial(self.soon, self.life, told))
+                notify = partial(self.replica.removal_reported, number)
+                self.world.after(MILLISECOND_NS, partial(self.deliver, self.incarnation, notify))
 
-    def receive(self, sender: Member, life: int, sent: bytes | Frame) -> None:
+    def receive(self, sender: Member, incarnation: int, sent: bytes | Frame) -> None:
         """One frame from a peer, over a connection that ends with this life."""
-        self.soon(life, partial(self._received, sender, sent))
+        self.deliver(incarnation, partial(self._received, sender, sent))
 
     def take_snapshot_now(self) -> None:
         """A snapshot before it is due, unless one is under way or nothing has changed."""
@@ -425,35 +425,35 @@ class Member:
         backlog = self.rounds.work() or self.replica.is_delaying_batch()
         self.feeds.advance()
         if not backlog:
-            self._turns = 0
+            self._busy_iterations = 0
             return
-        self._turns += 1
-        if self._turns > MAX_TURNS:
+        self._busy_iterations += 1
+        if self._busy_iterations > MAX_BUSY_ITERATIONS:
             raise Violation(f"member {self.number} is busy without end")
-        self._next_turn(_nothing)
+        self._call_soon(_nothing)
 
-    def _next_turn(self, call: Callable[[], None]) -> None:
-        self.world.after(0, partial(self.soon, self.life, call))
+    def _call_soon(self, call: Callable[[], None]) -> None:
+        self.world.after(0, partial(self.deliver, self.incarnation, call))
 
     def apply(self, committed: list[Entry]) -> None:
-        self.comparing.apply(self.replica, committed, self.cluster.shape.digest_every, self.tally)
+        self.comparison.apply(self.replica, committed, self.cluster.config.digest_every, self.tally)
 
     def _show(self) -> None:
         recorder = self.world.recorder
         if recorder is not None:
             core = self.replica.core
             recorder.state(
-                self.number, self.life, core.role.name.lower(), core.term, core.commit,
+                self.number, self.incarnation, core.role.name.lower(), core.term, core.commit,
                 self.replica.applied_index, core.log.last, core.log.first,
             )  # fmt: skip
 
     def check_digest(self) -> None:
-        self.comparing.compare_digest(self.replica.applied_index, self.replica.store)
+        self.comparison.compare_digest(self.replica.applied_index, self.replica.store)
 
     def check(self) -> None:
         self.cluster.ledger.step(self)
         self._show()
-        if not self.cluster.shape.check_core:
+        if not self.cluster.config.check_core:
             return
         core = self.replica.core
         log = core.log
@@ -465,7 +465,7 @@ class Member:
         self._before = now
 
     def send(self, frames: list[Frame]) -> None:
-        network, encoded = self.cluster.network, self.cluster.shape.encoded
+        network, encoded = self.cluster.network, self.cluster.config.encoded
         for frame in frames:
             self.cluster.ledger.sending(self, frame)
             to = frame[0]
@@ -485,7 +485,9 @@ class Member:
                 sent = self._encoder.encode([frame])
                 self.sent_frames += 1
                 self.sent_bytes += len(sent)
-            network.send(self.number, to, partial(peer.receive, self, peer.life, sent), frame)
+            network.send(
+                self.number, to, partial(peer.receive, self, peer.incarnation, sent), frame
+            )
 
     def _reaches(self, peer: Member) -> bool:
         """Whether this member knows where the other one is, from the log or from its call."""
@@ -496,17 +498,17 @@ class Member:
     def _unreachable_soon(self, to: int) -> None:
         """The transport notices a broken connection a little later."""
         report = partial(self.replica.core.report_unreachable, to)
-        self.world.after(5 * MILLISECOND_NS, partial(self.soon, self.life, report))
+        self.world.after(5 * MILLISECOND_NS, partial(self.deliver, self.incarnation, report))
 
     # --- the disk ---------------------------------------------------------------------
 
     def write_log(self, job: DiskJob, finished: JobDone) -> None:
-        self.wal_queue.submit(job, partial(self._heard, finished))
+        self.wal_queue.submit(job, partial(self._job_finished, finished))
 
     def write_files(self, job: DiskJob, finished: JobDone) -> None:
-        self.snapshot_queue.submit(job, partial(self._heard, finished))
+        self.snapshot_queue.submit(job, partial(self._job_finished, finished))
 
-    def _heard(self, finished: JobDone, result: object, error: Exception | None) -> None:
+    def _job_finished(self, finished: JobDone, result: object, error: Exception | None) -> None:
         """If the rounds raise the job's own error, the process has to end."""
         try:
             finished(result, error)
@@ -516,7 +518,7 @@ class Member:
             self.fatal(raised)
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:
-        self.world.after(int(seconds * SECOND_NS), partial(self.soon, self.life, call))
+        self.world.after(int(seconds * SECOND_NS), partial(self.deliver, self.incarnation, call))
 
     def now_s(self) -> float:
         return self.world.now_ns / SECOND_NS

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim import describe, faults
-from jepsen_like.sim.faults import ACTS, DRAWS
-from jepsen_like.sim.faults.chooser import Dice
+from jepsen_like.sim.faults import ACTIONS, DRAWS
+from jepsen_like.sim.faults.chooser import FaultChooser
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
 
 
-Act = Callable[..., None]
+Handler = Callable[..., None]
 
 
 class Action(NamedTuple):
@@ -37,23 +37,23 @@ class Action(NamedTuple):
     """Plain JSON values: numbers of members, durations in ms, sides of a partition."""
 
 
-class Actor:
+class Executor:
     """Carries out actions. `done` is a script that repeats the run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._world = cluster.world
-        self._acts: dict[str, Act] = {
-            name: partial(act, cluster) for name, act in faults.ACTS.items()
+        self._handlers: dict[str, Handler] = {
+            name: partial(act, cluster) for name, act in faults.ACTIONS.items()
         }
         self.done: list[Action] = []
         self.stopped = False  # the liveness phase: nothing is done any more
 
-    def add_acts(self, acts: dict[str, Act]) -> None:
-        self._acts.update(acts)
+    def add_handlers(self, handlers: dict[str, Handler]) -> None:
+        self._handlers.update(handlers)
 
     def check(self, name: str, details: dict[str, Any]) -> None:
         """Raise KeyError for an unknown name, TypeError for details that do not fit it."""
-        signature(self._acts[name]).bind(**details)
+        signature(self._handlers[name]).bind(**details)
 
     def act(self, name: str, details: dict[str, Any]) -> None:
         """Do it now. Raises KeyError for an unknown name, TypeError for wrong details."""
@@ -61,7 +61,7 @@ class Actor:
             return
         self.done.append(Action(self._world.now_ns, name, details))
         self._world.fault(name, details)
-        self._acts[name](**details)
+        self._handlers[name](**details)
 
     def follow(self, script: Iterable[Action]) -> None:
         for action in script:
@@ -73,27 +73,27 @@ class Actor:
 class Nemesis:
     """Chooses the faults of one run. One that lasts is chosen with its end."""
 
-    def __init__(self, cluster: Cluster, actor: Actor) -> None:
+    def __init__(self, cluster: Cluster, executor: Executor) -> None:
         self._cluster = cluster
         self._world = cluster.world
-        self._actor = actor
+        self._executor = executor
         self._rng = cluster.world.rng("nemesis")
-        self._dice = Dice(cluster, actor, self._rng)
+        self._chooser = FaultChooser(cluster, executor, self._rng)
 
     def start(self) -> None:
-        if self._cluster.shape.faults:
+        if self._cluster.config.faults:
             self._schedule()
 
     def _schedule(self) -> None:
-        mean_ns = self._cluster.shape.fault_every_ms * MILLISECOND_NS
-        self._world.plan(self._rng.randint(mean_ns // 4, 2 * mean_ns), self._strike)
+        mean_ns = self._cluster.config.fault_every_ms * MILLISECOND_NS
+        self._world.plan(self._rng.randint(mean_ns // 4, 2 * mean_ns), self._inject)
 
-    def _strike(self) -> None:
-        if self._actor.stopped:
+    def _inject(self) -> None:
+        if self._executor.stopped:
             return
-        shape = self._cluster.shape
-        (name,) = self._rng.choices(shape.faults, shape.rates or None)
-        DRAWS[name](self._dice)
+        config = self._cluster.config
+        (name,) = self._rng.choices(config.faults, config.rates or None)
+        DRAWS[name](self._chooser)
         self._schedule()
 
 
@@ -135,7 +135,7 @@ def bands(actions: Sequence[Action], healed_ns: int) -> list[Band]:
             continue
         if end is not None:
             until_ns = actions[end].at_ns
-        elif HEAL + action.name in ACTS:
+        elif HEAL + action.name in ACTIONS:
             until_ns = healed_ns
         else:
             until_ns = action.at_ns + action.details.get(LASTS_MS, 0) * MILLISECOND_NS

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from jepsen_like.base import MILLISECOND_NS
-from jepsen_like.sim.trace import watched
+from jepsen_like.sim.trace import recording
 from jepsen_like.sim.world import World
 
 CLOG_FRAMES: Final = 512
@@ -45,7 +45,7 @@ class Network:
         number = 0
         if recorder is not None:
             number = recorder.sent(sender, to, frame)
-            deliver = watched(recorder, number, deliver)
+            deliver = recording(recorder, number, deliver)
         if link in self.cut:
             self._world.faults["frame cut off"] += 1
             self._dropped(number, "cut off")
@@ -99,7 +99,7 @@ class Network:
         """Cut between `side` and `others`: frames `into` the side, `out` of it, or both."""
         self.cut |= _between(side, others, into, out)
 
-    def mend(self, side: set[int], others: set[int], *, into: bool, out: bool) -> None:
+    def heal_partition(self, side: set[int], others: set[int], *, into: bool, out: bool) -> None:
         self.cut -= _between(side, others, into, out)
 
     def clog(self, link: tuple[int, int]) -> None:

@@ -41,8 +41,8 @@ class Observer:
         self.ordinal = number - FIRST_NUMBER
         self.name = f"o{self.ordinal + 1}"
         self.rng = cluster.world.rng(f"observer {self.name}")
-        self.clock = Clock(self.world, self.rng, cluster.shape.tick_ns, cluster.shape.drift)
-        self.life = 0  # how often its process has been started
+        self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
+        self.incarnation = 0  # how often its process has been started
         self.up = False
         self.paused = False
         self.cluster_id = 0  # of its last source
@@ -52,7 +52,7 @@ class Observer:
         self._search: SourceSearch
         self._frames: SourceFrames
         self._link: FeedLink | None = None  # to the source that is followed
-        self._heard_ns = 0
+        self._received_ns = 0
         self._round_current_ns = 0  # how current it was when this round of the search began
         self._attempt = 0  # to find a source, all of them counted
         self._waiting: list[Callable[[], None]] = []
@@ -67,16 +67,16 @@ class Observer:
         """Start the process, which remembers nothing."""
         if self.up:
             return
-        self.life += 1
+        self.incarnation += 1
         self.up = True
         self.clock.wall_offset_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
-        self.world.note("observer", self.name, "starts, life", self.life)
+        self.world.note("observer", self.name, "starts, life", self.incarnation)
         self.state = ComparedState(self)
-        most = self.cluster.shape.feeds_of_observer
-        self.feeds = self.state.feeds = Feeds(self.state.replica, most, self._next_turn)
+        most = self.cluster.config.feeds_of_observer
+        self.feeds = self.state.feeds = Feeds(self.state.replica, most, self._call_soon)
         self._search = SourceSearch(self._sources)
         self._search.own_urls = (str(self.number),)
-        self._look_around()
+        self._begin_search()
 
     def kill(self) -> None:
         if not self.up:
@@ -111,19 +111,19 @@ class Observer:
         for action in waiting:
             action()
 
-    def soon(self, life: int, action: Callable[[], None]) -> None:
-        if life != self.life or not self.up:
+    def deliver(self, incarnation: int, action: Callable[[], None]) -> None:
+        if incarnation != self.incarnation or not self.up:
             return
         if self.paused:
-            self._waiting.append(partial(self.soon, life, action))
+            self._waiting.append(partial(self.deliver, incarnation, action))
         else:
             action()
 
-    def _next_turn(self, call: Callable[[], None]) -> None:
+    def _call_soon(self, call: Callable[[], None]) -> None:
         self._later(0, call)
 
     def _later(self, delay_ns: int, call: Callable[[], None]) -> None:
-        self.world.after(delay_ns, partial(self.soon, self.life, call))
+        self.world.after(delay_ns, partial(self.deliver, self.incarnation, call))
 
     # --- clients ------------------------------------------------------------------------
 
@@ -139,7 +139,7 @@ class Observer:
         members = [str(number) for number in self.cluster.members]
         return self.rng.sample(members, len(members))
 
-    def _look_around(self) -> None:
+    def _begin_search(self) -> None:
         self._search.begin()
         self._round_current_ns = self.replica.current_ns
         self._try_next()
@@ -152,21 +152,21 @@ class Observer:
             if stale and self._search.found_other_cluster():
                 self._exit("another cluster")
                 return
-            self._later(int(self._search.pause_s() * SECOND_NS), self._look_around)
+            self._later(int(self._search.pause_s() * SECOND_NS), self._begin_search)
             return
         source, attempt = self.cluster.source(int(url)), self._attempt
-        refused = partial(self._refused, attempt, ())
+        rejected = partial(self._on_rejected, attempt, ())
         if not source.up:
-            self._later(MILLISECOND_NS, refused)
+            self._later(MILLISECOND_NS, rejected)
             return
-        self._later(DOCUMENT_TIMEOUT_S * SECOND_NS, refused)  # unless it has answered by then
+        self._later(DOCUMENT_TIMEOUT_S * SECOND_NS, rejected)  # unless it has answered by then
         if self.reaches(source.number):
             verify = self.state.verification(last_resort=self._search.rounds > 1)
-            ask = partial(self._ask, source, attempt, verify)
+            request = partial(self._request_feed, source, attempt, verify)
             delay_ns = 3 * self.delay_ns(source.number)  # a document and another connection
-            self.world.after(delay_ns, partial(source.soon, source.life, ask))
+            self.world.after(delay_ns, partial(source.deliver, source.incarnation, request))
 
-    def _ask(self, source: Source, attempt: int, verify: tuple[int, int]) -> None:
+    def _request_feed(self, source: Source, attempt: int, verify: tuple[int, int]) -> None:
         """The source decides whether it feeds this observer."""
         if attempt != self._attempt or not self.up:
             return
@@ -179,10 +179,10 @@ class Observer:
             feed = source.feeds.admit(*position, self._search.own_urls, verify)
         if not isinstance(feed, Feed):
             self.world.faults["observer sent elsewhere"] += 1
-            self._later(self.delay_ns(source.number), partial(self._refused, attempt, feed))
+            self._later(self.delay_ns(source.number), partial(self._on_rejected, attempt, feed))
             return
         self._attempt += 1
-        self._heard_ns = self.world.now_ns
+        self._received_ns = self.world.now_ns
         self.cluster_id = source.cluster_id
         self._link = FeedLink(source, self, feed)
         self._frames = SourceFrames(self.state, self._link.send)
@@ -190,7 +190,7 @@ class Observer:
         self._check_silence(self._link)
         source.feeds.begin(feed, self._link)
 
-    def _refused(self, attempt: int, named: Sequence[str]) -> None:
+    def _on_rejected(self, attempt: int, named: Sequence[str]) -> None:
         if attempt == self._attempt:
             self._search.lost(named)
             self._try_next()
@@ -205,7 +205,7 @@ class Observer:
     def receive(self, link: FeedLink, data: bytes) -> None:
         if link is not self._link:
             return
-        self._heard_ns = self.world.now_ns
+        self._received_ns = self.world.now_ns
         try:
             self._frames.feed(data)
             check_claim(self)
@@ -213,21 +213,21 @@ class Observer:
             self._exit(str(error))
         except UnusableSource:
             self.world.faults["useless source given up"] += 1
-            self._give_up(link)
+            self._disconnect(link)
         except MalformedMessage as error:
             raise Violation(f"observer {self.name} is fed wrongly: {error}") from error
 
     def _check_silence(self, link: FeedLink) -> None:
         if link is not self._link:
             return
-        left_ns = self._heard_ns + SOURCE_SILENCE_S * SECOND_NS - self.world.now_ns
+        left_ns = self._received_ns + SOURCE_SILENCE_S * SECOND_NS - self.world.now_ns
         if left_ns > 0:
             self._later(left_ns, partial(self._check_silence, link))
         else:
             self.world.faults["silent source given up"] += 1
-            self._give_up(link)
+            self._disconnect(link)
 
-    def _give_up(self, link: FeedLink) -> None:
+    def _disconnect(self, link: FeedLink) -> None:
         link.close()
         self.lose(link)
 
@@ -255,13 +255,13 @@ class ComparedState(ObserverState):
     """The state of an observer; what it shows is compared with what the members had."""
 
     def __init__(self, observer: Observer) -> None:
-        shape = observer.cluster.shape
-        settings = shape.replica_settings(observer.name)
+        config = observer.cluster.config
+        settings = config.replica_settings(observer.name)
         super().__init__(settings, observer.number, observer.rng, observer.clock)
-        self._comparing = StateComparison(
+        self._comparison = StateComparison(
             observer.number, observer.cluster.known, observer.cluster.agreed
         )
-        self._every = shape.digest_every
+        self._every = config.digest_every
         self._histories = observer.cluster.histories
         self._digest: bytes | None = None
 
@@ -276,7 +276,7 @@ class ComparedState(ObserverState):
         if self._histories:
             super().apply(committed)
         else:
-            self._comparing.apply(self.replica, committed, self._every)
+            self._comparison.apply(self.replica, committed, self._every)
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
         before = self.replica.applied_index
@@ -290,4 +290,4 @@ class ComparedState(ObserverState):
             self.check_digest()
 
     def check_digest(self) -> None:
-        self._comparing.compare_digest(self.replica.applied_index, self.replica.store)
+        self._comparison.compare_digest(self.replica.applied_index, self.replica.store)

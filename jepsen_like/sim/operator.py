@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
-    from jepsen_like.sim.nemesis import Actor
+    from jepsen_like.sim.nemesis import Executor
 
 MAX_MEMBERS = 7
-NOBODY = 0xDEAD
+UNKNOWN_ID = 0xDEAD
 UNCERTAIN_NS = 6 * SECOND_NS  # a change without an answer may still be made so long
 CAREFUL_TIMEOUTS = 3  # election timeouts after a loss, until every leader must have noticed it
 
@@ -41,90 +41,90 @@ NAMES = {
 }
 
 
-class AskedChange(NamedTuple):
+class RequestedChange(NamedTuple):
     """One change that was asked for, and what the operator was told (nothing: still waiting)."""
 
     request: int
     change: MemberChange
-    told: list[ChangeOutcome]
+    outcomes: list[ChangeOutcome]
 
 
 class Operator:
     """Changes the membership in one run: chooses what to do, and does it when the actor says so."""
 
-    def __init__(self, cluster: Cluster, actor: Actor) -> None:
+    def __init__(self, cluster: Cluster, executor: Executor) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._rng = cluster.world.rng("operator")
-        self._actor = actor
+        self._executor = executor
         self.starts_added_members = True  # False: a script does it
-        self.changes: list[AskedChange] = []
+        self.changes: list[RequestedChange] = []
         self._urls = 100
         self._never: set[int] = set()  # added members that are never to be started
         self._uncertain_ns = -UNCERTAIN_NS  # when a change last had no answer
         self._lost_ns = -UNCERTAIN_NS  # when a machine was last lost
 
-        actor.add_acts(
+        executor.add_handlers(
             {
-                **{name: partial(self._ask, kind) for kind, name in NAMES.items()},
+                **{name: partial(self._handle_change, kind) for kind, name in NAMES.items()},
                 "start member": self._start,
                 "lose machine": self._lose,
             }
         )
 
     def start(self) -> None:
-        if self._cluster.shape.change_every_ms:
+        if self._cluster.config.change_every_ms:
             self._schedule()
 
     def _schedule(self) -> None:
-        mean_ns = self._cluster.shape.change_every_ms * MILLISECOND_NS
+        mean_ns = self._cluster.config.change_every_ms * MILLISECOND_NS
         self._world.plan(self._rng.randint(mean_ns // 4, 2 * mean_ns), self._act)
 
     def _act(self) -> None:
-        if self._actor.stopped:
+        if self._executor.stopped:
             return
         rng = self._rng
         self._schedule()
         self._start_orphans()
-        careful_ns = CAREFUL_TIMEOUTS * self._cluster.shape.election_ns
+        careful_ns = CAREFUL_TIMEOUTS * self._cluster.config.election_ns
         running = [one for one in self._cluster.running() if one.replica.accepting()]
         if not running or not self._members() or self._world.now_ns - self._lost_ns < careful_ns:
             return
         member = rng.choice(running)
         if rng.random() < 0.15:  # a snapshot while a change is under way
-            self._actor.act("snapshot", {"members": sorted(self._cluster.members)})
+            self._executor.act("snapshot", {"members": sorted(self._cluster.members)})
         draw = rng.random()
         if draw < 0.15:
             self._lose_machine()
         elif draw < 0.2:
             for change in (self._add(), self._add(), self._add()):
-                self._have_asked(rng.choice(running), change)
+                self._request(rng.choice(running), change)
         elif draw < 0.3:
-            self._have_asked(member, self._nonsense())
+            self._request(member, self._invalid_change())
         elif draw < 0.4:
-            self._have_asked(member, self._move())
+            self._request(member, self._move())
         elif draw < 0.7:
-            self._have_asked(member, self._add())
+            self._request(member, self._add())
         else:
-            self._have_asked(member, self._remove())
+            self._request(member, self._remove())
             if rng.random() < 0.25:  # a replacement, both halves at once
-                self._have_asked(member, self._add())
+                self._request(member, self._add())
 
     # --- what is asked for --------------------------------------------------------------
 
-    def _have_asked(self, member: Member, change: MemberChange) -> None:
+    def _request(self, member: Member, change: MemberChange) -> None:
         details: dict[str, Any] = {"ask": member.number}
         if change.member_id:
             details["member"] = change.member_id
         if change.peer_urls:
             details["urls"] = list(change.peer_urls)
-        self._actor.act(NAMES[change.kind], details)
+        self._executor.act(NAMES[change.kind], details)
 
     def _members(self) -> dict[int, MemberInfo]:
         """As the member has them that has applied most."""
         return members_from_records(self._cluster.agreed.model.records)
 
-    def anybody_left(self) -> bool:
+    def has_members(self) -> bool:
         """Whether the cluster still has members, as far as it has told."""
         return bool(self._members()) or not self._cluster.agreed.removed
 
@@ -154,15 +154,15 @@ class Operator:
         member = self._rng.choice(sorted(self._members()))
         return MemberChange(ChangeKind.UPDATE, member, (self._url(),))
 
-    def _nonsense(self) -> MemberChange:
+    def _invalid_change(self) -> MemberChange:
         """A change that has to be refused."""
         members, rng = self._members(), self._rng
         taken = next(iter(members.values())).peer_urls
         choices = [
             MemberChange(ChangeKind.ADD, 0, taken),
             MemberChange(ChangeKind.ADD, 0, ("nonsense",)),
-            MemberChange(ChangeKind.REMOVE, NOBODY),
-            MemberChange(ChangeKind.UPDATE, NOBODY, (self._url(),)),
+            MemberChange(ChangeKind.REMOVE, UNKNOWN_ID),
+            MemberChange(ChangeKind.UPDATE, UNKNOWN_ID, (self._url(),)),
         ]
         removed = sorted(self._cluster.agreed.removed)
         if removed:
@@ -171,43 +171,43 @@ class Operator:
 
     # --- asking -------------------------------------------------------------------------
 
-    def _ask(
+    def _handle_change(
         self, kind: ChangeKind, *, ask: int, member: int = 0, urls: Iterable[str] = ()
     ) -> None:
-        asked = self._cluster.members.get(ask)
-        if asked is not None and asked.up:
-            self._send(asked, MemberChange(kind, member, tuple(urls)))
+        target = self._cluster.members.get(ask)
+        if target is not None and target.up:
+            self._send(target, MemberChange(kind, member, tuple(urls)))
 
     def _send(self, member: Member, change: MemberChange) -> None:
-        life = member.life
+        incarnation = member.incarnation
 
         def ask() -> None:
             self._world.note("operator asks", member.number, change)
-            told: list[ChangeOutcome] = []
+            outcomes: list[ChangeOutcome] = []
             replica = member.replica
             before = replica._next_request_id
-            answer = partial(self._told, change, told)
-            self._cluster.authority.change_members(member, change, answer)
+            callback = partial(self._on_outcome, change, outcomes)
+            self._cluster.auth.change_members(member, change, callback)
             request = replica._next_request_id
             if request != before:  # else it was refused before anything was made of it
-                self.changes.append(AskedChange(request, change, told))
+                self.changes.append(RequestedChange(request, change, outcomes))
             self._world.after(
-                self._cluster.shape.request_timeout_ms * MILLISECOND_NS,
-                lambda: self._give_up(told),
+                self._cluster.config.request_timeout_ms * MILLISECOND_NS,
+                lambda: self._time_out(outcomes),
             )
 
-        member.soon(life, ask)
+        member.deliver(incarnation, ask)
 
-    def _give_up(self, told: list[ChangeOutcome]) -> None:
-        if not told:
+    def _time_out(self, outcomes: list[ChangeOutcome]) -> None:
+        if not outcomes:
             self._uncertain_ns = self._world.now_ns
 
-    def _told(
-        self, change: MemberChange, told: list[ChangeOutcome], outcome: ChangeOutcome
+    def _on_outcome(
+        self, change: MemberChange, outcomes: list[ChangeOutcome], outcome: ChangeOutcome
     ) -> None:
-        if told:
-            raise Violation(f"a change was answered twice: {change}: {told[0]}, {outcome}")
-        told.append(outcome)
+        if outcomes:
+            raise Violation(f"a change was answered twice: {change}: {outcomes[0]}, {outcome}")
+        outcomes.append(outcome)
         self._world.note("operator was told", change, outcome)
         if isinstance(outcome, Unavailable):
             self._world.faults["membership change without an answer"] += 1
@@ -226,7 +226,7 @@ class Operator:
         """With strict checks a removal may not leave more voters unstarted than can be missed."""
         cluster = self._cluster
         leader = cluster.leader()
-        if not cluster.shape.strict_reconfig or leader is None:
+        if not cluster.config.strict_reconfig or leader is None:
             return
         voters = leader.replica.core.membership.voters
         started = [one for one in voters if one in cluster.members]
@@ -242,11 +242,11 @@ class Operator:
         if draw < 0.1:
             return  # forgotten, for now or for ever
         delay_ns = self._rng.choice((1, 100, 1000, 3000)) * MILLISECOND_NS
-        self._world.plan(delay_ns, lambda: self._have_started(number))
+        self._world.plan(delay_ns, lambda: self._request_start(number))
 
-    def _have_started(self, number: int) -> None:
+    def _request_start(self, number: int) -> None:
         if self._may_start(number):
-            self._actor.act("start member", {"member": number})
+            self._executor.act("start member", {"member": number})
 
     def _may_start(self, number: int) -> bool:
         cluster = self._cluster
@@ -262,7 +262,7 @@ class Operator:
         for number in self._members():
             absent = number not in self._cluster.members and number not in self._never
             if absent and self._rng.random() < 0.1:
-                self._have_started(number)
+                self._request_start(number)
 
     def _lose_machine(self) -> None:
         """Lose one of the voters for good, with its disk, if the rest is a majority."""
@@ -270,7 +270,9 @@ class Operator:
         leader = cluster.leader()
         if leader is None or now_ns - self._uncertain_ns < UNCERTAIN_NS:
             return
-        if not cluster.shape.strict_reconfig or any(not change.told for change in self.changes):
+        if not cluster.config.strict_reconfig or any(
+            not change.outcomes for change in self.changes
+        ):
             return
         core = leader.replica.core
         voters = [cluster.members[voter] for voter in core.membership.voters]
@@ -278,7 +280,7 @@ class Operator:
             return
         if any(one.lost or one.gone or not one.up for one in voters):
             return
-        self._actor.act("lose machine", {"member": self._rng.choice(voters).number})
+        self._executor.act("lose machine", {"member": self._rng.choice(voters).number})
 
     def _lose(self, *, member: int) -> None:
         victim = self._cluster.members.get(member)
@@ -298,9 +300,9 @@ class Operator:
     def check(self) -> None:
         """Each change that was made is in the log once, and none that was refused."""
         made = self._cluster.agreed.changes
-        for request, change, told in self.changes:
+        for request, change, outcomes in self.changes:
             times = made.get(request, 0)
-            outcome = told[0] if told else Unavailable("no answer")
+            outcome = outcomes[0] if outcomes else Unavailable("no answer")
             if isinstance(outcome, MemberChangeError):
                 fine = times == 0
             elif isinstance(outcome, Unavailable):
@@ -310,5 +312,5 @@ class Operator:
             if not fine:
                 raise Violation(f"{change} was answered with {outcome}, and made {times} times")
             done = not isinstance(outcome, (MemberChangeError, Unavailable))
-            if done and (change.member_id == NOBODY or change.peer_urls == ("nonsense",)):
+            if done and (change.member_id == UNKNOWN_ID or change.peer_urls == ("nonsense",)):
                 raise Violation(f"{change} was accepted")

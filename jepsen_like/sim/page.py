@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.sim import describe
-from jepsen_like.sim.timeline import Timeline, Wanted, lines, member_of
+from jepsen_like.sim.timeline import LineFilter, Timeline, lines, member_of
 
 if TYPE_CHECKING:
     from jepsen_like.sim.trace import Frame, State
@@ -56,7 +56,7 @@ def document(timeline: Timeline, command: str) -> dict[str, Any]:
         "seed": timeline.seed,
         "failure": timeline.failure,
         "command": command,
-        "shape": timeline.shape._asdict(),
+        "shape": timeline.config._asdict(),
         "healed": _us(timeline.healed_ns),
         "end": _us(timeline.end_ns),
         "members": [timeline.names[number] for number in numbers],
@@ -70,13 +70,13 @@ def document(timeline: Timeline, command: str) -> dict[str, Any]:
         ],
         "events": [
             [_us(line.at_ns), line.kind, f"{line.who} {line.what}".strip()]
-            for line in lines(timeline, Wanted(kinds=LISTED))
+            for line in lines(timeline, LineFilter(kinds=LISTED))
         ],
         "operations": [
             [
                 _us(one.invoked_ns), _us(one.ended_ns), one.client,
                 places.get(member_of(one), NOT_YET), one.outcome.value, one.number,
-                describe.operation(one), describe.answer(one),
+                describe.operation(one), describe.response(one),
             ]
             for one in timeline.operations
         ],
@@ -104,7 +104,7 @@ def _states(states: list[State], member: int) -> list[list[Any]]:
 
 def _position(state: State) -> tuple[Any, ...]:
     return (
-        state.life,
+        state.incarnation,
         state.role,
         state.term,
         state.commit,

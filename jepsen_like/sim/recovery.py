@@ -24,7 +24,7 @@ CLUSTER_ID = 0xC1
 DATA_DIR = "/data"
 
 
-def may_begin(member: Member) -> bool:
+def may_start(member: Member) -> bool:
     """Whether an emptied directory keeps this member from starting: for good, or for now."""
     if not member.emptied or Storage.exists(member.files, DATA_DIR):
         return True
@@ -53,31 +53,31 @@ def _reachable(member: Member, peer: Member) -> bool:
 
 def recover(member: Member) -> None:
     """Give the member its storage and its replica. Raises what production raises."""
-    shape, files, cluster = member.cluster.shape, member.files, member.cluster
+    config, files, cluster = member.cluster.config, member.files, member.cluster
     if not Storage.exists(files, DATA_DIR):
-        entries, state = initial_entries(cluster.founders)
+        entries, state = initial_entries(cluster.initial_members)
         if member.joins:
             entries, state = [], NO_STATE
         member.disk.make_data_dir(DATA_DIR)
         identity = Identity(member.number, CLUSTER_ID)
         Storage.create(
-            files, DATA_DIR, identity, entries, state, segment_bytes=shape.segment_bytes
+            files, DATA_DIR, identity, entries, state, segment_bytes=config.segment_bytes
         ).close()
-    member.storage, recovered = Storage.open(files, DATA_DIR, segment_bytes=shape.segment_bytes)
+    member.storage, recovered = Storage.open(files, DATA_DIR, segment_bytes=config.segment_bytes)
     store = Store()
     if recovered.snapshot is not None:
         store = restore_store(member.storage.read_snapshot(recovered.snapshot))
     cluster.ledger.recovered(member, recovered)
     member.cluster_id = recovered.identity.cluster_id
     member.recovered_commit = recovered.hard_state.commit
-    pre_vote, check_quorum = shape.settings_of(member.ordinal)
+    pre_vote, check_quorum = config.settings_of(member.ordinal)
     raft = RaftSettings(
-        member.number, shape.election_ticks, pre_vote=pre_vote, check_quorum=check_quorum,
-        max_append_bytes=shape.max_append_bytes, max_inflight_appends=shape.max_inflight_appends,
+        member.number, config.election_ticks, pre_vote=pre_vote, check_quorum=check_quorum,
+        max_append_bytes=config.max_append_bytes, max_inflight_appends=config.max_inflight_appends,
     )  # fmt: skip
     member.tally = Tally()
     member.replica = build_replica(
-        shape.replica_settings(member.name), raft, member.rng, member.clock, member.life,
+        config.replica_settings(member.name), raft, member.rng, member.clock, member.incarnation,
         recovered, store, member.tally,
     )  # fmt: skip
-    member.replica.checks = member.comparing
+    member.replica.checks = member.comparison

@@ -74,12 +74,12 @@ class Replacements:
     def run(self) -> None:
         cluster = self._cluster
         cluster.ledger = _UncheckedLedger()
-        cluster.shape = cluster.shape._replace(check_core=False)
+        cluster.config = cluster.config._replace(check_core=False)
         cluster.healed = []
         leader = self._leader()
         self._begin_history().compare_digest(leader.replica.applied_index, leader.replica.store)
         kinds = {"bootstrap": self._bootstrap, "force": self._force, "restore": self._restore}
-        for _ in range(cluster.shape.replacements):
+        for _ in range(cluster.config.replacements):
             kind = self._rng.choice(list(kinds))
             self._replace(kind, kinds[kind]())
             self._fill_disk_of_source()
@@ -90,7 +90,7 @@ class Replacements:
             earlier.ended_ns = self._world.now_ns
         self._cluster.histories.append(history)
         for member in self._members:
-            member.comparing = history
+            member.comparison = history
         return history
 
     # --- faults -------------------------------------------------------------------------
@@ -105,8 +105,8 @@ class Replacements:
         away = {number for number in cluster.observers if rng.random() < 0.7}
         cluster.network.partition(away, members, into=True, out=True)
         leftover = self._stop_members()
-        founders = [cluster.members[info.id] for info in cluster.founders]
-        self._members = replace([member for member in founders if member is not leftover])
+        initial_members = [cluster.members[info.id] for info in cluster.initial_members]
+        self._members = replace([member for member in initial_members if member is not leftover])
         self._begin_history()
         for member in self._members:
             member.start()
@@ -114,7 +114,7 @@ class Replacements:
         self._write(missing if missing <= MAX_WRITES else 0)  # the next log can be as long
         if rng.random() < 0.3:
             self._compact()
-        cluster.network.mend(away, members, into=True, out=True)
+        cluster.network.heal_partition(away, members, into=True, out=True)
         self._wait_for_observers(f"after a replacement ({kind})")
         if leftover is not None:
             leftover.kill()
@@ -124,7 +124,11 @@ class Replacements:
         """Kill the members. Returns the one that is only cut off from the others, if any."""
         cluster = self._cluster
         leftover = None
-        if len(self._members) >= 3 and len(cluster.founders) >= 3 and self._rng.random() < 0.4:
+        if (
+            len(self._members) >= 3
+            and len(cluster.initial_members) >= 3
+            and self._rng.random() < 0.4
+        ):
             leftover = self._members[-1]
             self._world.fault("member left over from a replaced history", leftover.number)
             others = set(cluster.members) - {leftover.number}
@@ -137,7 +141,7 @@ class Replacements:
     def _compact(self) -> None:
         """After a snapshot and a restart, no member has the entries that observers end with."""
         for member in self._members:
-            member.soon(member.life, member.take_snapshot_now)
+            member.deliver(member.incarnation, member.take_snapshot_now)
         self._world.run_until(self._world.now_ns + SECOND_NS)
         self._restart_members()
 
@@ -163,20 +167,20 @@ class Replacements:
     # --- ways to replace the history: each prepares, and returns the rest -------------------
 
     def _bootstrap(self) -> Replace:
-        entries, state = initial_entries(self._cluster.founders)
+        entries, state = initial_entries(self._cluster.initial_members)
 
-        def replace(founders: list[Member]) -> list[Member]:
-            for member in founders:
+        def replace(initial_members: list[Member]) -> list[Member]:
+            for member in initial_members:
                 identity = Identity(member.number, self._cluster_id)
                 Storage.create(self._wipe(member), DATA_DIR, identity, entries, state).close()
-            return founders
+            return initial_members
 
         return replace
 
     def _force(self) -> Replace:
         member = self._members[0]
         member.kill()
-        old_disk = member.disk.copied()
+        old_disk = member.disk.copy()
         member.start()
         for _ in range(self._rng.choice((0, 2))):  # the forced member leads two terms later, too
             self._restart_members()
@@ -194,7 +198,7 @@ class Replacements:
         return replace
 
     def _restore(self) -> Replace:
-        replica, infos = self._leader().replica, self._cluster.founders
+        replica, infos = self._leader().replica, self._cluster.initial_members
         voters = Membership(tuple(info.id for info in infos), ())
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, voters)
 
@@ -207,14 +211,14 @@ class Replacements:
 
         chunks = list(with_records(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES), edit))
 
-        def replace(founders: list[Member]) -> list[Member]:
+        def replace(initial_members: list[Member]) -> list[Member]:
             self._cluster_id += 1
-            for member in founders:
+            for member in initial_members:
                 Storage.create(
                     self._wipe(member), DATA_DIR, Identity(member.number, self._cluster_id), [],
                     HardState(meta.term, 0, meta.index), snapshot=meta, chunks=chunks,
                 ).close()  # fmt: skip
-            return founders
+            return initial_members
 
         return replace
 
@@ -246,7 +250,9 @@ class Replacements:
             request = Request(Op.SET, b"/history/%d" % (self._writes % 8), b"%d" % self._writes)
             leader = self._leader()
             outcomes: list[object] = []
-            leader.soon(leader.life, partial(leader.replica.propose, request, outcomes.append))
+            leader.deliver(
+                leader.incarnation, partial(leader.replica.propose, request, outcomes.append)
+            )
             self._wait(partial(bool, outcomes), "a write got no outcome")
 
     def _wait_for_observers(self, when: str) -> None:

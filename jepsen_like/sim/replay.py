@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import MILLISECOND_NS
-from jepsen_like.options import WRONG_USE, error_text, explain, natural, not_negative, output
+from jepsen_like.options import USAGE_ERROR, error_text, natural, not_negative, output, set_help
 from jepsen_like.sim import page, scenario
 from jepsen_like.sim.run import Run, prepared_run
-from jepsen_like.sim.timeline import KINDS, Timeline, Wanted, lines, record, render
+from jepsen_like.sim.timeline import KINDS, LineFilter, Timeline, lines, record, render
 
 FOREVER_MS: Final = 1e9
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Run one seed or scenario of the simulator again, and show what happens.",
         {
@@ -54,12 +54,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     if (options.seed is None) == (options.scenario is None):
         print("say either --seed N or a scenario file", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     try:
         prepared, command = _prepare(options)
     except (OSError, scenario.Malformed) as error:
         print(error_text(error), file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     timeline = record(prepared)
     if options.html is not None:
         options.html.write_text(page.render(timeline, command), "utf-8")
@@ -70,7 +70,7 @@ def run(options: argparse.Namespace) -> int:
         except KeyError as error:
             there = ", ".join(sorted(timeline.names.values()))
             print(f"no member is called {error}; there are: {there}", file=sys.stderr)
-            return WRONG_USE
+            return USAGE_ERROR
         for line in lines(timeline, wanted):
             print(render(line))
     print(f"seed {timeline.seed}: {timeline.failure or 'passed'}")
@@ -85,9 +85,9 @@ def _prepare(options: argparse.Namespace) -> tuple[Run, str]:
     return prepared_run(options.seed, options.safety_ms), command
 
 
-def _wanted(options: argparse.Namespace, timeline: Timeline) -> Wanted:
+def _wanted(options: argparse.Namespace, timeline: Timeline) -> LineFilter:
     numbers = {name: number for number, name in timeline.names.items()}
-    return Wanted(
+    return LineFilter(
         frozenset(numbers[name] for name in options.member), frozenset(options.kind),
         int(options.from_ms * MILLISECOND_NS), int(options.until_ms * MILLISECOND_NS),
     )  # fmt: skip

@@ -21,8 +21,8 @@ from jepsen_like.check.registers import check_registers
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.config import Shape, draw_shape
-from jepsen_like.sim.nemesis import Actor, Nemesis
+from jepsen_like.sim.config import SimConfig, draw_config
+from jepsen_like.sim.nemesis import Executor, Nemesis
 from jepsen_like.sim.operator import Operator
 from jepsen_like.sim.replacement import Replacements
 from jepsen_like.sim.workload import ObserverClient, Workload
@@ -47,7 +47,7 @@ EVENTS_PER_RUN = 400_000  # a run that needs more is in an endless loop
 
 class RunVerdict(NamedTuple):
     seed: int
-    shape: Shape
+    config: SimConfig
     failure: str  # empty: passed
     trace: list[str]
     faults: dict[str, int]
@@ -61,18 +61,18 @@ class Run:
     """The parts of one run, in place before it starts so that a test may change them."""
 
     def __init__(
-        self, seed: int, shape: Shape | None = None, script: Sequence[Action] | None = None
+        self, seed: int, config: SimConfig | None = None, script: Sequence[Action] | None = None
     ) -> None:
         """`script`: what is done to the cluster, instead of what the seed would draw."""
         self.world = World(seed)
-        self.shape = shape if shape is not None else draw_shape(self.world.rng("shape"))
-        self.cluster = Cluster(self.world, self.shape)
+        self.config = config if config is not None else draw_config(self.world.rng("shape"))
+        self.cluster = Cluster(self.world, self.config)
         self.world.inspect = self._inspect
         self.history = History()
         self.workload = Workload(self.cluster, self.history)
-        self.actor = Actor(self.cluster)
-        self.nemesis = Nemesis(self.cluster, self.actor)
-        self.operator = Operator(self.cluster, self.actor)
+        self.executor = Executor(self.cluster)
+        self.nemesis = Nemesis(self.cluster, self.executor)
+        self.operator = Operator(self.cluster, self.executor)
         self._script = script
         self._rng = self.world.rng("run")
         self._healthy_ns = -1
@@ -80,7 +80,7 @@ class Run:
     @property
     def actions(self) -> list[Action]:
         """All actions on the cluster so far: as a script, they repeat the run."""
-        return self.actor.done
+        return self.executor.done
 
     def execute(self) -> RunVerdict:
         """Run all phases; any broken promise ends the run with its text."""
@@ -102,7 +102,7 @@ class Run:
         counts["entries"] = len(self.cluster.agreed.entries)
         world = self.world
         return RunVerdict(
-            world.seed, self.shape, failure, world.render_trace() if failure else [],
+            world.seed, self.config, failure, world.render_trace() if failure else [],
             dict(world.faults), counts, world.fingerprint, world.events, world.now_ns,
         )  # fmt: skip
 
@@ -118,20 +118,20 @@ class Run:
             ObserverClient(self.workload, observer).start()
         if self._script is not None:
             self.operator.starts_added_members = False
-            self.actor.follow(self._script)
+            self.executor.follow(self._script)
         else:
             self.nemesis.start()
             self.operator.start()
-        self.world.run_until(self.shape.safety_ms * MILLISECOND_NS)
+        self.world.run_until(self.config.safety_ms * MILLISECOND_NS)
 
     def liveness(self) -> None:
         """A healed majority must accept writes again."""
         world, cluster = self.world, self.cluster
-        self.actor.stopped = True
+        self.executor.stopped = True
         startable = [
             member
             for member in cluster.members.values()
-            if not member.gone and (member.up or not (member.damaged or member.lost))
+            if not member.gone and (member.up or not (member.corrupted or member.lost))
         ]
         # With changes under way only the members can say how many make a majority.
         least = len(startable) if self.operator.changes else cluster.quorum()
@@ -139,7 +139,7 @@ class Run:
         healed = sorted(self._rng.sample(startable, size), key=lambda member: member.number)
         world.note("healed:", [member.number for member in healed])
         healed_ns = cluster.heal(healed)
-        budget_ns = LIVENESS_TIMEOUTS * self.shape.election_ns + self._client_time_ns()
+        budget_ns = LIVENESS_TIMEOUTS * self.config.election_ns + self._client_time_ns()
         wanted = self.workload.written + LIVENESS_WRITES
         if not world.run_until(healed_ns + budget_ns, lambda: self.workload.written >= wanted):
             self._fail_unless_all_removed(
@@ -149,16 +149,18 @@ class Run:
         # A leader commits with the others while its own disk still works off a slow job.
         self._healthy_ns = max(world.now_ns, healed_ns)
         world.run_until(world.now_ns + HEALTHY_NS)
-        self._stop_asking()
+        self._stop_clients()
         world.run_until(world.now_ns + SETTLE_NS)
         if not (self._agree(budget_ns) and self._serve(budget_ns) and self._agree(budget_ns)):
             return
         while (ends_ns := self._latest_ttl_ns() + SETTLE_NS) > world.now_ns:
             world.run_until(ends_ns)
-        self._wait_until(cluster.observed, OBSERVED_NS, lambda: "not all observers show everything")
+        self._wait_until(
+            cluster.observers_caught_up, OBSERVED_NS, lambda: "not all observers show everything"
+        )
 
-    def _stop_asking(self) -> None:
-        self.workload.stopped = self.cluster.authority.stopped = True
+    def _stop_clients(self) -> None:
+        self.workload.stopped = self.cluster.auth.stopped = True
 
     def _agree(self, budget_ns: int) -> bool:
         return self._wait_until(
@@ -168,18 +170,18 @@ class Run:
     def _serve(self, budget_ns: int) -> bool:
         """No member may be stuck while the others work."""
         cluster = self.cluster
-        visitors = self.workload.clients_for(cluster.healed)
+        clients = self.workload.clients_for(cluster.healed)
 
         def served() -> bool:
-            return all(visitor.served() for visitor in visitors) and not cluster.voteless()
+            return all(client.served() for client in clients) and not cluster.learners()
 
         def failure() -> str:
             unserved = [
                 one.number
-                for one, visitor in zip(cluster.healed, visitors, strict=True)
-                if not visitor.served()
+                for one, client in zip(cluster.healed, clients, strict=True)
+                if not client.served()
             ]
-            return f"members {unserved} did not serve, {cluster.voteless()} got no vote"
+            return f"members {unserved} did not serve, {cluster.learners()} got no vote"
 
         return self._wait_until(served, budget_ns, failure)
 
@@ -196,12 +198,12 @@ class Run:
     def _latest_ttl_ns(self) -> int:
         """When the last ttl was given: a disk may work off a slow job long after all has healed,
         and what its member was asked before comes through only then."""
-        asked = (
+        applied_ns = (
             applied.at_ns
             for applied in reversed(self.cluster.agreed.entries)
             if applied.request is not None and applied.request.ttl_seconds is not None
         )
-        return next(asked, 0)
+        return next(applied_ns, 0)
 
     def _fail_unless_all_removed(self, failure: str) -> None:
         """Without strict checks an operator may remove all members: then those that know it have to
@@ -210,9 +212,9 @@ class Run:
         One that was away meanwhile finds no member that could tell it, and stays. If the cluster
         still has members, raises Violation with this text.
         """
-        if self.operator.anybody_left():
+        if self.operator.has_members():
             raise Violation(f"{failure}: {self._positions()}")
-        self._stop_asking()
+        self._stop_clients()
         self.world.fault("everybody removed")
         self.world.run_until(self.world.now_ns + SETTLE_NS)
         running = self.cluster.running()
@@ -222,9 +224,9 @@ class Run:
 
     def _client_time_ns(self) -> int:
         """Time that the clients themselves take: to give up old requests, and to think."""
-        shape = self.shape
-        thinking_ms = min(20_000, LIVENESS_WRITES * 10 * shape.think_ms // shape.clients)
-        return (2_000 + shape.client_timeout_ms + thinking_ms) * MILLISECOND_NS
+        config = self.config
+        thinking_ms = min(20_000, LIVENESS_WRITES * 10 * config.think_ms // config.clients)
+        return (2_000 + config.client_timeout_ms + thinking_ms) * MILLISECOND_NS
 
     def _positions(self) -> list[tuple[int, str, int, int]]:
         return [
@@ -249,24 +251,24 @@ class Run:
         check_local_reads(history.operations)
         check_registers(history.operations)
         check_watches(history.watches, model)
-        late_ns = SWEEP_NS + 3 * self.shape.tick_ns + COMMIT_NS
+        late_ns = SWEEP_NS + 3 * self.config.tick_ns + COMMIT_NS
         check_ttls(history.operations, cluster.agreed, self._healthy_ns, late_ns)
-        if self.operator.anybody_left():
+        if self.operator.has_members():
             check_expired(cluster.agreed, list(model.nodes))
         self.operator.check()
-        cluster.authority.check()
+        cluster.auth.check()
 
     def replace_histories(self) -> None:
-        if self.shape.replacements and self.operator.anybody_left():
+        if self.config.replacements and self.operator.has_members():
             self.world.inspect = None  # each wait of this phase has its own limit
             Replacements(self.cluster).run()
 
 
-def run_seed(seed: int, shape: Shape | None = None) -> RunVerdict:
-    return Run(seed, shape).execute()
+def run_seed(seed: int, config: SimConfig | None = None) -> RunVerdict:
+    return Run(seed, config).execute()
 
 
 def prepared_run(seed: int, safety_ms: int | None = None) -> Run:
     """A run with the shape that its seed draws, and this length if one is given; not begun."""
     run = Run(seed)
-    return run if safety_ms is None else Run(seed, run.shape._replace(safety_ms=safety_ms))
+    return run if safety_ms is None else Run(seed, run.config._replace(safety_ms=safety_ms))

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
 
@@ -31,7 +31,7 @@ FORMAT: Final = 1
 FIELDS: Final = {"format", "fails", "seed", "shape", "actions"}
 MAX_ACTIONS: Final = 100_000  # far more than any run does
 MAX_AT_MS: Final = 1e9
-DEFAULTS: Final = Shape()
+DEFAULTS: Final = SimConfig()
 
 
 class Malformed(ValueError):
@@ -42,16 +42,16 @@ class Scenario(NamedTuple):
     """All that makes a run, and the kind of failure that it is known for (empty: none)."""
 
     seed: int
-    shape: Shape
+    config: SimConfig
     actions: tuple[Action, ...]
     fails: str = ""
 
     def prepare(self) -> Run:
         """A run that has not begun. Raises Malformed if an action cannot be carried out."""
-        run = Run(self.seed, self.shape, self.actions)
+        run = Run(self.seed, self.config, self.actions)
         for place, action in enumerate(self.actions, 1):
             try:
-                run.actor.check(action.name, action.details)
+                run.executor.check(action.name, action.details)
             except KeyError:
                 raise Malformed(f"action {place}: nobody can {action.name!r}") from None
             except TypeError as error:
@@ -71,16 +71,16 @@ def save(scenario: Scenario, path: Path) -> None:
 
 
 def dump(scenario: Scenario) -> str:
-    shape = {
+    config = {
         name: value
-        for name, value in scenario.shape._asdict().items()
+        for name, value in scenario.config._asdict().items()
         if value != getattr(DEFAULTS, name)
     }
     head = [
         f' "format": {FORMAT}',
         f' "fails": {json.dumps(scenario.fails)}',
         f' "seed": {scenario.seed}',
-        f' "shape": {json.dumps(shape)}',
+        f' "shape": {json.dumps(config)}',
     ]
     actions = ",\n".join("  " + json.dumps(_record(action)) for action in scenario.actions)
     listed = f"[\n{actions}\n ]" if actions else "[]"
@@ -121,26 +121,26 @@ def parse(text: str) -> Scenario:
     if not isinstance(fails, str):
         raise Malformed("fails has to be a text")
     scenario = Scenario(
-        seed, _shape(document.get("shape", {})), _actions(document.get("actions", [])), fails
+        seed, _config(document.get("shape", {})), _actions(document.get("actions", [])), fails
     )
     scenario.prepare()
     return scenario
 
 
-def _shape(record: object) -> Shape:
+def _config(record: object) -> SimConfig:
     if not isinstance(record, dict):
         raise Malformed("shape has to be an object")
     values: dict[str, Any] = {}
     for name, value in record.items():
-        if name not in Shape._fields:
+        if name not in SimConfig._fields:
             raise Malformed(f"shape: there is no {name}")
         default = getattr(DEFAULTS, name)
         values[name] = _like(default, value, f"shape: {name}")
-    shape = DEFAULTS._replace(**values)
+    config = DEFAULTS._replace(**values)
     for name in ("members", "clients", "tick_ms", "election_ticks"):
-        if getattr(shape, name) < 1:
+        if getattr(config, name) < 1:
             raise Malformed(f"shape: {name} has to be at least 1")
-    return shape
+    return config
 
 
 def _like(default: object, value: object, what: str) -> object:

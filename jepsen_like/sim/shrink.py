@@ -19,16 +19,16 @@ from typing import Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.options import (
-    WRONG_USE,
+    USAGE_ERROR,
     error_text,
-    explain,
-    few_collections,
+    gc_disabled,
     natural,
     output,
     positive,
+    set_help,
 )
 from jepsen_like.sim import scenario
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action, pairs
 from jepsen_like.sim.run import Run, prepared_run
 from jepsen_like.sim.scenario import DEFAULTS, Scenario
@@ -46,12 +46,12 @@ class NoFailure(Exception):
     """There is nothing to shrink: the run passes, or its repetition does."""
 
 
-class Bounds(NamedTuple):
+class Limits(NamedTuple):
     runs: int = 600
     seconds: float = 600.0
 
 
-BOUNDS: Final = Bounds()
+LIMITS: Final = Limits()
 
 
 class Progress(NamedTuple):
@@ -87,19 +87,21 @@ def of_seed(run: Run) -> Scenario:
     if not verdict.failure:
         raise NoFailure(f"seed {verdict.seed} passes")
     kind = kind_of(verdict.failure)
-    return Scenario(verdict.seed, verdict.shape, tuple(run.actions), kind)
+    return Scenario(verdict.seed, verdict.config, tuple(run.actions), kind)
 
 
 def shrink(
-    scenario: Scenario, bounds: Bounds = BOUNDS, tell: Callable[[Progress], None] | None = None
+    scenario: Scenario,
+    limits: Limits = LIMITS,
+    on_progress: Callable[[Progress], None] | None = None,
 ) -> Scenario:
     """The shortest scenario found. Raises NoFailure if this one does not fail as it says."""
-    search = _Search(scenario, bounds, tell or (lambda progress: None))
+    search = _Search(scenario, limits, on_progress or (lambda progress: None))
     if not search.fails(scenario):
         raise NoFailure("repeated from its actions, the run does not fail in the same way")
     for _ in range(MAX_ROUNDS):
         before = search.best
-        search.simplify_shape()
+        search.simplify_config()
         search.leave_out_actions()
         search.round_times()
         if search.best == before:
@@ -111,12 +113,12 @@ class _Search:
     """The shortest so far, and the steps that shorten it."""
 
     def __init__(
-        self, scenario: Scenario, bounds: Bounds, tell: Callable[[Progress], None]
+        self, scenario: Scenario, limits: Limits, on_progress: Callable[[Progress], None]
     ) -> None:
         self.best = scenario
-        self._bounds = bounds
-        self._tell = tell
-        self._until = time.monotonic() + bounds.seconds
+        self._limits = limits
+        self._on_progress = on_progress
+        self._until = time.monotonic() + limits.seconds
         self._runs = 0
         self._what = "repeating"
         self._known: dict[str, bool] = {}
@@ -126,11 +128,11 @@ class _Search:
         key = repr(candidate)
         if key in self._known:
             return self._known[key]
-        if self._runs >= self._bounds.runs or time.monotonic() > self._until:
+        if self._runs >= self._limits.runs or time.monotonic() > self._until:
             return False
         self._runs += 1
-        self._tell(Progress(self._runs, len(self.best.actions), self._what))
-        verdict = Run(candidate.seed, candidate.shape, candidate.actions).execute()
+        self._on_progress(Progress(self._runs, len(self.best.actions), self._what))
+        verdict = Run(candidate.seed, candidate.config, candidate.actions).execute()
         found = self._known[key] = kind_of(verdict.failure) == candidate.fails
         return found
 
@@ -184,7 +186,7 @@ class _Search:
 
     # --- shape --------------------------------------------------------------------------
 
-    def simplify_shape(self) -> None:
+    def simplify_config(self) -> None:
         """Shorter, then with fewer clients and members, then with usual settings."""
         self._what = "shortening"
         self._first_that_fails(_shorter(self.best))
@@ -194,10 +196,10 @@ class _Search:
         self._what = "fewer members"
         self._first_that_fails(_with_fewer_members(self.best))
         self._what = "simpler shape"
-        for name in Shape._fields:
+        for name in SimConfig._fields:
             if name not in SPARED:
-                shape = self.best.shape._replace(**{name: getattr(DEFAULTS, name)})
-                self._keep_if_fails(self.best._replace(shape=shape))
+                config = self.best.config._replace(**{name: getattr(DEFAULTS, name)})
+                self._keep_if_fails(self.best._replace(config=config))
 
     def _first_that_fails(self, candidates: Iterator[Scenario]) -> None:
         for candidate in candidates:
@@ -207,16 +209,16 @@ class _Search:
 
 def _shorter(scenario: Scenario) -> Iterator[Scenario]:
     """Ending soon after the last action, or at a part of the present length."""
-    shape = scenario.shape
+    config = scenario.config
     last_ms = max((action.at_ns for action in scenario.actions), default=0) // MILLISECOND_NS
     lengths = [last_ms + more for more in (1, 100, 500, 2000)]
-    lengths += [shape.safety_ms * part // 8 for part in (1, 2, 4, 6)]
+    lengths += [config.safety_ms * part // 8 for part in (1, 2, 4, 6)]
     for length_ms in sorted(lengths):
-        if length_ms < shape.safety_ms:
+        if length_ms < config.safety_ms:
             actions = tuple(
                 action for action in scenario.actions if action.at_ns <= length_ms * MILLISECOND_NS
             )
-            yield scenario._replace(shape=shape._replace(safety_ms=length_ms), actions=actions)
+            yield scenario._replace(config=config._replace(safety_ms=length_ms), actions=actions)
 
 
 def _earlier(scenario: Scenario) -> Iterator[Scenario]:
@@ -228,25 +230,25 @@ def _earlier(scenario: Scenario) -> Iterator[Scenario]:
             actions = tuple(
                 action._replace(at_ns=action.at_ns - by_ns) for action in scenario.actions
             )
-            safety_ms = scenario.shape.safety_ms - by_ns // MILLISECOND_NS
-            shape = scenario.shape._replace(safety_ms=safety_ms)
-            yield scenario._replace(shape=shape, actions=actions)
+            safety_ms = scenario.config.safety_ms - by_ns // MILLISECOND_NS
+            config = scenario.config._replace(safety_ms=safety_ms)
+            yield scenario._replace(config=config, actions=actions)
 
 
 def _with_fewer_clients(scenario: Scenario) -> Iterator[Scenario]:
-    for clients in range(1, scenario.shape.clients):
-        yield scenario._replace(shape=scenario.shape._replace(clients=clients))
+    for clients in range(1, scenario.config.clients):
+        yield scenario._replace(config=scenario.config._replace(clients=clients))
 
 
 def _with_fewer_members(scenario: Scenario) -> Iterator[Scenario]:
     for members in (1, 2, 3, 4):
-        if members < scenario.shape.members:
-            gone = set(range(members + 1, scenario.shape.members + 1))
+        if members < scenario.config.members:
+            gone = set(range(members + 1, scenario.config.members + 1))
             actions = tuple(
                 kept for action in scenario.actions if (kept := _without(action, gone)) is not None
             )
-            shape = scenario.shape._replace(members=members)
-            yield scenario._replace(shape=shape, actions=actions)
+            config = scenario.config._replace(members=members)
+            yield scenario._replace(config=config, actions=actions)
 
 
 def _without(action: Action, gone: set[int]) -> Action | None:
@@ -265,7 +267,7 @@ def _without(action: Action, gone: set[int]) -> Action | None:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Take away from a failing run what it does not need to fail in the same way.",
         {
@@ -281,40 +283,40 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--max-runs",
         type=natural,
-        default=BOUNDS.runs,
+        default=LIMITS.runs,
         help="stop after so many (%(default)s)",
     )
     parser.add_argument(
-        "--max-seconds", type=positive, default=BOUNDS.seconds, help="or so long (%(default)s)"
+        "--max-seconds", type=positive, default=LIMITS.seconds, help="or so long (%(default)s)"
     )
 
 
 def run(options: argparse.Namespace) -> int:
     if (options.seed is None) == (options.scenario is None):
         print("say either --seed N or a scenario file", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     try:
-        with few_collections():
+        with gc_disabled():
             if options.scenario is not None:
                 found = scenario.load(options.scenario)
             else:
                 found = of_seed(prepared_run(options.seed, options.safety_ms))
-            bounds = Bounds(options.max_runs, options.max_seconds)
-            short = shrink(found, bounds, _show if sys.stderr.isatty() else None)
+            limits = Limits(options.max_runs, options.max_seconds)
+            short = shrink(found, limits, _show if sys.stderr.isatty() else None)
     except (OSError, scenario.Malformed) as error:
         print(error_text(error), file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     except NoFailure as error:
         print(error, file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     finally:
         if sys.stderr.isatty():
             print(file=sys.stderr)
     scenario.save(short, options.output)
     print(f"{len(found.actions)} actions became {len(short.actions)}: {short.fails}")
     print(f"written to {options.output}; see it again with")
-    picture = shlex.quote(str(options.output.with_suffix(".html")))
-    print(f"    {scenario.replay_command(options.output)} --html {picture}")
+    page = shlex.quote(str(options.output.with_suffix(".html")))
+    print(f"    {scenario.replay_command(options.output)} --html {page}")
     return 0
 
 

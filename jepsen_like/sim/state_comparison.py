@@ -34,7 +34,7 @@ _counters = attrgetter(*LOGGED_COUNTERS)
 Summary = tuple[object, ...]
 
 
-class ShownStates:
+class ReferenceStates:
     def __init__(self) -> None:
         self.events: dict[int, tuple[int, bytes]] = {}  # store index -> who showed it, what
         self.summaries: dict[int, tuple[int, Summary]] = {}  # log index -> the same
@@ -43,7 +43,7 @@ class ShownStates:
 class StateComparison:
     """One member's part of it; the listener of its replica's checks."""
 
-    def __init__(self, number: int, known: ShownStates, agreed: AgreedLog) -> None:
+    def __init__(self, number: int, known: ReferenceStates, agreed: AgreedLog) -> None:
         self._number = number
         self._known = known
         self._agreed = agreed
@@ -133,21 +133,21 @@ def check_event(body: bytes, ends_ns: tuple[int, int], change: Change) -> None:
     apart, of the node and of the previous one, 0 for none. Raises Violation.
     """
     document = json.loads(body)
-    told = (
+    shown = (
         document["action"],
         document["node"]["key"].encode(),
-        _told(document["node"], ends_ns[0]),
-        _told(document.get("prevNode"), ends_ns[1]),
+        _model_node(document["node"], ends_ns[0]),
+        _model_node(document.get("prevNode"), ends_ns[1]),
     )
     node, previous = change.node, change.previous
     if node is None:
         assert previous is not None, "only what was there can go"
         node = Node(None, previous.created, change.index, 0)
-    if told != (change.action, change.path, node, previous):
+    if shown != (change.action, change.path, node, previous):
         raise Violation(f"store index {change.index} shows {body!r}, the model has {change}")
 
 
-def _told(shown: dict[str, Any] | None, expiration_ns: int) -> Node | None:
+def _model_node(shown: dict[str, Any] | None, expiration_ns: int) -> Node | None:
     if shown is None:
         return None
     value = shown["value"].encode() if "value" in shown else None

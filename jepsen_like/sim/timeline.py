@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from jepsen_like.check.history import Operation
-    from jepsen_like.sim.config import Shape
+    from jepsen_like.sim.config import SimConfig
     from jepsen_like.sim.run import Run, RunVerdict
     from jepsen_like.sim.trace import Event, Frame, State
 
@@ -32,7 +32,7 @@ class Timeline(NamedTuple):
     """All that is known of one run. Members are named by their numbers."""
 
     seed: int
-    shape: Shape
+    config: SimConfig
     failure: str
     healed_ns: int
     """When the phase in which things break ends."""
@@ -45,7 +45,7 @@ class Timeline(NamedTuple):
     bands: list[Band]
 
 
-class Wanted(NamedTuple):
+class LineFilter(NamedTuple):
     """Which lines: all that match every part; empty sets ask for everything."""
 
     members: frozenset[int] = frozenset()
@@ -53,7 +53,7 @@ class Wanted(NamedTuple):
     from_ns: int = 0
     until_ns: int = 1 << 62
 
-    def takes(self, line: Line) -> bool:
+    def matches(self, line: Line) -> bool:
         return (
             self.from_ns <= line.at_ns <= self.until_ns
             and (not self.kinds or line.kind in self.kinds)
@@ -80,9 +80,9 @@ def collect(run: Run, recorder: Recorder, verdict: RunVerdict) -> Timeline:
     names = {number: member.name for number, member in run.cluster.members.items()}
     for frame in recorder.frames:
         names.setdefault(frame.to, f"{frame.to:x}")
-    healed_ns = min(verdict.shape.safety_ms * MILLISECOND_NS, verdict.virtual_ns)
+    healed_ns = min(verdict.config.safety_ms * MILLISECOND_NS, verdict.virtual_ns)
     return Timeline(
-        verdict.seed, verdict.shape, verdict.failure,
+        verdict.seed, verdict.config, verdict.failure,
         healed_ns, verdict.virtual_ns, names, recorder.frames, recorder.states, recorder.events,
         run.history.operations, bands(run.actions, healed_ns),
     )  # fmt: skip
@@ -91,14 +91,14 @@ def collect(run: Run, recorder: Recorder, verdict: RunVerdict) -> Timeline:
 # --- text ------------------------------------------------------------------------------
 
 
-def lines(timeline: Timeline, wanted: Wanted) -> Iterator[Line]:
+def lines(timeline: Timeline, wanted: LineFilter) -> Iterator[Line]:
     sources = (
         _event_lines(timeline),
         _state_lines(timeline),
         _frame_lines(timeline),
         iter(sorted(_client_lines(timeline))),
     )
-    return (line for line in heapq.merge(*sources, key=_time) if wanted.takes(line))
+    return (line for line in heapq.merge(*sources, key=_time) if wanted.matches(line))
 
 
 def _time(line: Line) -> int:
@@ -108,15 +108,15 @@ def _time(line: Line) -> int:
 def _frame_lines(timeline: Timeline) -> Iterator[Line]:
     names = timeline.names
     for frame in timeline.frames:
-        fate = "still under way"
+        delivery = "still under way"
         if frame.arrived_ns:
             delays = (f"{(at - frame.at_ns) / MILLISECOND_NS:.1f}" for at in frame.arrived_ns)
-            fate = "after " + " and ".join(delays) + " ms"
+            delivery = "after " + " and ".join(delays) + " ms"
         if frame.why:
-            fate = "LOST: " + frame.why
+            delivery = "LOST: " + frame.why
         content = describe.frame_kind(frame.content), describe.frame_fields(frame.content)
         who = f"{names[frame.sender]} -> {names[frame.to]}"
-        what = f"{content[0]} {content[1]} ({fate})"
+        what = f"{content[0]} {content[1]} ({delivery})"
         yield Line(frame.at_ns, "frame", (frame.sender, frame.to), who, what)
 
 
@@ -143,7 +143,7 @@ def _event_lines(timeline: Timeline) -> Iterator[Line]:
             if event.parts[0] not in CLIENT_NOTES:
                 yield Line(event.at_ns, "note", (), "", describe.shorten(words))
         elif event.kind == "fault":
-            numbers = _struck(event.parts[1] if len(event.parts) > 1 else None)
+            numbers = _affected_members(event.parts[1] if len(event.parts) > 1 else None)
             yield Line(event.at_ns, "fault", numbers, "FAULT", describe.shorten(words))
         else:
             what = {
@@ -158,7 +158,7 @@ def _named(words: str, names: dict[int, str]) -> str:
     return LONG_ID.sub(lambda found: names.get(int(found[0]), found[0]), words)
 
 
-def _struck(part: object) -> tuple[int, ...]:
+def _affected_members(part: object) -> tuple[int, ...]:
     """The members that a fault is about: its first part names them, alone or in its details."""
     if isinstance(part, dict):
         part = part.get("member", part.get("sender", part.get("side")))
@@ -175,7 +175,7 @@ def _client_lines(timeline: Timeline) -> Iterable[Line]:
         what = f"asks {name}: {describe.operation(one)} (op {one.number})"
         yield Line(one.invoked_ns, "client", (member,), who, what)
         if one.ended_ns >= 0:
-            what = f"is told: {describe.answer(one)} (op {one.number})"
+            what = f"is told: {describe.response(one)} (op {one.number})"
             yield Line(one.ended_ns, "client", (member,), who, what)
 
 

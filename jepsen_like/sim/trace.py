@@ -17,19 +17,19 @@ if TYPE_CHECKING:
 
 class Frame:
     __slots__ = (
-        "arrived_ns", "at_ns", "content", "life", "lost_ns", "number", "sender", "to", "why",
+        "arrived_ns", "at_ns", "content", "incarnation", "lost_ns", "number", "sender", "to", "why",
     )  # fmt: skip
 
     def __init__(
-        self, number: int, at_ns: int, sender: int, to: int, content: object, life: int
+        self, number: int, at_ns: int, sender: int, to: int, content: object, incarnation: int
     ) -> None:
-        """`life`: of the receiver, when it was sent."""
+        """`incarnation`: of the receiver, when it was sent."""
         self.number = number
         self.at_ns = at_ns
         self.sender = sender
         self.to = to
         self.content = content
-        self.life = life
+        self.incarnation = incarnation
         self.arrived_ns: list[int] = []
         self.lost_ns = -1
         self.why = ""  # why it was lost
@@ -40,7 +40,7 @@ class State(NamedTuple):
 
     at_ns: int
     member: int
-    life: int
+    incarnation: int
     role: str
     term: int
     commit: int
@@ -76,8 +76,8 @@ class Recorder:
         """A frame leaves `sender`; returns its number, for `delivered` and `dropped`."""
         number = len(self.frames) + 1
         state = self._latest.get(to)
-        life = 0 if state is None else state.life
-        self.frames.append(Frame(number, self._world.now_ns, sender, to, frame, life))
+        incarnation = 0 if state is None else state.incarnation
+        self.frames.append(Frame(number, self._world.now_ns, sender, to, frame, incarnation))
         return number
 
     def delivered(self, number: int) -> None:
@@ -86,7 +86,7 @@ class Recorder:
         state = self._latest.get(frame.to)
         if state is None or state.role == DOWN:
             self.dropped(number, "receiver down")
-        elif state.life != frame.life:
+        elif state.incarnation != frame.incarnation:
             self.dropped(number, "receiver started anew")
         else:
             frame.arrived_ns.append(self._world.now_ns)
@@ -97,14 +97,16 @@ class Recorder:
         frame.why = why
 
     def state(
-        self, member: int, life: int, role: str, term: int, commit: int, applied: int, last: int,
+        self, member: int, incarnation: int, role: str, term: int, commit: int, applied: int, last: int,
         first: int,
     ) -> None:  # fmt: skip
         """A running member after a step; only changes are kept."""
-        state = State(self._world.now_ns, member, life, role, term, commit, applied, last, first)
+        state = State(
+            self._world.now_ns, member, incarnation, role, term, commit, applied, last, first
+        )
         latest = self._latest.get(member)
-        if latest is None or latest.life != life:
-            self._event("start", member, life)
+        if latest is None or latest.incarnation != incarnation:
+            self._event("start", member, incarnation)
         if latest is None or latest[1:] != state[1:]:
             self._latest[member] = state
             self.states.append(state)
@@ -136,7 +138,7 @@ class Recorder:
         self.events.append(Event(self._world.now_ns, kind, member, parts))
 
 
-def watched(recorder: Recorder, number: int, deliver: Callable[[], None]) -> Callable[[], None]:
+def recording(recorder: Recorder, number: int, deliver: Callable[[], None]) -> Callable[[], None]:
     """`deliver`, and tell the recorder of it."""
 
     def arrive() -> None:

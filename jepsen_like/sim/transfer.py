@@ -24,17 +24,17 @@ RESET_PROBABILITY = 0.03  # of each chunk
 
 def send_snapshot(sender: Member, message: InstallSnapshot) -> None:
     """Bring a stored snapshot to a follower, unless one is on its way."""
-    under_way = sender.sending_snapshots
-    if message.to in under_way:
+    in_flight = sender.sending_snapshots
+    if message.to in in_flight:
         return
-    under_way.add(message.to)
+    in_flight.add(message.to)
 
     def report(ok: bool) -> None:
-        under_way.discard(message.to)
+        in_flight.discard(message.to)
         sender.replica.core.report_snapshot(message.to, ok)
 
-    life = sender.life
-    start_transfer(sender, message, lambda ok: sender.soon(life, lambda: report(ok)))
+    incarnation = sender.incarnation
+    start_transfer(sender, message, lambda ok: sender.deliver(incarnation, lambda: report(ok)))
 
 
 def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bool], None]) -> None:
@@ -45,7 +45,7 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
         world.after(MILLISECOND_NS, lambda: ended(False))
         return
     chunks = [*sender.storage.read_snapshot(message.meta)]
-    sender_life, peer_life = sender.life, peer.life
+    sender_incarnation, peer_incarnation = sender.incarnation, peer.incarnation
     link = (sender.number, peer.number)
     world.note("snapshot", message.meta.index, "from", sender.number, "to", peer.number)
     world.faults["snapshot sent"] += 1
@@ -67,7 +67,7 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
 
     def alive() -> bool:
         return (
-            sender.up and sender.life == sender_life and peer.up and peer.life == peer_life
+            sender.up and sender.incarnation == sender_incarnation and peer.up and peer.incarnation == peer_incarnation
             and network.connected(sender.number, peer.number)
             and network.connected(peer.number, sender.number)
         )  # fmt: skip
@@ -78,10 +78,10 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
             receiver.abandon()
             end(False)
         elif place == len(chunks):
-            peer.soon(peer_life, receiver.finish)
+            peer.deliver(peer_incarnation, receiver.finish)
             wait()
         else:
-            peer.soon(peer_life, lambda: receiver.take(chunks[place]))
+            peer.deliver(peer_incarnation, lambda: receiver.take(chunks[place]))
             lag_ns = 0 if place else network.lag_ns(link)  # only the first one waits for the link
             world.after(sender.rng.randint(1, 5) * MILLISECOND_NS + lag_ns, lambda: step(place + 1))
 
@@ -94,7 +94,7 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
 
     def connect() -> None:
         if alive():
-            peer.soon(peer_life, receiver.begin)
+            peer.deliver(peer_incarnation, receiver.begin)
         step(0)
 
     world.after(MILLISECOND_NS, connect)
@@ -105,7 +105,7 @@ class Receiver:
         self, member: Member, message: InstallSnapshot, ended: Callable[[bool], None]
     ) -> None:
         self._member = member
-        self._life = member.life
+        self._incarnation = member.incarnation
         self._message = message
         self._ended = ended
         self._restorer = Restorer()
@@ -158,7 +158,7 @@ class Receiver:
     def abandon(self) -> None:
         self._failed = True
         member = self._member
-        if member.up and member.life == self._life:
+        if member.up and member.incarnation == self._incarnation:
             member.snapshot_queue.submit(self._abort, lambda _, error: None)
 
     def _abort(self) -> None:

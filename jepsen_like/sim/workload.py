@@ -120,16 +120,16 @@ class Workload:
         self._tags = 0
 
     def start(self) -> None:
-        for number in range(self.cluster.shape.clients):
+        for number in range(self.cluster.config.clients):
             SimulatedClient(self, number).start()
 
-    def clients_for(self, members: list[Member]) -> list[Visitor]:
+    def clients_for(self, members: list[Member]) -> list[PinnedClient]:
         """For each of these members a client that asks no other one."""
-        first = self.cluster.shape.clients + self.cluster.shape.observers
-        visitors = [Visitor(self, first + place, one) for place, one in enumerate(members)]
-        for visitor in visitors:
-            visitor.start()
-        return visitors
+        first = self.cluster.config.clients + self.cluster.config.observers
+        clients = [PinnedClient(self, first + place, one) for place, one in enumerate(members)]
+        for client in clients:
+            client.start()
+        return clients
 
     def tag(self) -> bytes:
         self._tags += 1
@@ -157,18 +157,18 @@ class SimulatedClient:
     def _think(self) -> None:
         if self._workload.stopped:
             return
-        mean_ns = self._cluster.shape.think_ms * MILLISECOND_NS
+        mean_ns = self._cluster.config.think_ms * MILLISECOND_NS
         self._world.after(self._rng.randint(mean_ns // 10, 2 * mean_ns), self._act)
 
     def _act(self) -> None:
         if self._workload.stopped:
             return
-        member, shape = self._any_member(), self._cluster.shape
-        if self._rng.random() < shape.command_share:
+        member, config = self._any_member(), self._cluster.config
+        if self._rng.random() < config.command_share:
             self._command(member)
             return
         draw = self._rng.random()
-        if draw < shape.watch_share:
+        if draw < config.watch_share:
             self._watching.begin(member)
             self._think()
         elif draw < 0.45:
@@ -187,37 +187,37 @@ class SimulatedClient:
     # --- sending and answering ------------------------------------------------------------
 
     def _begin(self, member: Source, operations: list[Operation]) -> Operation:
-        life = self._life_of(member)
-        operation = Operation(len(operations), self._number, life, self._world.now_ns)
+        incarnation = self._process_id(member)
+        operation = Operation(len(operations), self._number, incarnation, self._world.now_ns)
         operations.append(operation)
         return operation
 
-    def _life_of(self, member: Source) -> int:
-        return member.number * 1_000_000 + member.life
+    def _process_id(self, member: Source) -> int:
+        return member.number * 1_000_000 + member.incarnation
 
     def _send(self, member: Source, operation: Operation, action: Callable[[], None]) -> None:
         """Carry a request to the member; it is held there until clients are accepted."""
-        timeout_ns = self._cluster.shape.client_timeout_ms * MILLISECOND_NS
-        life = member.life
+        timeout_ns = self._cluster.config.client_timeout_ms * MILLISECOND_NS
+        incarnation = member.incarnation
 
         def arrive() -> None:
             if operation.outcome is not Outcome.PENDING or self._cut_off(member):
                 return
-            if not member.up or member.life != life:
+            if not member.up or member.incarnation != incarnation:
                 # No process listens there: the request was never sent.
-                self._answer(member, operation, lambda: _outcome(operation, Outcome.FAILED))
+                self._respond(member, operation, lambda: _outcome(operation, Outcome.FAILED))
             elif not member.accepting():
                 self._world.after(RETRY_MS * MILLISECOND_NS, arrive)
             else:
-                member.soon(life, action)
+                member.deliver(incarnation, action)
 
-        def give_up() -> None:
+        def time_out() -> None:
             self._ended(operation, lambda: _outcome(operation, Outcome.UNKNOWN))
 
         self._world.after(self._delay_ns(), arrive)
-        self._world.after(timeout_ns, give_up)
+        self._world.after(timeout_ns, time_out)
 
-    def _answer(self, member: Source, operation: Operation, fill: Callable[[], None]) -> None:
+    def _respond(self, member: Source, operation: Operation, fill: Callable[[], None]) -> None:
 
         def arrive() -> None:
             if not self._cut_off(member):
@@ -241,7 +241,7 @@ class SimulatedClient:
             and self._may_repeat(request)
         ):
             self._world.faults["same request sent again"] += 1
-            self._ask_for(self._any_member(), request, operation.tag)
+            self._propose(self._any_member(), request, operation.tag)
         elif operation.outcome is Outcome.OK and request is not None and self._reads_back(request):
             self._read_written(operation)
         else:
@@ -254,11 +254,11 @@ class SimulatedClient:
         """Times are judged from the first request on, so one with a ttl is not repeated."""
         if self._workload.stopped or request.op == Op.COMMAND or request.ttl_seconds is not None:
             return False
-        return self._rng.random() < self._cluster.shape.repeat_share
+        return self._rng.random() < self._cluster.config.repeat_share
 
     def _reads_back(self, request: Request) -> bool:
         """Whether to read at once, from any member, what was written."""
-        share = self._cluster.shape.proof_share
+        share = self._cluster.config.proof_share
         if self._workload.stopped or request.op == Op.COMMAND or not share:
             return False
         return self._rng.random() < share
@@ -270,27 +270,27 @@ class SimulatedClient:
 
     def _write(self, member: Member) -> None:
         tag = self._workload.tag()
-        self._ask_for(member, draw_request(self._rng, self._seen, tag), tag)
+        self._propose(member, draw_request(self._rng, self._seen, tag), tag)
 
-    def _ask_for(self, member: Member, request: Request, tag: bytes) -> None:
+    def _propose(self, member: Member, request: Request, tag: bytes) -> None:
         operation = self._begin(member, self._workload.history.operations)
         operation.tag = tag
         operation.request = request
         self._world.note("client", self._number, "op", operation.number, member.number, request)
-        authority = self._cluster.authority
+        auth = self._cluster.auth
 
         def done(outcome: Event | StoreError | Unavailable) -> None:
             if isinstance(outcome, Unavailable):
                 known = _known(outcome)
-                self._answer(member, operation, lambda: _outcome(operation, known))
+                self._respond(member, operation, lambda: _outcome(operation, known))
             elif isinstance(outcome, StoreError):
                 error = outcome
-                self._answer(member, operation, lambda: _refused(operation, error))
+                self._respond(member, operation, lambda: _rejected(operation, error))
             else:
                 document = json.loads(outcome.body())
-                self._answer(member, operation, lambda: self._written(operation, document))
+                self._respond(member, operation, lambda: self._written(operation, document))
 
-        self._send(member, operation, lambda: authority.propose(member, request, done))
+        self._send(member, operation, lambda: auth.propose(member, request, done))
 
     def _written(self, operation: Operation, document: Any) -> None:
         node, previous = document["node"], document.get("prevNode")
@@ -316,10 +316,10 @@ class SimulatedClient:
         def done(outcome: Applied | Unavailable) -> None:
             if isinstance(outcome, Unavailable):
                 known = _known(outcome)
-                self._answer(member, operation, lambda: _outcome(operation, known))
+                self._respond(member, operation, lambda: _outcome(operation, known))
             else:
                 applied = outcome
-                self._answer(member, operation, lambda: _carried_out(operation, applied))
+                self._respond(member, operation, lambda: _applied(operation, applied))
 
         self._send(member, operation, lambda: member.replica.submit(operation.tag, done))
 
@@ -334,29 +334,31 @@ class SimulatedClient:
         operation.node_path = path
         operation.quorum = quorum
         recursive = self._rng.random() < 0.5
-        replica_life = member.life
+        incarnation = member.incarnation
 
-        def look() -> None:
+        def read_store() -> None:
             member.serve()
-            answer = _looked_up(member, path, recursive)
-            self._answer(member, operation, lambda: self._read_done(operation, answer, recursive))
+            response = _looked_up(member, path, recursive)
+            self._respond(
+                member, operation, lambda: self._read_done(operation, response, recursive)
+            )
 
         def ready(failure: Unavailable | None) -> None:
             if failure is not None:
-                self._answer(member, operation, lambda: _outcome(operation, Outcome.FAILED))
-            elif member.up and member.life == replica_life:
-                look()
+                self._respond(member, operation, lambda: _outcome(operation, Outcome.FAILED))
+            elif member.up and member.incarnation == incarnation:
+                read_store()
 
-        def ask() -> None:
+        def read() -> None:
             if operation.quorum:
                 member.replica.read_barrier(ready)
             else:
-                look()
+                read_store()
 
-        self._send(member, operation, ask)
+        self._send(member, operation, read)
 
-    def _read_done(self, operation: Operation, answer: tuple[int, Any], recursive: bool) -> None:
-        index, document = answer
+    def _read_done(self, operation: Operation, response: tuple[int, Any], recursive: bool) -> None:
+        index, document = response
         operation.index = index
         if document is None:
             operation.outcome = Outcome.REFUSED
@@ -375,7 +377,7 @@ class SimulatedClient:
             self._seen[operation.node_path] = (operation.node_value, operation.node_modified)
 
 
-class Visitor(SimulatedClient):
+class PinnedClient(SimulatedClient):
     """Insists on one member until that has taken a write and answered a quorum read.
 
     Other clients ask any member, and do not notice one that is stuck.
@@ -396,7 +398,7 @@ class Visitor(SimulatedClient):
 
     def _write_one(self) -> None:
         tag = self._workload.tag()
-        self._ask_for(self._member, Request(Op.SET, REGISTERS[0], tag), tag)
+        self._propose(self._member, Request(Op.SET, REGISTERS[0], tag), tag)
 
     def _read_one(self) -> None:
         self._get(self._member, REGISTERS[0], quorum=True)
@@ -428,14 +430,14 @@ def _known(outcome: Unavailable) -> Outcome:
     return Outcome.FAILED if outcome.definite else Outcome.UNKNOWN
 
 
-def _carried_out(operation: Operation, applied: Applied) -> None:
+def _applied(operation: Operation, applied: Applied) -> None:
     assert applied.error is None, applied
     operation.outcome = Outcome.OK
     operation.index = applied.log_index
     operation.action = repr(applied.result)
 
 
-def _refused(operation: Operation, error: StoreError) -> None:
+def _rejected(operation: Operation, error: StoreError) -> None:
     operation.outcome = Outcome.REFUSED
     operation.error = error.kind.name
     operation.index = error.index
@@ -450,40 +452,40 @@ class ObserverClient(SimulatedClient):
     """
 
     def __init__(self, workload: Workload, observer: Observer) -> None:
-        super().__init__(workload, workload.cluster.shape.clients + observer.ordinal)
+        super().__init__(workload, workload.cluster.config.clients + observer.ordinal)
         self._observer = observer
 
     def _act(self) -> None:
         if self._workload.stopped:
             return
         draw = self._rng.random()
-        if draw < self._cluster.shape.watch_share:
+        if draw < self._cluster.config.watch_share:
             self._watching.begin(self._observer)
             self._think()
         elif draw < READ_SHARE:
             quorum = self._rng.random() < QUORUM_SHARE
-            asked = self._any_member() if quorum else self._observer
-            self._get(asked, self._rng.choice(READ), quorum=quorum)
+            source = self._any_member() if quorum else self._observer
+            self._get(source, self._rng.choice(READ), quorum=quorum)
         else:
             self._write(self._any_member())
 
     def _read_written(self, operation: Operation) -> None:
         self._get(self._observer, operation.node_path, quorum=False)
 
-    def _life_of(self, asked: Source) -> int:
-        return super()._life_of(self._observer)
+    def _process_id(self, source: Source) -> int:
+        return super()._process_id(self._observer)
 
-    def _answer(self, asked: Source, operation: Operation, fill: Callable[[], None]) -> None:
+    def _respond(self, source: Source, operation: Operation, fill: Callable[[], None]) -> None:
         """A member's answer is held back until the observer shows as much."""
         observer = self._observer
-        answer = partial(super()._answer, observer, operation, fill)
-        if asked is observer:
-            answer()
+        response = partial(super()._respond, observer, operation, fill)
+        if source is observer:
+            response()
             return
-        told = asked.replica.applied_index if asked.up else 0
-        hold = partial(self._hold, operation, told, answer)
-        self._world.after(self._delay_ns(), partial(observer.soon, observer.life, hold))
+        applied_index = source.replica.applied_index if source.up else 0
+        hold = partial(self._hold, operation, applied_index, response)
+        self._world.after(self._delay_ns(), partial(observer.deliver, observer.incarnation, hold))
 
-    def _hold(self, operation: Operation, told: int, answer: Callable[[], None]) -> None:
-        if operation.member == self._life_of(self._observer):  # else its connection has gone
-            self._observer.state.once_applied(told, answer)
+    def _hold(self, operation: Operation, applied_index: int, response: Callable[[], None]) -> None:
+        if operation.member == self._process_id(self._observer):  # else its connection has gone
+            self._observer.state.once_applied(applied_index, response)

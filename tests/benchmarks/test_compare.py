@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from benchmarks.compare import Case, Sample, all_cases, main, medians
-from benchmarks.report import GOALS, aligned, as_table, goals_in_words, missed_bars
+from benchmarks.report import GOALS, aligned, as_table, missed_bars, missed_goals
 from benchmarks.runner import in_turn
 
 
@@ -103,12 +103,12 @@ def test_the_closing_list_names_what_falls_short(
     ratio: float, p99_ms: float, said: list[str]
 ) -> None:
     seen = result(ratio, Case(3, "leader", "put", 32), p99_ms=p99_ms)
-    assert goals_in_words(seen) == ["", *said]
+    assert missed_goals(seen) == ["", *said]
 
 
 def test_a_case_without_a_goal_shows_none() -> None:
     seen = result(0.1, Case(3, "leader", "get", 32))
-    assert goals_in_words(seen) == []
+    assert missed_goals(seen) == []
     cells = [cell.strip() for cell in as_table(seen).splitlines()[-3].split("|")]
     assert cells[6:8] == ["0.10", ""]
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from benchmarks.connections import Crowd, Writer, watch
+from benchmarks.connections import ConnectionGroup, Writer, watch
 
 HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 EVENT = b'{"action":"set"}\n'
@@ -52,13 +52,16 @@ async def test_events_are_counted_however_they_are_cut() -> None:
             await writer.drain()
         await reader.read()
 
-    async with serving(answer) as address, Crowd([address], 5, watch("here", "/key")) as crowd:
-        crowd.expect(2)
+    async with (
+        serving(answer) as address,
+        ConnectionGroup([address], 5, watch("here", "/key")) as group,
+    ):
+        group.expect(2)
         go_on.set()
-        arrivals_s = await crowd.arrived()
+        arrivals_s = await group.arrived()
         assert len(arrivals_s) == 5
         assert arrivals_s == sorted(arrivals_s)
-        assert {one.events for one in crowd.connections} == {2}
+        assert {one.events for one in group.connections} == {2}
 
 
 @pytest.mark.asyncio
@@ -68,9 +71,9 @@ async def test_one_that_is_hung_up_on_ends_the_wait() -> None:
         writer.write(HEAD)
 
     async def follow(address: tuple[str, int]) -> None:
-        async with Crowd([address], 1, watch("here", "/key")) as crowd:
-            crowd.expect(1)
-            await crowd.arrived()
+        async with ConnectionGroup([address], 1, watch("here", "/key")) as group:
+            group.expect(1)
+            await group.arrived()
 
     async with serving(hang_up) as address:
         with pytest.raises(ConnectionError, match="before each had"):
@@ -86,7 +89,7 @@ async def test_a_refusal_is_told() -> None:
 
     async with serving(refuse) as address:
         with pytest.raises(ConnectionError, match="502 Bad Gateway"):
-            async with Crowd([address], 3, watch("here", "/key")):
+            async with ConnectionGroup([address], 3, watch("here", "/key")):
                 pass
         async with Writer(*address) as writer:
             with pytest.raises(ConnectionError, match="a write was refused"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.watchers import PROXY_WATCHERS, WAYS, Spread, most_watchers, table
+from benchmarks.watchers import PROXY_WATCHERS, TOPOLOGIES, Delivery, max_watchers, table
 
 
 @pytest.mark.parametrize(
@@ -19,12 +19,12 @@ from benchmarks.watchers import PROXY_WATCHERS, WAYS, Spread, most_watchers, tab
     ],
 )
 def test_watchers_fit_into_the_limits(proxies: int, files: int, watchers: int) -> None:
-    assert most_watchers(10_000, proxies, files) == watchers
+    assert max_watchers(10_000, proxies, files) == watchers
 
 
 def test_the_table_has_a_line_for_each_way() -> None:
-    spread = Spread(8_000, 1.25, 20.0, 35.5, 12.0, 50 << 20, 2048.0)
-    lines = table({way.name(): spread for way in WAYS}).splitlines()
+    spread = Delivery(8_000, 1.25, 20.0, 35.5, 12.0, 50 << 20, 2048.0)
+    lines = table({way.name(): spread for way in TOPOLOGIES}).splitlines()
     assert [line.split("|")[1].strip() for line in lines[2:]] == [
         "kvraft",
         "etcd",

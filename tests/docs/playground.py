@@ -28,7 +28,7 @@ class Playground:
     """`kvraft dev`, started with the first page that asks for it."""
 
     def __init__(self) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="kvraft-docs-")
+        self._directory = tempfile.TemporaryDirectory(prefix="kvraft-docs-")
         self._process: subprocess.Popen[bytes] | None = None
         self._ports: list[int] = []
 
@@ -37,7 +37,7 @@ class Playground:
 
     def __exit__(self, *_: object) -> None:
         self._stop()
-        self._folder.cleanup()
+        self._directory.cleanup()
 
     def ports(self) -> Ports:
         """The mapping for a page that uses these members."""
@@ -46,7 +46,7 @@ class Playground:
         return Ports(dict(zip(CLIENT_PORTS, self._ports, strict=True)), lambda: free_ports(1)[0])
 
     def _start(self) -> None:
-        log = Path(self._folder.name) / "dev.log"
+        log = Path(self._directory.name) / "dev.log"
         with log.open("wb") as output:
             self._process = process = subprocess.Popen(
                 [*KVRAFT, "dev", "--client-port", "0"],

@@ -57,12 +57,12 @@ def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Repo
     page = markdown.parse(text)
     report = Report()
     if any(_is_run(page, block) for block in page.blocks):
-        with tempfile.TemporaryDirectory(prefix="kvraft-page-") as folder:
+        with tempfile.TemporaryDirectory(prefix="kvraft-page-") as directory:
             ports = Ports({}, _free_port)
             if page.mark != "own servers":
                 playground.reset()
                 ports = playground.ports()
-            run = _Run(path, Path(folder), ports, report)
+            run = _Run(path, Path(directory), ports, report)
             try:
                 for block in page.blocks:
                     run.block(page, block)
@@ -94,10 +94,10 @@ def _rewritten(text: str, report: Report) -> str:
     return "\n".join(lines)
 
 
-def _make_patient(folder: Path) -> None:
+def _wrap_kvraftctl(directory: Path) -> None:
     """Have kvraftctl wait for longer than a second: passwords take time on a busy machine."""
-    folder.mkdir()
-    program = folder / "kvraftctl"
+    directory.mkdir()
+    program = directory / "kvraftctl"
     real = Path(sys.executable).with_name("kvraftctl")
     program.write_text(f'#!/bin/sh\nexec {real} --timeout 10s --total-timeout 20s "$@"\n')
     program.chmod(0o755)
@@ -124,9 +124,9 @@ class _Waiting:
 class _Run:
     """One page on its way."""
 
-    def __init__(self, path: Path, folder: Path, ports: Ports, report: Report) -> None:
+    def __init__(self, path: Path, directory: Path, ports: Ports, report: Report) -> None:
         self._path = path
-        self._folder = folder
+        self._directory = directory
         self._ports = ports
         self._report = report
         self._shell: Shell | None = None
@@ -136,9 +136,9 @@ class _Run:
         self._waiting: list[_Waiting] = []
         self._background: list[_Pending] = []
         # A person's terminal shows no progress of such short transfers, a pipe does.
-        (folder / ".curlrc").write_text("silent\nshow-error\n")
-        self._patient = folder / ".patient"
-        _make_patient(self._patient)
+        (directory / ".curlrc").write_text("silent\nshow-error\n")
+        self._wrappers = directory / ".patient"
+        _wrap_kvraftctl(self._wrappers)
 
     def close(self) -> None:
         """End everything the page has started."""
@@ -154,7 +154,7 @@ class _Run:
         """One block, in the way that its mark asks for."""
         if block.mark == "file":
             text = self._ports.to_real("\n".join(block.text) + "\n")
-            target = self._folder / block.argument
+            target = self._directory / block.argument
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_text(text, "utf-8")
             self._report.ran += 1
@@ -186,14 +186,14 @@ class _Run:
     # --- shells ---------------------------------------------------------------------------
 
     def _new_shell(self) -> Shell:
-        return Shell(self._folder, self._environment())
+        return Shell(self._directory, self._environment())
 
     def _environment(self) -> dict[str, str]:
         binaries = str(Path(sys.executable).parent)
         url = self._ports.url(2379)
         return {
-            "PATH": os.pathsep.join((str(self._patient), binaries, os.environ.get("PATH", ""))),
-            "HOME": str(self._folder),
+            "PATH": os.pathsep.join((str(self._wrappers), binaries, os.environ.get("PATH", ""))),
+            "HOME": str(self._directory),
             "LANG": "C.UTF-8",
             "TERM": "dumb",
             "COLUMNS": "80",
@@ -317,7 +317,7 @@ class _Run:
         command = self._ports.to_real(typed.command)
         if re.search(r"\bkvraft dev\b(?!.*--client-port)", command):
             command += " --client-port 0"  # somebody else may have the usual ones
-        server = Terminal(self._folder, self._environment(), command)
+        server = Terminal(self._directory, self._environment(), command)
         self._servers.append(server)
 
         def shown() -> bool:

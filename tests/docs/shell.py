@@ -88,14 +88,14 @@ class Screen:
 class Shell:
     """A bash in a folder, in a process group of its own."""
 
-    def __init__(self, folder: Path, environment: Mapping[str, str]) -> None:
+    def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
         command_end, self._commands = os.pipe()
         self._ends, end_end = os.pipe()
         # bash wants them as 3 and 4; a shell that only moves descriptors does that safely
         self._process = subprocess.Popen(
             ["bash", "-c", f'exec bash --noprofile --norc -c "$0" 3<&{command_end} 4>&{end_end}']
             + [_LOOP],
-            cwd=folder,
+            cwd=directory,
             env=dict(environment),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

@@ -22,14 +22,14 @@ _READ_BYTES: Final = 65536
 class Terminal:
     """One command on a pseudo terminal, which neither echoes nor changes line ends."""
 
-    def __init__(self, folder: Path, environment: Mapping[str, str], command: str) -> None:
+    def __init__(self, directory: Path, environment: Mapping[str, str], command: str) -> None:
         self._screen, inside = os.openpty()
         _, _, control, local, *rest = termios.tcgetattr(inside)
         termios.tcsetattr(inside, termios.TCSANOW, [0, 0, control, local & ~termios.ECHO, *rest])
         self._process = subprocess.Popen(
             # a session with that terminal, whose first process is the command itself
             ["setsid", "--ctty", "bash", "-c", f"exec {command}"],
-            cwd=folder,
+            cwd=directory,
             env=dict(environment),
             stdin=inside,
             stdout=inside,

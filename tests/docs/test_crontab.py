@@ -19,7 +19,7 @@ from tests.docs.runner import ROOT
 
 PAGE: Final = ROOT / "docs" / "operations" / "backup.md"
 CRONTAB: Final = re.compile(r"^ *(?:[\d*/,-]+ ){5}(?P<user>\w+) (?P<command>.+)$", re.MULTILINE)
-FOLDER: Final = re.compile(r"^(?:mkdir|install) .*/backup$", re.MULTILINE)
+MAKE_DIRECTORY: Final = re.compile(r"^(?:mkdir|install) .*/backup$", re.MULTILINE)
 # A stand-in for the program, which the crontab's user may not be able to read.
 PROGRAM: Final = """\
 #!/bin/sh
@@ -47,12 +47,12 @@ def test_the_nightly_backup(machine: Path) -> None:
     text = PAGE.read_text("utf-8")
     (line,) = CRONTAB.finditer(text)
     user, command = line["user"], line["command"].replace(r"\%", "%")
-    folder = FOLDER.findall(text)[0]
+    directory = MAKE_DIRECTORY.findall(text)[0]
     if os.geteuid() != 0:  # only root can become another user
-        folder, user = folder.replace(f"-o {user}", ""), getpass.getuser()
+        directory, user = directory.replace(f"-o {user}", ""), getpass.getuser()
     there = re.compile(r"(?<![\w.])/(?=opt/|backup\b)")
 
-    subprocess.run(["sh", "-c", there.sub(f"{machine}/", folder)], check=True)
+    subprocess.run(["sh", "-c", there.sub(f"{machine}/", directory)], check=True)
     backups = machine / "backup"
     for age_days in (20, 2):
         old = backups / f"kvraft-{age_days}.backup"

@@ -14,8 +14,8 @@ from tests.docs.ports import Ports
 HEAD = "<!-- page: own servers -->\n\n"
 
 
-def run(folder: Path, text: str, *, renew: bool = False) -> tuple[runner.Report, str]:
-    path = folder / "page.md"
+def run(directory: Path, text: str, *, renew: bool = False) -> tuple[runner.Report, str]:
+    path = directory / "page.md"
     path.write_text(HEAD + text)
     with Playground() as playground:
         report = runner.run_page(path, playground, renew=renew)

@@ -19,12 +19,12 @@ from jepsen_like.faults.registry import BY_NAME
 from jepsen_like.options import (
     NO_VERDICT,
     PROGRAM,
-    WRONG_USE,
+    USAGE_ERROR,
     add_seed,
-    explain,
-    folder,
     output,
+    output_directory,
     positive,
+    set_help,
 )
 
 SECONDS: Final = 20.0
@@ -39,7 +39,7 @@ HEAD: Final = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "The same work and the same faults on a real etcd and on kvraft, side by side.\n"
         "Plain reads may be stale on both: a harness that finds none gives no verdict.",
@@ -68,15 +68,15 @@ def run(options: argparse.Namespace) -> int:
         plan.chosen(options.fault or ())
     except plan.UnknownNameError as error:
         print(f"{error}; `{PROGRAM} faults` lists them all", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     if shutil.which(ETCD[0]) is None:
         print("there is no etcd here (Debian: etcd-server)", file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     print(f"seed {options.seed}", flush=True)
     names = options.fault or [name for name in FAULTS if name in BY_NAME]
     servers = options.server or list(SERVERS)
     outcomes = []
-    with folder("kvraft-control-") as place:
+    with output_directory("kvraft-control-") as place:
         for name in names:
             reason = BY_NAME[name].missing()
             if reason:

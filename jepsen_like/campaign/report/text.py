@@ -10,7 +10,7 @@ from typing import Final
 
 from jepsen_like.campaign.report import page, result, words
 from jepsen_like.campaign.report.result import PASSED, SKIPPED, Campaign, Stage
-from jepsen_like.options import WRONG_USE, error_text, explain, output
+from jepsen_like.options import USAGE_ERROR, error_text, output, set_help
 
 HEAD: Final = (
     "fault", "members", "verdict", *words.OUTCOMES, "available", "longest gap", "recovered",
@@ -89,7 +89,7 @@ def _end(campaign: Campaign) -> Iterator[str]:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Show the result of a campaign again.",
         {"report build/jepsen-20261121-200000-7/campaign.json -o report.html": ""},
@@ -103,7 +103,7 @@ def run(options: argparse.Namespace) -> int:
         campaign = result.load(options.result)
     except (OSError, ValueError) as error:
         print(error_text(error), file=sys.stderr)
-        return WRONG_USE
+        return USAGE_ERROR
     print(render(campaign), end="")
     if options.output is not None:
         options.output.write_text(page.render(campaign), "utf-8")

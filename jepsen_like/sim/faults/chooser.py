@@ -12,17 +12,17 @@ if TYPE_CHECKING:
 
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
-    from jepsen_like.sim.nemesis import Actor
+    from jepsen_like.sim.nemesis import Executor
 
 DOWN_MS = (1, 20, 100, 500, 2000)  # how long a supervisor takes
 CHANCES = 1 << 32
 
 
-class Dice:
-    def __init__(self, cluster: Cluster, actor: Actor, rng: random.Random) -> None:
+class FaultChooser:
+    def __init__(self, cluster: Cluster, executor: Executor, rng: random.Random) -> None:
         self.cluster = cluster
         self.rng = rng
-        self._actor = actor
+        self._executor = executor
         self._world = cluster.world
 
     # --- choosing -----------------------------------------------------------------------
@@ -54,18 +54,18 @@ class Dice:
     # --- acting -------------------------------------------------------------------------
 
     def act(self, name: str, /, **details: Any) -> None:
-        self._actor.act(name, details)
+        self._executor.act(name, details)
 
     def later(self, delay_ms: int, name: str, /, **details: Any) -> None:
         """Do it then; in most cases this is the end of a fault."""
-        self._world.plan(delay_ms * MILLISECOND_NS, partial(self._actor.act, name, details))
+        self._world.plan(delay_ms * MILLISECOND_NS, partial(self._executor.act, name, details))
 
     def when_writing(self, member: Member, name: str, /, **details: Any) -> None:
         """Do it in the middle of a write of this member, ten times out of eleven."""
-        life = member.life
+        incarnation = member.incarnation
 
         def attempt(left: int) -> None:
-            if self._actor.stopped or not member.up or member.life != life:
+            if self._executor.stopped or not member.up or member.incarnation != incarnation:
                 return
             if left and not member.wal_queue.busy:
                 self._world.plan(MILLISECOND_NS, lambda: attempt(left - 1))

@@ -10,7 +10,7 @@ from jepsen_like.sim.world import MAX_DRIFT_PPM
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import Dice
+    from jepsen_like.sim.faults.chooser import FaultChooser
 
 HOUR_S = 3600
 
@@ -30,36 +30,36 @@ def drift(cluster: Cluster, *, member: int, ppm: int) -> None:
         victim.clock.set_drift(ppm)
 
 
-ACTS: dict[str, Callable[..., None]] = {"wall jump": wall_jump, "drift": drift}
+ACTIONS: dict[str, Callable[..., None]] = {"wall jump": wall_jump, "drift": drift}
 
 # --- choosing at random --------------------------------------------------------------------
 
 
-def _jump(dice: Dice, number: int) -> None:
-    rng = dice.rng
+def _jump(chooser: FaultChooser, number: int) -> None:
+    rng = chooser.rng
     seconds = rng.choice((-HOUR_S, -1, 1, HOUR_S, rng.randint(-HOUR_S, HOUR_S)))
-    dice.act("wall jump", member=number, seconds=seconds)
+    chooser.act("wall jump", member=number, seconds=seconds)
 
 
-def _draw_wall_jump(dice: Dice) -> None:
-    member = dice.running()
+def _draw_wall_jump(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        _jump(dice, member.number)
+        _jump(chooser, member.number)
 
 
-def _draw_wall_jumps(dice: Dice) -> None:
-    for number in dice.numbers():
-        _jump(dice, number)
+def _draw_wall_jumps(chooser: FaultChooser) -> None:
+    for number in chooser.numbers():
+        _jump(chooser, number)
 
 
-def _draw_drift(dice: Dice) -> None:
-    member = dice.running()
-    if member is not None and dice.cluster.shape.drift:
-        ppm = dice.rng.randint(-MAX_DRIFT_PPM, MAX_DRIFT_PPM)
-        dice.act("drift", member=member.number, ppm=ppm)
+def _draw_drift(chooser: FaultChooser) -> None:
+    member = chooser.running()
+    if member is not None and chooser.cluster.config.drift:
+        ppm = chooser.rng.randint(-MAX_DRIFT_PPM, MAX_DRIFT_PPM)
+        chooser.act("drift", member=member.number, ppm=ppm)
 
 
-DRAWS: dict[str, Callable[[Dice], None]] = {
+DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "wall jump": _draw_wall_jump,
     "wall jumps": _draw_wall_jumps,
     "drift": _draw_drift,

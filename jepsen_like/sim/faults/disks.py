@@ -13,7 +13,7 @@ from jepsen_like.base import MILLISECOND_NS
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import Dice
+    from jepsen_like.sim.faults.chooser import FaultChooser
     from jepsen_like.sim.member import Member
 
 # --- carrying out --------------------------------------------------------------------------
@@ -44,8 +44,8 @@ def bit_flip(cluster: Cluster, *, member: int, chance: int, ms: int) -> None:
     victim = cluster.members.get(member)
     if victim is not None and victim.up:
         victim.kill()
-        if victim.disk.damage(chance):
-            victim.damaged = True
+        if victim.disk.corrupt_bit(chance):
+            victim.corrupted = True
         cluster.restart_later(victim, ms)
 
 
@@ -61,7 +61,7 @@ def empty_disk(cluster: Cluster, *, member: int, ms: int) -> None:
 def copy_disk(cluster: Cluster, *, member: int) -> None:
     victim = cluster.members.get(member)
     if victim is not None:
-        victim.disk_copy = victim.disk.copied()
+        victim.disk_copy = victim.disk.copy()
 
 
 def old_disk(cluster: Cluster, *, member: int, ms: int) -> None:
@@ -73,7 +73,7 @@ def old_disk(cluster: Cluster, *, member: int, ms: int) -> None:
         cluster.restart_later(victim, ms)
 
 
-ACTS: dict[str, Callable[..., None]] = {
+ACTIONS: dict[str, Callable[..., None]] = {
     "slow disk": slow_disk,
     "heal slow disk": slow_disk,
     "full disk": full_disk,
@@ -88,58 +88,58 @@ ACTS: dict[str, Callable[..., None]] = {
 # --- choosing at random --------------------------------------------------------------------
 
 
-def _draw_slow_disk(dice: Dice) -> None:
-    member = dice.leader_or_any()
+def _draw_slow_disk(chooser: FaultChooser) -> None:
+    member = chooser.leader_or_any()
     if member is not None:
-        ms = dice.rng.choice((50, 100, 500, 2000, 10_000))
-        dice.act("slow disk", member=member.number, ms=ms)
-        dice.later(dice.rng.choice((1000, 3000)), "heal slow disk", member=member.number)
+        ms = chooser.rng.choice((50, 100, 500, 2000, 10_000))
+        chooser.act("slow disk", member=member.number, ms=ms)
+        chooser.later(chooser.rng.choice((1000, 3000)), "heal slow disk", member=member.number)
 
 
-def _draw_full_disk(dice: Dice) -> None:
-    member = dice.running()
+def _draw_full_disk(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        dice.act("full disk", member=member.number, full=True)
-        dice.later(dice.rng.choice((300, 1500)), "heal full disk", member=member.number)
+        chooser.act("full disk", member=member.number, full=True)
+        chooser.later(chooser.rng.choice((300, 1500)), "heal full disk", member=member.number)
 
 
-def _draw_failed_sync(dice: Dice) -> None:
-    member = dice.running()
+def _draw_failed_sync(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        dice.act("failed sync", member=member.number)
+        chooser.act("failed sync", member=member.number)
 
 
-def _expendable(dice: Dice) -> Member | None:
+def _expendable(chooser: FaultChooser) -> Member | None:
     """A member that the others can do without, even if it never came back."""
-    member = dice.running()
+    member = chooser.running()
     if member is None:
         return None
-    members = dice.cluster.members
-    damaged = {one.number for one in members.values() if one.damaged or one.lost}
+    members = chooser.cluster.members
+    corrupted = {one.number for one in members.values() if one.corrupted or one.lost}
     minority = (len(members) - 1) // 2
-    return member if len(damaged | {member.number}) <= minority else None
+    return member if len(corrupted | {member.number}) <= minority else None
 
 
-def _draw_bit_flip(dice: Dice) -> None:
-    member = _expendable(dice)
+def _draw_bit_flip(chooser: FaultChooser) -> None:
+    member = _expendable(chooser)
     if member is not None:
-        dice.act("bit flip", member=member.number, chance=dice.chance(), ms=dice.down_ms())
+        chooser.act("bit flip", member=member.number, chance=chooser.chance(), ms=chooser.down_ms())
 
 
-def _draw_empty_disk(dice: Dice) -> None:
+def _draw_empty_disk(chooser: FaultChooser) -> None:
     """Later an operator follows the advice: removes the member, and adds a new one."""
-    member = _expendable(dice)
+    member = _expendable(chooser)
     if member is None:
         return
-    dice.act("empty disk", member=member.number, ms=dice.down_ms())
-    others = [one.number for one in dice.cluster.running() if one is not member]
+    chooser.act("empty disk", member=member.number, ms=chooser.down_ms())
+    others = [one.number for one in chooser.cluster.running() if one is not member]
     if others:
-        asked = dice.rng.choice(others)
-        dice.later(3000, "remove member", ask=asked, member=member.number)
-        dice.later(5000, "add member", ask=asked, urls=[f"http://again{member.number}:2380"])
+        target = chooser.rng.choice(others)
+        chooser.later(3000, "remove member", ask=target, member=member.number)
+        chooser.later(5000, "add member", ask=target, urls=[f"http://again{member.number}:2380"])
 
 
-DRAWS: dict[str, Callable[[Dice], None]] = {
+DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "slow disk": _draw_slow_disk,
     "full disk": _draw_full_disk,
     "failed sync": _draw_failed_sync,

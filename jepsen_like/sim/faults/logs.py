@@ -11,7 +11,7 @@ from kvraft.server.transport.handshake import Hello, rejection_of
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import Dice
+    from jepsen_like.sim.faults.chooser import FaultChooser
     from jepsen_like.sim.member import Member
 
 # --- carrying out --------------------------------------------------------------------------
@@ -22,7 +22,7 @@ def snapshot(cluster: Cluster, *, members: list[int]) -> None:
     for number in members:
         member = cluster.members.get(number)
         if member is not None:
-            member.soon(member.life, member.take_snapshot_now)
+            member.deliver(member.incarnation, member.take_snapshot_now)
 
 
 def check(cluster: Cluster, *, number: int) -> None:
@@ -34,14 +34,14 @@ def check(cluster: Cluster, *, number: int) -> None:
         def propose() -> None:
             replica.propose_check(number)
 
-        leader.soon(leader.life, propose)
+        leader.deliver(leader.incarnation, propose)
 
 
 def stranger(cluster: Cluster, *, member: int, sender: int, foreign: bool, terms: int) -> None:
     """A removed member, or one of another cluster, calls and asks for votes far ahead."""
     called = cluster.members.get(member)
     if called is not None:
-        called.soon(called.life, lambda: _stranger_calls(called, sender, foreign, terms))
+        called.deliver(called.incarnation, lambda: _stranger_calls(called, sender, foreign, terms))
 
 
 def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> None:
@@ -55,7 +55,7 @@ def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> N
     member.replica.receive(Vote(member.number, sender, term, 0, 0, False, 0, 0))
 
 
-ACTS: dict[str, Callable[..., None]] = {
+ACTIONS: dict[str, Callable[..., None]] = {
     "snapshot": snapshot,
     "check": check,
     "stranger": stranger,
@@ -64,28 +64,28 @@ ACTS: dict[str, Callable[..., None]] = {
 # --- choosing at random --------------------------------------------------------------------
 
 
-def _draw_two_snapshots(dice: Dice) -> None:
+def _draw_two_snapshots(chooser: FaultChooser) -> None:
     """Shortly after each other, with a member cut off before them that needs one."""
-    rng, members = dice.rng, dice.numbers()
+    rng, members = chooser.rng, chooser.numbers()
     for ms in (0, rng.choice((5, 30, 200))):
-        dice.later(ms, "snapshot", members=members)
+        chooser.later(ms, "snapshot", members=members)
 
 
-def _draw_check(dice: Dice) -> None:
-    dice.act("check", number=dice.chance())
+def _draw_check(chooser: FaultChooser) -> None:
+    chooser.act("check", number=chooser.chance())
 
 
-def _draw_stranger(dice: Dice) -> None:
-    rng = dice.rng
-    removed = sorted(dice.cluster.agreed.removed)
+def _draw_stranger(chooser: FaultChooser) -> None:
+    rng = chooser.rng
+    removed = sorted(chooser.cluster.agreed.removed)
     foreign = not removed or rng.random() < 0.5
-    sender = rng.choice(dice.numbers() if foreign else removed)
-    for number in dice.numbers():
+    sender = rng.choice(chooser.numbers() if foreign else removed)
+    for number in chooser.numbers():
         if number != sender:
-            dice.act("stranger", member=number, sender=sender, foreign=foreign, terms=1000)
+            chooser.act("stranger", member=number, sender=sender, foreign=foreign, terms=1000)
 
 
-DRAWS: dict[str, Callable[[Dice], None]] = {
+DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "two snapshots": _draw_two_snapshots,
     "check": _draw_check,
     "stranger": _draw_stranger,

@@ -9,7 +9,7 @@ from jepsen_like.base import MILLISECOND_NS
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import Dice
+    from jepsen_like.sim.faults.chooser import FaultChooser
 
 # --- carrying out --------------------------------------------------------------------------
 
@@ -67,7 +67,7 @@ def let_clients_in(cluster: Cluster, *, members: list[int]) -> None:
 
 CUTS = ("partition", "isolate leader", "one way", "bridge", "long absence")
 
-ACTS: dict[str, Callable[..., None]] = {
+ACTIONS: dict[str, Callable[..., None]] = {
     **dict.fromkeys(CUTS, cut),
     **{f"heal {name}": mend for name in CUTS},
     "loss": loss,
@@ -88,104 +88,104 @@ ACTS: dict[str, Callable[..., None]] = {
 
 
 def _split(
-    dice: Dice, name: str, side: list[int], others: list[int] | None = None, *,
+    chooser: FaultChooser, name: str, side: list[int], others: list[int] | None = None, *,
     into: bool = True, out: bool = True, ms: tuple[int, ...] = (300, 1000, 3000),
 ) -> None:  # fmt: skip
     if others is None:
-        others = [number for number in dice.numbers() if number not in side]
+        others = [number for number in chooser.numbers() if number not in side]
     if side and others:
         details = {"side": sorted(side), "others": sorted(others), "into": into, "out": out}
-        dice.act(name, **details)
-        dice.later(dice.rng.choice(ms), f"heal {name}", **details)
+        chooser.act(name, **details)
+        chooser.later(chooser.rng.choice(ms), f"heal {name}", **details)
 
 
-def _draw_partition(dice: Dice) -> None:
-    numbers = dice.numbers()
-    _split(dice, "partition", dice.rng.sample(numbers, dice.rng.randint(0, len(numbers))))
+def _draw_partition(chooser: FaultChooser) -> None:
+    numbers = chooser.numbers()
+    _split(chooser, "partition", chooser.rng.sample(numbers, chooser.rng.randint(0, len(numbers))))
 
 
-def _draw_isolate_leader(dice: Dice) -> None:
+def _draw_isolate_leader(chooser: FaultChooser) -> None:
     """Alone, or with those who have no vote: they must not count towards a majority."""
-    leader = dice.cluster.leader()
+    leader = chooser.cluster.leader()
     if leader is not None:
         learners = leader.replica.core.membership.learners
-        company = learners if learners and dice.rng.random() < 0.5 else ()
-        _split(dice, "isolate leader", [leader.number, *company])
+        company = learners if learners and chooser.rng.random() < 0.5 else ()
+        _split(chooser, "isolate leader", [leader.number, *company])
 
 
-def _draw_one_way(dice: Dice) -> None:
+def _draw_one_way(chooser: FaultChooser) -> None:
     """One side hears, but is not heard; or it is heard, but does not hear."""
-    member = dice.leader_or_any()
+    member = chooser.leader_or_any()
     if member is not None:
-        into = dice.rng.random() < 0.5
-        _split(dice, "one way", [member.number], into=into, out=not into)
+        into = chooser.rng.random() < 0.5
+        _split(chooser, "one way", [member.number], into=into, out=not into)
 
 
-def _draw_bridge(dice: Dice) -> None:
+def _draw_bridge(chooser: FaultChooser) -> None:
     """Two halves that only one member in the middle can reach."""
-    numbers = dice.numbers()
+    numbers = chooser.numbers()
     if len(numbers) >= 3:
-        dice.rng.shuffle(numbers)
+        chooser.rng.shuffle(numbers)
         middle = len(numbers) // 2
-        _split(dice, "bridge", numbers[:middle], numbers[middle + 1 :], ms=(1000, 3000))
+        _split(chooser, "bridge", numbers[:middle], numbers[middle + 1 :], ms=(1000, 3000))
 
 
-def _draw_long_absence(dice: Dice) -> None:
-    member = dice.running()
+def _draw_long_absence(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        _split(dice, "long absence", [member.number], ms=(4000, 8000))
+        _split(chooser, "long absence", [member.number], ms=(4000, 8000))
 
 
-def _draw_share(name: str, least: float, most: float) -> Callable[[Dice], None]:
-    def draw(dice: Dice) -> None:
-        dice.act(name, share=round(dice.rng.uniform(least, most), 3))
-        dice.later(dice.rng.choice((500, 2000)), f"heal {name}")
+def _draw_share(name: str, least: float, most: float) -> Callable[[FaultChooser], None]:
+    def draw(chooser: FaultChooser) -> None:
+        chooser.act(name, share=round(chooser.rng.uniform(least, most), 3))
+        chooser.later(chooser.rng.choice((500, 2000)), f"heal {name}")
 
     return draw
 
 
-def _draw_clog(dice: Dice) -> None:
-    numbers = dice.numbers()
+def _draw_clog(chooser: FaultChooser) -> None:
+    numbers = chooser.numbers()
     if len(numbers) > 1:
-        link = dice.rng.sample(numbers, 2)
-        dice.act("clog", link=link)
-        dice.later(dice.rng.choice((200, 1000, 3000)), "heal clog", link=link)
+        link = chooser.rng.sample(numbers, 2)
+        chooser.act("clog", link=link)
+        chooser.later(chooser.rng.choice((200, 1000, 3000)), "heal clog", link=link)
 
 
-def _delay(dice: Dice, members: list[int], ms: int, jitter_ms: int) -> None:
+def _delay(chooser: FaultChooser, members: list[int], ms: int, jitter_ms: int) -> None:
     if members:
-        dice.act("delay", members=members, ms=ms, jitter_ms=jitter_ms)
-        dice.later(dice.rng.choice((1000, 3000, 8000)), "heal delay", members=members)
+        chooser.act("delay", members=members, ms=ms, jitter_ms=jitter_ms)
+        chooser.later(chooser.rng.choice((1000, 3000, 8000)), "heal delay", members=members)
 
 
-def _draw_slow_link(dice: Dice) -> None:
-    member = dice.running()
+def _draw_slow_link(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        ms, jitter_ms = dice.rng.choice(((37, 12), (75, 25), (450, 150)))
-        _delay(dice, [member.number], ms, jitter_ms)
+        ms, jitter_ms = chooser.rng.choice(((37, 12), (75, 25), (450, 150)))
+        _delay(chooser, [member.number], ms, jitter_ms)
 
 
-def _draw_delay(dice: Dice) -> None:
+def _draw_delay(chooser: FaultChooser) -> None:
     """A far away site, or a network that is all but gone."""
-    ms, jitter_ms = dice.rng.choice(((75, 50), (75, 50), (5000, 500)))
-    leader = dice.cluster.leader()
+    ms, jitter_ms = chooser.rng.choice(((75, 50), (75, 50), (5000, 500)))
+    leader = chooser.cluster.leader()
     choices = [
-        [dice.rng.choice(dice.numbers())],
+        [chooser.rng.choice(chooser.numbers())],
         [leader.number] if leader is not None else [],
-        dice.majority(),
-        dice.numbers(),
+        chooser.majority(),
+        chooser.numbers(),
     ]
-    _delay(dice, dice.rng.choice(choices), ms, jitter_ms)
+    _delay(chooser, chooser.rng.choice(choices), ms, jitter_ms)
 
 
-def _draw_cut_off_clients(dice: Dice) -> None:
-    numbers = dice.numbers()
-    members = sorted(dice.rng.sample(numbers, dice.rng.randint(1, len(numbers))))
-    dice.act("cut off clients", members=members)
-    dice.later(dice.rng.choice((300, 1000, 3000)), "heal cut off clients", members=members)
+def _draw_cut_off_clients(chooser: FaultChooser) -> None:
+    numbers = chooser.numbers()
+    members = sorted(chooser.rng.sample(numbers, chooser.rng.randint(1, len(numbers))))
+    chooser.act("cut off clients", members=members)
+    chooser.later(chooser.rng.choice((300, 1000, 3000)), "heal cut off clients", members=members)
 
 
-DRAWS: dict[str, Callable[[Dice], None]] = {
+DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "partition": _draw_partition,
     "isolate leader": _draw_isolate_leader,
     "one way": _draw_one_way,

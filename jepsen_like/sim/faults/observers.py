@@ -9,7 +9,7 @@ from jepsen_like.sim.faults import network
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import Dice
+    from jepsen_like.sim.faults.chooser import FaultChooser
 
 # --- carrying out --------------------------------------------------------------------------
 
@@ -34,7 +34,7 @@ def resume(cluster: Cluster, *, observer: int) -> None:
         victim.resume()
 
 
-ACTS: dict[str, Callable[..., None]] = {
+ACTIONS: dict[str, Callable[..., None]] = {
     "kill observer": kill,
     "pause observer": pause,
     "heal pause observer": resume,
@@ -47,62 +47,64 @@ ACTS: dict[str, Callable[..., None]] = {
 # --- choosing at random --------------------------------------------------------------------
 
 
-def _any(dice: Dice) -> int | None:
-    return dice.rng.choice([*dice.cluster.observers]) if dice.cluster.observers else None
+def _any(chooser: FaultChooser) -> int | None:
+    return chooser.rng.choice([*chooser.cluster.observers]) if chooser.cluster.observers else None
 
 
-def _draw_kill(dice: Dice) -> None:
-    observer = _any(dice)
+def _draw_kill(chooser: FaultChooser) -> None:
+    observer = _any(chooser)
     if observer is not None:
-        dice.act("kill observer", observer=observer, ms=dice.down_ms())
+        chooser.act("kill observer", observer=observer, ms=chooser.down_ms())
 
 
-def _draw_pause(dice: Dice) -> None:
-    observer = _any(dice)
+def _draw_pause(chooser: FaultChooser) -> None:
+    observer = _any(chooser)
     if observer is not None:
-        dice.act("pause observer", observer=observer)
-        ms = dice.rng.choice((200, 1000, 4000))
-        dice.later(ms, "heal pause observer", observer=observer)
+        chooser.act("pause observer", observer=observer)
+        ms = chooser.rng.choice((200, 1000, 4000))
+        chooser.later(ms, "heal pause observer", observer=observer)
 
 
-def _draw_cut(dice: Dice) -> None:
+def _draw_cut(chooser: FaultChooser) -> None:
     """From all others, or from half of them."""
-    observer = _any(dice)
+    observer = _any(chooser)
     if observer is not None:
-        others = [one for one in (*dice.numbers(), *dice.cluster.observers) if one != observer]
-        if dice.rng.random() < 0.5:
-            others = sorted(dice.rng.sample(others, (len(others) + 1) // 2))
+        others = [
+            one for one in (*chooser.numbers(), *chooser.cluster.observers) if one != observer
+        ]
+        if chooser.rng.random() < 0.5:
+            others = sorted(chooser.rng.sample(others, (len(others) + 1) // 2))
         details = {"side": [observer], "others": others, "into": True, "out": True}
-        dice.act("cut off observer", **details)
-        dice.later(dice.rng.choice((500, 2000, 5000)), "heal cut off observer", **details)
+        chooser.act("cut off observer", **details)
+        chooser.later(chooser.rng.choice((500, 2000, 5000)), "heal cut off observer", **details)
 
 
-def _draw_slow(dice: Dice) -> None:
-    observer = _any(dice)
+def _draw_slow(chooser: FaultChooser) -> None:
+    observer = _any(chooser)
     if observer is not None:
-        ms, jitter_ms = dice.rng.choice(((75, 50), (450, 150)))
-        dice.act("slow observer", members=[observer], ms=ms, jitter_ms=jitter_ms)
-        dice.later(dice.rng.choice((1000, 3000)), "heal slow observer", members=[observer])
+        ms, jitter_ms = chooser.rng.choice(((75, 50), (450, 150)))
+        chooser.act("slow observer", members=[observer], ms=ms, jitter_ms=jitter_ms)
+        chooser.later(chooser.rng.choice((1000, 3000)), "heal slow observer", members=[observer])
 
 
-def _draw_stale_source(dice: Dice) -> None:
+def _draw_stale_source(chooser: FaultChooser) -> None:
     """A member that feeds observers has a full disk, or is cut off from the other members."""
-    followed = {observer.follows() for observer in dice.cluster.observers.values()}
-    sources = [number for number in dice.numbers() if number in followed]
+    followed = {observer.follows() for observer in chooser.cluster.observers.values()}
+    sources = [number for number in chooser.numbers() if number in followed]
     if not sources:
         return
-    source, ms = dice.rng.choice(sources), dice.rng.choice((1500, 5000))
-    if dice.rng.random() < 0.5:
-        dice.act("full disk", member=source, full=True)
-        dice.later(ms, "heal full disk", member=source)
+    source, ms = chooser.rng.choice(sources), chooser.rng.choice((1500, 5000))
+    if chooser.rng.random() < 0.5:
+        chooser.act("full disk", member=source, full=True)
+        chooser.later(ms, "heal full disk", member=source)
     else:
-        others = [number for number in dice.numbers() if number != source]
+        others = [number for number in chooser.numbers() if number != source]
         details = {"side": [source], "others": others, "into": True, "out": True}
-        dice.act("partition", **details)
-        dice.later(ms, "heal partition", **details)
+        chooser.act("partition", **details)
+        chooser.later(ms, "heal partition", **details)
 
 
-DRAWS: dict[str, Callable[[Dice], None]] = {
+DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "kill observer": _draw_kill,
     "pause observer": _draw_pause,
     "cut off observer": _draw_cut,

@@ -10,7 +10,7 @@ from jepsen_like.sim.disk import MODES
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
-    from jepsen_like.sim.faults.chooser import Dice
+    from jepsen_like.sim.faults.chooser import FaultChooser
 
 # --- carrying out --------------------------------------------------------------------------
 
@@ -72,7 +72,7 @@ def resume(cluster: Cluster, *, member: int) -> None:
         victim.resume()
 
 
-ACTS: dict[str, Callable[..., None]] = {
+ACTIONS: dict[str, Callable[..., None]] = {
     "kill": kill,
     "kill at a step": kill_at_step,
     "kill at a disk call": end_at_call,
@@ -86,97 +86,101 @@ ACTS: dict[str, Callable[..., None]] = {
 # --- choosing at random --------------------------------------------------------------------
 
 
-def _draw_kill(dice: Dice) -> None:
-    member = dice.running()
+def _draw_kill(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        dice.when_writing(member, "kill", member=member.number, ms=dice.down_ms())
+        chooser.when_writing(member, "kill", member=member.number, ms=chooser.down_ms())
 
 
-def _draw_kill_leader(dice: Dice) -> None:
-    leader = dice.cluster.leader()
+def _draw_kill_leader(chooser: FaultChooser) -> None:
+    leader = chooser.cluster.leader()
     if leader is not None:
-        dice.act("kill", member=leader.number, ms=dice.down_ms())
+        chooser.act("kill", member=leader.number, ms=chooser.down_ms())
 
 
-def _draw_kill_majority(dice: Dice) -> None:
-    for number in dice.majority():
-        dice.act("kill", member=number, ms=dice.down_ms())
+def _draw_kill_majority(chooser: FaultChooser) -> None:
+    for number in chooser.majority():
+        chooser.act("kill", member=number, ms=chooser.down_ms())
 
 
-def _draw_kill_everywhere(dice: Dice) -> None:
-    for number in dice.numbers():
-        dice.act("kill", member=number, ms=dice.down_ms())
+def _draw_kill_everywhere(chooser: FaultChooser) -> None:
+    for number in chooser.numbers():
+        chooser.act("kill", member=number, ms=chooser.down_ms())
 
 
-def _draw_kill_at_step(dice: Dice) -> None:
-    member = dice.running()
+def _draw_kill_at_step(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        dice.act("kill at a step", member=member.number, steps=dice.rng.randint(1, 40))
+        chooser.act("kill at a step", member=member.number, steps=chooser.rng.randint(1, 40))
 
 
-def _draw_kill_at_call(dice: Dice) -> None:
-    member = dice.running()
+def _draw_kill_at_call(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        calls = dice.rng.randint(1, 60)
-        dice.act("kill at a disk call", member=member.number, calls=calls, power=False)
+        calls = chooser.rng.randint(1, 60)
+        chooser.act("kill at a disk call", member=member.number, calls=calls, power=False)
 
 
-def _draw_crash_in_recovery(dice: Dice) -> None:
-    member, rng = dice.running(), dice.rng
+def _draw_crash_in_recovery(chooser: FaultChooser) -> None:
+    member, rng = chooser.running(), chooser.rng
     if member is not None:
         calls = [rng.randint(1, 30) for _ in range(rng.randint(1, 4))]
         power = rng.random() < 0.5
-        dice.act(
-            "crash in recovery", member=member.number, calls=calls, power=power, ms=dice.down_ms()
+        chooser.act(
+            "crash in recovery",
+            member=member.number,
+            calls=calls,
+            power=power,
+            ms=chooser.down_ms(),
         )
 
 
-def _power_details(dice: Dice, number: int) -> dict[str, object]:
-    rng = dice.rng
+def _power_details(chooser: FaultChooser, number: int) -> dict[str, object]:
+    rng = chooser.rng
     calls = rng.choice((1, 1, 2, 2, 3, 5, 8)) if rng.random() < 0.7 else 0
     return {
         "member": number, "calls": calls, "mode": rng.choice(MODES),
-        "chance": dice.chance(), "ms": dice.down_ms(),
+        "chance": chooser.chance(), "ms": chooser.down_ms(),
     }  # fmt: skip
 
 
-def _draw_power(dice: Dice) -> None:
-    member = dice.running()
+def _draw_power(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        dice.when_writing(member, "power", **_power_details(dice, member.number))
+        chooser.when_writing(member, "power", **_power_details(chooser, member.number))
 
 
-def _draw_power_at_call(dice: Dice) -> None:
-    member = dice.running()
+def _draw_power_at_call(chooser: FaultChooser) -> None:
+    member = chooser.running()
     if member is not None:
-        dice.act("power at a disk call", member=member.number, calls=dice.rng.randint(1, 60))
+        chooser.act("power at a disk call", member=member.number, calls=chooser.rng.randint(1, 60))
 
 
-def _cut_power(dice: Dice, numbers: list[int]) -> None:
+def _cut_power(chooser: FaultChooser, numbers: list[int]) -> None:
     for number in numbers:
-        dice.act("power", **_power_details(dice, number))
-        if dice.rng.random() < 0.2:
-            dice.act("power at a disk call", member=number, calls=dice.rng.randint(1, 40))
+        chooser.act("power", **_power_details(chooser, number))
+        if chooser.rng.random() < 0.2:
+            chooser.act("power at a disk call", member=number, calls=chooser.rng.randint(1, 40))
 
 
-def _draw_power_majority(dice: Dice) -> None:
-    _cut_power(dice, dice.majority())
+def _draw_power_majority(chooser: FaultChooser) -> None:
+    _cut_power(chooser, chooser.majority())
 
 
-def _draw_power_everywhere(dice: Dice) -> None:
-    _cut_power(dice, dice.numbers())
+def _draw_power_everywhere(chooser: FaultChooser) -> None:
+    _cut_power(chooser, chooser.numbers())
 
 
-def _draw_pause(dice: Dice) -> None:
+def _draw_pause(chooser: FaultChooser) -> None:
     """From less than an election timeout up to half a minute, short ones more often."""
-    member = dice.leader_or_any()
+    member = chooser.leader_or_any()
     if member is not None:
-        dice.act("pause", member=member.number)
-        ms = dice.rng.choice((200, 1000, 1000, 3000, 3000, 10_000, 30_000))
-        dice.later(ms, "heal pause", member=member.number)
+        chooser.act("pause", member=member.number)
+        ms = chooser.rng.choice((200, 1000, 1000, 3000, 3000, 10_000, 30_000))
+        chooser.later(ms, "heal pause", member=member.number)
 
 
-DRAWS: dict[str, Callable[[Dice], None]] = {
+DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "kill": _draw_kill,
     "kill leader": _draw_kill_leader,
     "kill majority": _draw_kill_majority,

@@ -15,7 +15,15 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from jepsen_like.base import Violation
-from jepsen_like.options import PROGRAM, add_seeds, commit, draw_bar, explain, run_seeds, seeds_of
+from jepsen_like.options import (
+    PROGRAM,
+    add_seeds,
+    commit,
+    run_seeds,
+    seeds_of,
+    set_help,
+    show_progress,
+)
 from jepsen_like.sim.layers import confd, flannel, fleet, locks
 from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing import virtual
@@ -36,7 +44,7 @@ class LayerVerdict(NamedTuple):
     layer: str
     seed: int
     failure: str  # empty: passed
-    story: list[str]
+    events: list[str]
     virtual_s: float
     requests: int
     fingerprint: int  # of all requests to the store, and of the story
@@ -81,7 +89,7 @@ HOUR_S: Final = 3600
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    explain(
+    set_help(
         parser,
         "Let fleets, networks, locks and files that follow keys live through faults, one from each "
         "seed,\nin virtual time, and check what they promise.",
@@ -102,7 +110,7 @@ def run(options: argparse.Namespace) -> int:
         for verdict in run_seeds(partial(_run_one, options.layer), seeds, options.jobs):
             total.add(verdict)
             if verdict.failure or len(seeds) == 1:
-                _tell(verdict, options.layer)
+                _print_result(verdict, options.layer)
             total.show_progress()
     finally:  # also when it is interrupted
         total.print_summary()
@@ -113,10 +121,10 @@ def _run_one(layer: str | None, seed: int) -> LayerVerdict:
     return run_layer(layer or layer_of_seed(seed), seed)
 
 
-def _tell(verdict: LayerVerdict, layer: str | None) -> None:
+def _print_result(verdict: LayerVerdict, layer: str | None) -> None:
     """The reason and the command that repeats it come last, where they are seen."""
     print(f"\n{verdict.layer}, seed {verdict.seed}:")
-    for line in verdict.story:
+    for line in verdict.events:
         print("   ", line)
     if verdict.failure:
         chosen = f" --layer {layer}" if layer else ""
@@ -142,7 +150,7 @@ class _Total:
 
     def show_progress(self) -> None:
         failed = f"{len(self.failed)} failed"
-        draw_bar(self._done.total(), self._runs, self._began_s, failed)
+        show_progress(self._done.total(), self._runs, self._began_s, failed)
 
     def print_summary(self) -> None:
         layers = ", ".join(f"{count} {layer}" for layer, count in sorted(self._done.items()))

@@ -31,12 +31,12 @@ from kvraft.testing.virtual import VirtualLoop, now
 
 TEMPLATE: Final = '{{range gets "/app/*"}}{{.Key}}={{.Value}}\n{{end}}end\n'
 MEMORY: Final = "/dev/shm"  # syncing to a disk would take most of the time
-FOLDERS: Final = MEMORY if os.path.isdir(MEMORY) else None
+TEMP_ROOT: Final = MEMORY if os.path.isdir(MEMORY) else None
 KEYS: Final = 5
 EVENTS: Final = 60
 BETWEEN_S: Final = 2.0
 READ_S: Final = 0.01
-PATIENCE_S: Final = 1.0  # timeout of a read
+READ_TIMEOUT_S: Final = 1.0  # timeout of a read
 LONGEST_S: Final = 20.0  # outage
 COMMAND_S: Final = 0.3  # that a check or a reload takes, at most
 RETRY_S: Final = 2.0  # `reload_retry` of the resource
@@ -47,20 +47,20 @@ class Killed(BaseException):
     """The program was killed."""
 
 
-class ConfdTrial:
+class ConfdSim:
     """The store, the clock and the commands of the program, and the faults."""
 
     def __init__(self, run: LayerRun, dest: Path) -> None:
         self.calls: list[str] = []
-        self.wrong: list[str] = []
+        self.problems: list[str] = []
         self.values = {"/app/k0": "first"}
         self.index = 1
         self.faulty = True
         self._run = run
         self._dest = dest
-        self._away_until_s = 0.0
+        self._outage_until_s = 0.0
         self._shown = 0  # the index whose content the file had when it was last looked at
-        self._told = ""  # what the service has been reloaded with
+        self._reloaded_with = ""  # what the service has been reloaded with
         self._indexes = defaultdict(list, {text_of(self.values): [1]})
         self._events = self._plan()
         self._end_s = self._events[-1][0] + CURRENT_S
@@ -70,7 +70,7 @@ class ConfdTrial:
         events: list[tuple[float, Callable[[], None]]] = []
         for _ in range(EVENTS):
             time_s += rng.expovariate(1 / BETWEEN_S)
-            kinds = (self._change, self._change, self._change, self._go_away, self._die)
+            kinds = (self._change, self._change, self._change, self._begin_outage, self._die)
             events.append((time_s, rng.choice(kinds)))
         return [*events, (time_s, self._end_faults)]
 
@@ -85,21 +85,21 @@ class ConfdTrial:
         else:
             self.values[key] = f"v{self.index}"
         self._indexes[text_of(self.values)].append(self.index)
-        self._run.tell(f"{key} is {self.values.get(key, 'gone')}")
+        self._run.log(f"{key} is {self.values.get(key, 'gone')}")
 
-    def _go_away(self) -> None:
+    def _begin_outage(self) -> None:
         seconds = self._run.rng.uniform(0, LONGEST_S)
-        self._away_until_s = now() + seconds
-        self._run.tell(f"the store is away for {seconds:.1f} s")
+        self._outage_until_s = now() + seconds
+        self._run.log(f"the store is away for {seconds:.1f} s")
 
     def _die(self) -> None:
-        self._run.tell("the program dies")
+        self._run.log("the program dies")
         raise Killed
 
     def _end_faults(self) -> None:
         self.faulty = False
-        self._away_until_s = 0.0
-        self._run.tell("all is well")
+        self._outage_until_s = 0.0
+        self._run.log("all is well")
 
     def pass_time(self, seconds: float) -> None:
         """Let time pass, with the events that are due. Raises Killed, and Closed in the end."""
@@ -107,10 +107,10 @@ class ConfdTrial:
         while self._events and self._events[0][0] <= end_s:
             time_s, happen = self._events.pop(0)
             self._set_clock(time_s)
-            self.look()
+            self.check_file()
             happen()
         self._set_clock(end_s)
-        self.look()
+        self.check_file()
         if now() >= self._end_s:
             raise Closed
 
@@ -118,35 +118,37 @@ class ConfdTrial:
         loop = cast(VirtualLoop, asyncio.get_running_loop())
         loop.now_s = max(loop.now_s, time_s)
 
-    def look(self) -> None:
+    def check_file(self) -> None:
         """Read the file, as any program may at any time."""
         if not self._dest.exists():
             return
         text = self._dest.read_text()
         if text not in self._indexes:
-            self.wrong.append(f"the file is no whole one: {text!r}")
+            self.problems.append(f"the file is no whole one: {text!r}")
         elif newer := [index for index in self._indexes[text] if index >= self._shown]:
             self._shown = newer[0]
         else:
-            self.wrong.append(f"the file is older than before: {text!r}")
+            self.problems.append(f"the file is older than before: {text!r}")
 
-    def judge(self) -> None:
+    def check_final_state(self) -> None:
         """Raises Violation if the file is wrong although all has been well for a while."""
-        if self.wrong:
-            raise Violation(self.wrong[0])
+        if self.problems:
+            raise Violation(self.problems[0])
         wanted = text_of(self.values)
         if self._dest.read_text() != wanted:
             raise Violation(f"the file says {self._dest.read_text()!r}, the keys {wanted!r}")
-        if self._told != wanted:
-            raise Violation(f"the service was last reloaded with {self._told!r}, not {wanted!r}")
+        if self._reloaded_with != wanted:
+            raise Violation(
+                f"the service was last reloaded with {self._reloaded_with!r}, not {wanted!r}"
+            )
 
     # --- the store, as a `Backend` --------------------------------------------------------------
 
     def read(self, wanted: Sequence[str]) -> Listing:
         self.calls.append(f"read {now():.3f}")
         self.pass_time(READ_S)
-        if now() < self._away_until_s or (self.faulty and self._run.rng.random() < 0.1):
-            self.pass_time(PATIENCE_S)
+        if now() < self._outage_until_s or (self.faulty and self._run.rng.random() < 0.1):
+            self.pass_time(READ_TIMEOUT_S)
             raise ReadFailed("no answer")
         return Listing(dict(self.values), self.index)
 
@@ -161,7 +163,7 @@ class ConfdTrial:
         def changed(wait_s: float | None) -> Change | None:
             nonlocal seen
             end_s = self._end_s if wait_s is None else now() + wait_s
-            while now() < self._away_until_s or self.index <= seen:
+            while now() < self._outage_until_s or self.index <= seen:
                 if now() >= end_s:
                     return None
                 self.pass_time(min(0.1, end_s - now()))
@@ -178,29 +180,29 @@ class ConfdTrial:
     def check(self, text: str, src: str, dest: str, timeout_s: float | None, name: str) -> None:
         self._command("check")
         if Path(src).read_text() not in self._indexes:
-            self.wrong.append("a file that is no whole one was to be checked")
+            self.problems.append("a file that is no whole one was to be checked")
 
     def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
         self._command("reload")
-        self._told = self._dest.read_text()
+        self._reloaded_with = self._dest.read_text()
 
     def _command(self, what: str) -> None:
         self.calls.append(f"{what} {now():.3f}")
         self.pass_time(self._run.rng.uniform(0, COMMAND_S))
         if self.faulty and self._run.rng.random() < 0.1:
-            self._run.tell(f"the {what} fails")
+            self._run.log(f"the {what} fails")
             raise CommandError("exit status 1")
 
 
 class NeverStopped(threading.Event):
     """The program's stop event, which is never set. Waiting for it lets virtual time pass."""
 
-    def __init__(self, trial: ConfdTrial) -> None:
+    def __init__(self, sim: ConfdSim) -> None:
         super().__init__()
-        self._trial = trial
+        self._sim = sim
 
     def wait(self, timeout: float | None = None) -> bool:
-        self._trial.pass_time(timeout or 0.0)
+        self._sim.pass_time(timeout or 0.0)
         return False
 
 
@@ -210,26 +212,26 @@ def text_of(values: Mapping[str, str]) -> str:
 
 
 async def execute(run: LayerRun) -> list[str]:
-    with tempfile.TemporaryDirectory(prefix="kvraft-fates-", dir=FOLDERS) as name:
-        folder = Path(name)
-        template = folder / "a.tmpl"
+    with tempfile.TemporaryDirectory(prefix="kvraft-fates-", dir=TEMP_ROOT) as name:
+        directory = Path(name)
+        template = directory / "a.tmpl"
         template.write_text(TEMPLATE)
-        trial = ConfdTrial(run, folder / "out")
+        sim = ConfdSim(run, directory / "out")
         resource = Resource(
-            "a.toml", str(template), str(folder / "out"), "/", ("/app",),
+            "a.toml", str(template), str(directory / "out"), "/", ("/app",),
             check_cmd="check", reload_cmd="reload", reload_retry_s=RETRY_S,
         )  # fmt: skip
-        while not _run_program(trial, resource):
-            run.tell("the program begins anew")
-        trial.judge()
-    return trial.calls
+        while not _run_program(sim, resource):
+            run.log("the program begins anew")
+        sim.check_final_state()
+    return sim.calls
 
 
-def _run_program(trial: ConfdTrial, resource: Resource) -> bool:
+def _run_program(sim: ConfdSim, resource: Resource) -> bool:
     """Run the program; False if it was killed."""
-    updater = Updater(trial, None, cast(Commands, trial), RunSettings())
+    updater = Updater(sim, None, cast(Commands, sim), RunSettings())
     try:
-        GroupWatcher(trial, updater, (resource,), NeverStopped(trial), now).run()
+        GroupWatcher(sim, updater, (resource,), NeverStopped(sim), now).run()
     except Killed:
         return False
     return True

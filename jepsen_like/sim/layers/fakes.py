@@ -183,16 +183,16 @@ class Link:
 
     def __init__(self, store: FakeKeys) -> None:
         self.store = store
-        self.whole = asyncio.Event()
-        self.whole.set()
+        self.connected = asyncio.Event()
+        self.connected.set()
 
     @property
     def cut(self) -> bool:
-        return not self.whole.is_set()
+        return not self.connected.is_set()
 
     @cut.setter
     def cut(self, cut: bool) -> None:
-        (self.whole.clear if cut else self.whole.set)()
+        (self.connected.clear if cut else self.connected.set)()
 
     def __getattr__(self, name: str) -> Any:
         async def request(*args: object, **more: object) -> object:
@@ -229,7 +229,7 @@ class _LinkedWatch(FakeWatch):
 
     async def __anext__(self) -> WatchEvent | Resync:
         self._held = self._held or await super().__anext__()
-        await self._link.whole.wait()
+        await self._link.connected.wait()
         held, self._held = self._held, None
         return held
 
@@ -312,20 +312,20 @@ class FakeKernel:
     def __init__(self, number: int = 1) -> None:
         address = IPv4Interface(f"192.168.77.{number}/24")
         self.on_remove: Callable[[Entry], None] = lambda entry: None
-        self.there: set[Entry] = set()
+        self.installed: set[Entry] = set()
         self.tunnels: dict[str, Tunnel] = {}
         self.addresses: dict[str, tuple[IPv4Interface, int]] = {}
         self.refused: set[str] = set()
-        self.looked = 0
-        self.may = True
+        self.reads = 0
+        self.net_admin = True
         self._interfaces = [Interface("eth0", 1500, (address,))]
 
     @property
     def state(self) -> list[str]:
-        return sorted(map(str, self.there))
+        return sorted(map(str, self.installed))
 
     def has_net_admin(self) -> bool:
-        return self.may
+        return self.net_admin
 
     def claim(self, device: str) -> None:
         self.claimed = device
@@ -351,22 +351,22 @@ class FakeKernel:
 
     async def remove_device(self, name: str) -> None:
         self.tunnels.pop(name, None)
-        self.there = {entry for entry in self.there if entry.device != name}
+        self.installed = {entry for entry in self.installed if entry.device != name}
 
     async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
         self.addresses[device] = (address, mtu)
 
     async def entries(self, place: Attachment) -> set[Entry]:
-        self.looked += 1
-        return set(self.there)
+        self.reads += 1
+        return set(self.installed)
 
     async def put(self, entry: Entry) -> None:
         if str(entry) in self.refused:
             raise KernelError(f"Error adding {entry}: network is unreachable")
-        replaced = [old for old in self.there if kernel_key(old) == kernel_key(entry)]
-        self.there -= set(replaced[:1])  # as the kernel does, which may have several
-        self.there.add(entry)
+        replaced = [old for old in self.installed if kernel_key(old) == kernel_key(entry)]
+        self.installed -= set(replaced[:1])  # as the kernel does, which may have several
+        self.installed.add(entry)
 
     async def remove(self, entry: Entry) -> None:
-        self.there.discard(entry)
+        self.installed.discard(entry)
         self.on_remove(entry)

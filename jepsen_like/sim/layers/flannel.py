@@ -16,7 +16,7 @@ from typing import Final, cast
 
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers.fakes import FakeKernel, Link
-from jepsen_like.sim.layers.run import LayerRun, wait_until_right
+from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings, subnetfile
 from kvraft.layers.flannel.daemon import HOLD_S, Daemon
@@ -39,16 +39,16 @@ SHORT_S: Final = 20  # that leases live which end while the store is away
 class Host:
     """One host; its kernel outlives its daemons."""
 
-    def __init__(self, trial: FlannelTrial, number: int) -> None:
+    def __init__(self, sim: FlannelSim, number: int) -> None:
         self.address = f"192.168.77.{number}"
-        self.link = Link(trial.store)
+        self.link = Link(sim.store)
         self.kernel = FakeKernel(number)
-        self.kernel.on_remove = partial(trial.removed, self)
-        self._file = trial.folder / f"{number}.env"
+        self.kernel.on_remove = partial(sim.removed, self)
+        self._file = sim.directory / f"{number}.env"
         parsed = settings.parse(["-subnet-file", str(self._file), "-keep-subnet"], {})
         assert isinstance(parsed, FlannelSettings)
         self._options = parsed
-        self._rng = trial.run.rng
+        self._rng = sim.run.rng
         self.start()
 
     def start(self) -> None:
@@ -71,7 +71,7 @@ class Host:
 
     def reachable(self) -> set[str]:
         """The hosts and subnets that this host has a working route to."""
-        entries = self.kernel.there
+        entries = self.kernel.installed
         macs = {str(each.address): each.mac for each in entries if isinstance(each, Neighbour)}
         hosts = {each.mac: str(each.host) for each in entries if isinstance(each, Forwarding)}
         found = set()
@@ -88,19 +88,19 @@ async def _no_rules(*_: object) -> None:
     await asyncio.Event().wait()
 
 
-class FlannelTrial:
-    def __init__(self, run: LayerRun, folder: Path) -> None:
+class FlannelSim:
+    def __init__(self, run: LayerRun, directory: Path) -> None:
         self.run = run
-        self.folder = folder
+        self.directory = directory
         self.store = FakeKeys()
-        self.wrong: list[str] = []
+        self.problems: list[str] = []
         self.hosts: list[Host] = []
         self._known: dict[str, str] = {}  # subnets with their hosts, since all were complete
 
     def removed(self, host: Host, entry: Entry) -> None:
         """A daemon has removed something from its kernel."""
         if isinstance(entry, Route) and str(entry.subnet) in self._known:
-            self.wrong.append(f"{host.address} removed {entry} at {now():.1f}")
+            self.problems.append(f"{host.address} removed {entry} at {now():.1f}")
 
     async def incomplete(self) -> list[str]:
         """Hosts without a way to another one, or without a lease."""
@@ -124,12 +124,12 @@ class FlannelTrial:
 
     async def complete(self, limit_s: float) -> None:
         """Wait for a complete network; from then on no way may go. Raises Violation."""
-        await wait_until_right(limit_s, self.incomplete)
+        await wait_until_valid(limit_s, self.incomplete)
         self._known = {host.subnet: host.address for host in self.hosts}
 
     async def outage(self, seconds: float, hosts: list[Host]) -> None:
         """Some hosts are without the store for a while."""
-        self.run.tell(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
+        self.run.log(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
         for host in hosts:
             host.link.cut = True
         await asyncio.sleep(seconds)
@@ -138,58 +138,58 @@ class FlannelTrial:
 
     async def lose_leases(self) -> None:
         """End all leases while no host can renew them."""
-        self.run.tell("all leases end while the store is away")
+        self.run.log("all leases end while the store is away")
         for key in self.store.keys(f"{PREFIX}/subnets"):
             with suppress(ClientError):  # that one lives on
                 await self.store.refresh(key, SHORT_S)
         await self.outage(SHORT_S * 2, self.hosts)
-        await wait_until_right(HOLD_S, self.unleased)
+        await wait_until_valid(HOLD_S, self.unleased)
 
 
 async def execute(run: LayerRun) -> list[str]:
-    with tempfile.TemporaryDirectory(prefix="kvraft-fates-") as folder:
-        trial = FlannelTrial(run, Path(folder))
+    with tempfile.TemporaryDirectory(prefix="kvraft-fates-") as directory:
+        sim = FlannelSim(run, Path(directory))
         try:
-            await _execute(trial)
+            await _execute(sim)
         finally:
-            for host in trial.hosts:
+            for host in sim.hosts:
                 await host.kill()
-    return trial.store.calls
+    return sim.store.calls
 
 
-async def _execute(trial: FlannelTrial) -> None:
-    rng = trial.run.rng
+async def _execute(sim: FlannelSim) -> None:
+    rng = sim.run.rng
     kind = rng.choice(("host-gw", "vxlan"))
-    trial.hosts = [Host(trial, number) for number in range(1, rng.randint(3, 7))]
-    trial.run.tell(f"{len(trial.hosts)} hosts, {kind}")
-    await trial.store.set(f"{PREFIX}/config", CONFIG % kind)
-    await trial.complete(COMPLETE_S)
-    trial.store.faults = trial.run.request_faults(20, 50_000)
+    sim.hosts = [Host(sim, number) for number in range(1, rng.randint(3, 7))]
+    sim.run.log(f"{len(sim.hosts)} hosts, {kind}")
+    await sim.store.set(f"{PREFIX}/config", CONFIG % kind)
+    await sim.complete(COMPLETE_S)
+    sim.store.faults = sim.run.request_faults(20, 50_000)
     for _ in range(EVENTS):
-        await trial.run.pause(BETWEEN_S)
-        await _strike(trial, rng.choice(trial.hosts))
-    trial.store.faults = {}
-    trial.run.tell("all are well")
-    await wait_until_right(COMPLETE_S, trial.unleased)
-    await wait_until_right(REPAIRED_S, trial.incomplete)
-    if trial.wrong:
-        raise Violation("; ".join(trial.wrong))
+        await sim.run.pause(BETWEEN_S)
+        await _inject(sim, rng.choice(sim.hosts))
+    sim.store.faults = {}
+    sim.run.log("all are well")
+    await wait_until_valid(COMPLETE_S, sim.unleased)
+    await wait_until_valid(REPAIRED_S, sim.incomplete)
+    if sim.problems:
+        raise Violation("; ".join(sim.problems))
 
 
-async def _strike(trial: FlannelTrial, host: Host) -> None:
-    rng = trial.run.rng
+async def _inject(sim: FlannelSim, host: Host) -> None:
+    rng = sim.run.rng
     fault = rng.choice(("kill", "kill", "cut", "away", "routes", "leases"))
     if fault == "kill":
-        trial.run.tell(f"{host.address}: the daemon dies")
+        sim.run.log(f"{host.address}: the daemon dies")
         await host.kill()
-        await trial.run.pause(BETWEEN_S / 2)
+        await sim.run.pause(BETWEEN_S / 2)
         host.start()
     elif fault == "cut":
-        await trial.outage(rng.uniform(1, 60), [host])
+        await sim.outage(rng.uniform(1, 60), [host])
     elif fault == "away":
-        await trial.outage(rng.uniform(1, 60), trial.hosts)
+        await sim.outage(rng.uniform(1, 60), sim.hosts)
     elif fault == "leases":
-        await trial.lose_leases()
+        await sim.lose_leases()
     else:
-        trial.run.tell(f"somebody removes all routes of {host.address}")
-        host.kernel.there.clear()
+        sim.run.log(f"somebody removes all routes of {host.address}")
+        host.kernel.installed.clear()

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers.fakes import Host, unit
-from jepsen_like.sim.layers.run import LayerRun, wait_until_right
-from jepsen_like.sim.layers.unit_commands import DONE, OperatorOrders
+from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
+from jepsen_like.sim.layers.unit_commands import DONE, UnitCommands
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
 from kvraft.layers.fleet.constraints import DRAIN, Board, objections
@@ -38,20 +38,20 @@ HEALED_S: Final = 150.0  # longer than a unit that does not end delays a machine
 QUIET_S: Final = 10.0  # in which nothing moves any more
 
 
-class FleetTrial:
+class FleetSim:
     def __init__(self, run: LayerRun) -> None:
         rng = run.rng
         self.run = run
         self.rng = rng
         self.store = FakeKeys()
         self.registry = Registry(self.store, KEYS)
-        self.orders = OperatorOrders(self.registry)
+        self.commands = UnitCommands(self.registry)
         self.ttl_s = rng.choice(TTLS_S)
         self.hosts = [self._host(number) for number in range(rng.randint(3, 5))]
         self.names = [f"u{number}.service" for number in range(rng.randint(5, 12))]
-        self.twice: list[str] = []
-        self.unanswered_s: dict[str, float] = {}  # when an order about a unit had no answer
-        self._well_s = dict.fromkeys((host.name for host in self.hosts), 0.0)
+        self.duplicates: list[str] = []
+        self.unknown_outcome_s: dict[str, float] = {}  # when an order about a unit had no answer
+        self._healed_s = dict.fromkeys((host.name for host in self.hosts), 0.0)
         self._works: set[asyncio.Task[None]] = set()
 
     def _host(self, number: int) -> Host:
@@ -60,28 +60,28 @@ class FleetTrial:
         if is_lean and number == 1:  # one at most: another has to take over from m0
             words.append("--disable-engine")
         host = Host(self.store, f"m{number}", *words)
-        host.backend.on_begin = partial(self._look_for_twin, host)
+        host.backend.on_begin = partial(self._check_duplicate, host)
         host.backend.slow_s = {
             f"u{n}.service": self.rng.uniform(0, SLOWEST_S) for n in range(0, len(ROLES) * 3, 3)
         }
         return host
 
-    def _look_for_twin(self, host: Host, name: str) -> None:
+    def _check_duplicate(self, host: Host, name: str) -> None:
         """A unit begins on a machine: it must not be alive elsewhere."""
         file = host.backend.files.get(name)
         if file is None or file.values("X-Fleet", "Global"):
             return
         for other in self.hosts:
             if other is not host and name in other.backend.alive:
-                if self._is_heard(host) and self._is_heard(other):
-                    self.twice.append(
+                if self._is_in_sync(host) and self._is_in_sync(other):
+                    self.duplicates.append(
                         f"{name} began on {host.name} at {now():.1f} and lived on {other.name}"
                     )
 
-    def _is_heard(self, host: Host) -> bool:
+    def _is_in_sync(self, host: Host) -> bool:
         """Whether a machine has been well for so long that it knows what others have taken over."""
         silent = host.link.cut or host.is_lost
-        return not silent and now() - self._well_s[host.name] > self.ttl_s + TAKEOVER_S
+        return not silent and now() - self._healed_s[host.name] > self.ttl_s + TAKEOVER_S
 
     # --- what can be done -----------------------------------------------------------------------
 
@@ -98,7 +98,7 @@ class FleetTrial:
 
     async def outage(self, seconds: float) -> None:
         """The store is away: requests fail, and watches are silent."""
-        self.run.tell(f"the store is away for {seconds:.1f} s")
+        self.run.log(f"the store is away for {seconds:.1f} s")
         before = [host.link.cut for host in self.hosts]
         self.store.down = True
         for host in self.hosts:
@@ -111,7 +111,7 @@ class FleetTrial:
     def heal(self, host: Host) -> None:
         """Bring a machine back into the fleet, whatever was done to it."""
         if host.link.cut or host.is_lost:
-            self._well_s[host.name] = now()
+            self._healed_s[host.name] = now()
         host.link.cut = False
         host.start()
 
@@ -120,16 +120,16 @@ class FleetTrial:
         await host.kill()
         host.backend.reboot()
 
-    def picture(self) -> Fleet:
+    def registry_state(self) -> Fleet:
         view = RegistryView(KEYS)
         view.take(Resync(self.store.tree(KEYS.root), self.store.index, "initial"))
         return view.fleet()
 
-    async def wrong(self) -> list[str]:
+    async def problems(self) -> list[str]:
         if ended := [f"{host.name}: {host.failure}" for host in self.hosts if host.failure]:
             return ended
-        fleet = self.picture()
-        found = misplaced(fleet, self.hosts) + self.orders.wrong(fleet.units.values())
+        fleet = self.registry_state()
+        found = misplaced(fleet, self.hosts) + self.commands.problems(fleet.units.values())
         return found + unused(self.store, KEYS)
 
     def moves(self) -> list[str]:
@@ -137,34 +137,34 @@ class FleetTrial:
         events = self.store.events
         return [f"{each.action} {each.key}" for each in events if each.key.endswith("/target")]
 
-    async def comes_to_rest(self) -> None:
+    async def converge(self) -> None:
         """Wait until all is as it should be, and see that it stays so. Raises Violation."""
-        self.run.tell("all are well")
+        self.run.log("all are well")
         await self.done()
-        if self.twice:
-            raise Violation("; ".join(self.twice))
-        await wait_until_right(HEALED_S, self.wrong)
+        if self.duplicates:
+            raise Violation("; ".join(self.duplicates))
+        await wait_until_valid(HEALED_S, self.problems)
         before = len(self.moves())
         await asyncio.sleep(QUIET_S)
         if moved := self.moves()[before:]:
             raise Violation(f"units move though nothing happens: {moved}")
-        if found := self.twice + await self.wrong():
+        if found := self.duplicates + await self.problems():
             raise Violation(f"nothing happens, and {'; '.join(found)}")
 
 
 async def execute(run: LayerRun) -> list[str]:
-    trial = FleetTrial(run)
-    for host in trial.hosts:
+    sim = FleetSim(run)
+    for host in sim.hosts:
         host.start()
     scene = run.rng.choice((anything, anything, the_store_alone, one_fault_at_a_time))
-    run.tell(f"{scene.__name__}: {len(trial.hosts)} machines, agent_ttl {trial.ttl_s} s")
+    run.log(f"{scene.__name__}: {len(sim.hosts)} machines, agent_ttl {sim.ttl_s} s")
     try:
-        await scene(trial)
+        await scene(sim)
     finally:
-        for host in trial.hosts:
+        for host in sim.hosts:
             host.link.cut = False
             await host.kill()
-    return trial.store.calls
+    return sim.store.calls
 
 
 # --- anything -------------------------------------------------------------------------------------
@@ -172,13 +172,13 @@ async def execute(run: LayerRun) -> list[str]:
 EVENTS: Final = 40
 BETWEEN_S: Final = 3.0  # two events, on average
 REQUESTS: Final = 5  # that an order takes, at most
-ORDERLY: Final = ("stop", "start", "start", "crash")
-VIOLENT: Final = ("kill", "power", "cut", "cut", "away")
+GRACEFUL_FAULTS: Final = ("stop", "start", "start", "crash")
+ABRUPT_FAULTS: Final = ("kill", "power", "cut", "cut", "away")
 
 
-def _needs(trial: FleetTrial) -> str:
+def _needs(sim: FleetSim) -> str:
     """The options of a unit of any kind, beside its service."""
-    rng, other = trial.rng, trial.rng.choice(trial.names)
+    rng, other = sim.rng, sim.rng.choice(sim.names)
     return rng.choice(
         (
             "",
@@ -186,93 +186,93 @@ def _needs(trial: FleetTrial) -> str:
             "Conflicts=u1*",
             f"Conflicts={other}",
             f"MachineOf={other}",
-            f"MachineOf={other}\nConflicts={rng.choice(trial.names)}",
+            f"MachineOf={other}\nConflicts={rng.choice(sim.names)}",
             f"MachineOf={other}\n[Unit]\nBindsTo={other}",
             f"MachineOf={other}\n[Unit]\nBindsTo={other}",
             "Global=true",
             "Global=true\nMachineMetadata=role=web",
             f"Global=true\nConflicts={other}",
             f"MachineMetadata=role={rng.choice(ROLES)}",
-            f"MachineID={rng.choice(trial.hosts).name}",
+            f"MachineID={rng.choice(sim.hosts).name}",
             f"Replaces={other}",
             "Avoid=u*",
         )
     )
 
 
-async def anything(trial: FleetTrial) -> None:
+async def anything(sim: FleetSim) -> None:
     """Give orders while machines and requests fail."""
-    trial.store.faults = trial.run.request_faults(30, 50_000)
-    faults = ORDERLY if trial.rng.random() < 0.4 else ORDERLY + VIOLENT
+    sim.store.faults = sim.run.request_faults(30, 50_000)
+    faults = GRACEFUL_FAULTS if sim.rng.random() < 0.4 else GRACEFUL_FAULTS + ABRUPT_FAULTS
     for _ in range(EVENTS):
-        await trial.run.pause(BETWEEN_S)
-        if trial.rng.random() < 0.6:
-            give_order(trial)
+        await sim.run.pause(BETWEEN_S)
+        if sim.rng.random() < 0.6:
+            send_command(sim)
         else:
-            await strike(trial, trial.rng.choice(faults))
-    trial.store.faults = {}
-    for host in trial.hosts:
-        trial.heal(host)
-    await trial.done()
-    for host in trial.hosts:
-        trial.heal(host)
-        await trial.registry.set_metadata(host.name, DRAIN, None)
+            await inject(sim, sim.rng.choice(faults))
+    sim.store.faults = {}
+    for host in sim.hosts:
+        sim.heal(host)
+    await sim.done()
+    for host in sim.hosts:
+        sim.heal(host)
+        await sim.registry.set_metadata(host.name, DRAIN, None)
     await asyncio.sleep(LATE_S)  # requests that are still under way
-    await trial.comes_to_rest()
+    await sim.converge()
 
 
-def give_order(trial: FleetTrial) -> None:
+def send_command(sim: FleetSim) -> None:
     """Give an order, and do not wait for the answer."""
-    rng, name = trial.rng, trial.rng.choice(trial.names)
+    rng, name = sim.rng, sim.rng.choice(sim.names)
     if rng.random() < 0.2:
-        machine, drained = rng.choice(trial.hosts).name, rng.choice(("1", None))
-        trial.run.tell(f"{machine} gets the metadata drain={drained}")
-        trial.begin(_answered(trial.registry.set_metadata(machine, DRAIN, drained)))
-    elif trial.orders.may_order(name):
-        trial.begin(_order(trial, name))
+        machine, drained = rng.choice(sim.hosts).name, rng.choice(("1", None))
+        sim.run.log(f"{machine} gets the metadata drain={drained}")
+        sim.begin(_ignore_errors(sim.registry.set_metadata(machine, DRAIN, drained)))
+    elif sim.commands.may_send(name):
+        sim.begin(_command(sim, name))
 
 
-async def _order(trial: FleetTrial, name: str) -> None:
+async def _command(sim: FleetSim, name: str) -> None:
     """Order something of a unit. Without an answer, often order something else at once."""
-    rng, orders = trial.rng, trial.orders
-    said = ""
-    while said != DONE and (not said or rng.random() < 0.7):
+    rng, commands = sim.rng, sim.commands
+    outcome = ""
+    while outcome != DONE and (not outcome or rng.random() < 0.7):
         what = rng.choice(("submit", "submit", "submit", "want", "destroy"))
         wanted = rng.choice((Wanted.LAUNCHED, Wanted.LAUNCHED, Wanted.LOADED, Wanted.INACTIVE))
         if what == "submit":
-            needs = _needs(trial)
+            needs = _needs(sim)
             what += f" ({' '.join(needs.split())})"
             # No content is like another: an order that has nothing to write replaces nothing.
-            seconds = len(trial.store.calls)
+            seconds = len(sim.store.calls)
             file = parse(f"[Service]\nExecStart=/bin/sleep {seconds}\n[X-Fleet]\n{needs}\n")
-            order = orders.submit(name, file, wanted)
+            command = commands.submit(name, file, wanted)
         elif what == "want":
-            await asyncio.sleep(max(0.0, trial.unanswered_s.get(name, 0.0) + LATE_S - now()))
-            order = orders.want(name, wanted)
+            await asyncio.sleep(max(0.0, sim.unknown_outcome_s.get(name, 0.0) + LATE_S - now()))
+            command = commands.want(name, wanted)
         else:
-            order = orders.destroy(name)
-        if trial.store.faults and rng.random() < 0.3:  # one of the requests that this takes
-            late = len(trial.store.calls) + rng.randrange(REQUESTS)
-            trial.store.faults[late] = Fault.LATE
-        trial.run.tell(f"{name}: {what} {wanted}")
-        said = await order
-        trial.run.tell(f"{name}: {what} {wanted}: {said}")
-        if said != DONE:
-            trial.unanswered_s[name] = now()
+            command = commands.destroy(name)
+        if sim.store.faults and rng.random() < 0.3:  # one of the requests that this takes
+            late = len(sim.store.calls) + rng.randrange(REQUESTS)
+            sim.store.faults[late] = Fault.LATE
+        sim.run.log(f"{name}: {what} {wanted}")
+        outcome = await command
+        sim.run.log(f"{name}: {what} {wanted}: {outcome}")
+        if outcome != DONE:
+            sim.unknown_outcome_s[name] = now()
 
 
-async def _answered(change: Awaitable[int]) -> None:
+async def _ignore_errors(change: Awaitable[int]) -> None:
     with suppress(ClientError):
         await change
 
 
-async def strike(trial: FleetTrial, fault: str) -> None:
-    host = trial.rng.choice(trial.hosts)
-    trial.run.tell(f"{fault} {host.name}")
+async def inject(sim: FleetSim, fault: str) -> None:
+    host = sim.rng.choice(sim.hosts)
+    sim.run.log(f"{fault} {host.name}")
     if fault == "cut" and not host.link.cut:
         host.link.cut = True
     elif fault in ("cut", "start"):
-        trial.heal(host)
+        sim.heal(host)
     elif fault == "crash":
         host.backend.crash_all()
     elif fault == "stop":
@@ -280,9 +280,9 @@ async def strike(trial: FleetTrial, fault: str) -> None:
     elif fault == "kill":
         await host.kill()
     elif fault == "power":
-        await trial.power_off(host)
+        await sim.power_off(host)
     else:
-        await trial.outage(trial.rng.choice((1, 5, 15, 40)))
+        await sim.outage(sim.rng.choice((1, 5, 15, 40)))
 
 
 # --- the store alone ------------------------------------------------------------------------------
@@ -292,27 +292,27 @@ DOWN_S: Final = (0.5, 1, 3, 8, 12, 20, 40)
 UP_S: Final = (0.5, 1, 2, 3, 5, 8, 20)
 
 
-async def the_store_alone(trial: FleetTrial) -> None:
+async def the_store_alone(sim: FleetSim) -> None:
     """Nothing but the store fails: no unit is moved, stopped or started."""
-    await _settled(trial)
-    before = [len(host.backend.calls) for host in trial.hosts]
-    moves = len(trial.moves())
-    rhythm = trial.rng.choice(DOWN_S), trial.rng.choice(UP_S)
-    steady = trial.rng.random() < 0.5
+    await _settled(sim)
+    before = [len(host.backend.calls) for host in sim.hosts]
+    moves = len(sim.moves())
+    rhythm = sim.rng.choice(DOWN_S), sim.rng.choice(UP_S)
+    steady = sim.rng.random() < 0.5
     for _ in range(OUTAGES):
-        down_s, up_s = rhythm if steady else (trial.rng.choice(DOWN_S), trial.rng.choice(UP_S))
-        await trial.outage(down_s * trial.rng.uniform(0.7, 1.3))
-        await asyncio.sleep(up_s * trial.rng.uniform(0.7, 1.3))
-    await asyncio.sleep(trial.ttl_s + TAKEOVER_S)
+        down_s, up_s = rhythm if steady else (sim.rng.choice(DOWN_S), sim.rng.choice(UP_S))
+        await sim.outage(down_s * sim.rng.uniform(0.7, 1.3))
+        await asyncio.sleep(up_s * sim.rng.uniform(0.7, 1.3))
+    await asyncio.sleep(sim.ttl_s + TAKEOVER_S)
     found = [
         f"{host.name}: {call}"
-        for host, start in zip(trial.hosts, before, strict=True)
+        for host, start in zip(sim.hosts, before, strict=True)
         for call in host.backend.calls[start:]
         if call != "reload"
     ]
-    if found or trial.moves()[moves:]:
-        raise Violation(f"only the store was away, and {found or trial.moves()[moves:]}")
-    await trial.comes_to_rest()
+    if found or sim.moves()[moves:]:
+        raise Violation(f"only the store was away, and {found or sim.moves()[moves:]}")
+    await sim.converge()
 
 
 # --- one fault at a time --------------------------------------------------------------------------
@@ -321,73 +321,73 @@ FAULTS: Final = 2
 LOST_REQUESTS: Final = 3  # in a row: more is an outage
 
 
-async def one_fault_at_a_time(trial: FleetTrial) -> None:
+async def one_fault_at_a_time(sim: FleetSim) -> None:
     """Each unit runs again, on a machine that the fleet hears from, within the TTL and a little."""
-    await _settled(trial)
+    await _settled(sim)
     for _ in range(FAULTS):
-        host = trial.rng.choice(trial.hosts)
-        fault = trial.rng.choice((_killed, _off, _cut, _stopped, _crashed, _request_lost))
-        trial.run.tell(f"one fault: {host.name} {fault.__name__}")
+        host = sim.rng.choice(sim.hosts)
+        fault = sim.rng.choice((_killed, _off, _cut, _stopped, _crashed, _request_lost))
+        sim.run.log(f"one fault: {host.name} {fault.__name__}")
         slowest_s = max(host.backend.slow_s.values()) if fault in (_stopped, _crashed) else 0.0
         began_s = now()
-        await fault(trial, host)
-        await asyncio.sleep(max(0.0, began_s + trial.ttl_s + TAKEOVER_S + slowest_s - now()))
-        if missing := _missing(trial):
+        await fault(sim, host)
+        await asyncio.sleep(max(0.0, began_s + sim.ttl_s + TAKEOVER_S + slowest_s - now()))
+        if missing := _missing(sim):
             raise Violation(f"{now() - began_s:.1f} s after one fault {'; '.join(missing)}")
-        trial.heal(host)
-        await trial.comes_to_rest()
+        sim.heal(host)
+        await sim.converge()
 
 
-Hit = Callable[[FleetTrial, Host], Awaitable[None]]
+Hit = Callable[[FleetSim, Host], Awaitable[None]]
 
 
-async def _killed(_: FleetTrial, host: Host) -> None:
+async def _killed(_: FleetSim, host: Host) -> None:
     await host.kill()
 
 
-async def _off(trial: FleetTrial, host: Host) -> None:
-    await trial.power_off(host)
+async def _off(sim: FleetSim, host: Host) -> None:
+    await sim.power_off(host)
 
 
-async def _cut(_: FleetTrial, host: Host) -> None:
+async def _cut(_: FleetSim, host: Host) -> None:
     host.link.cut = True
 
 
-async def _stopped(_: FleetTrial, host: Host) -> None:
+async def _stopped(_: FleetSim, host: Host) -> None:
     await host.stop()
 
 
-async def _crashed(_: FleetTrial, host: Host) -> None:
+async def _crashed(_: FleetSim, host: Host) -> None:
     host.backend.crash_all()
 
 
-async def _request_lost(trial: FleetTrial, _: Host) -> None:
+async def _request_lost(sim: FleetSim, _: Host) -> None:
     """Fail one request, and perhaps the next ones."""
-    first = len(trial.store.calls) + trial.rng.randrange(50)
-    count = trial.rng.randint(1, LOST_REQUESTS)
-    faults = trial.run.request_faults(1, count + 1)
-    trial.store.faults = {first + number: fault for number, fault in faults.items()}
+    first = len(sim.store.calls) + sim.rng.randrange(50)
+    count = sim.rng.randint(1, LOST_REQUESTS)
+    faults = sim.run.request_faults(1, count + 1)
+    sim.store.faults = {first + number: fault for number, fault in faults.items()}
 
 
-def _missing(trial: FleetTrial) -> list[str]:
+def _missing(sim: FleetSim) -> list[str]:
     """Wanted units that run on no machine that the fleet hears."""
-    heard = [host for host in trial.hosts if not (host.link.cut or host.is_lost)]
+    reachable = [host for host in sim.hosts if not (host.link.cut or host.is_lost)]
     return [
         f"{name} runs nowhere"
-        for name in sorted(trial.picture().units)
-        if not any(name in host.backend.running for host in heard)
+        for name in sorted(sim.registry_state().units)
+        if not any(name in host.backend.running for host in reachable)
     ]
 
 
-async def _settled(trial: FleetTrial) -> None:
+async def _settled(sim: FleetSim) -> None:
     """Units that can run on any machine, running."""
-    for number, name in enumerate(trial.names):
-        file = unit(trial.rng.choice(("", "", "Avoid=u*", "Global=true")))
-        if number and trial.rng.random() < 0.25:
-            leader = trial.names[0]
+    for number, name in enumerate(sim.names):
+        file = unit(sim.rng.choice(("", "", "Avoid=u*", "Global=true")))
+        if number and sim.rng.random() < 0.25:
+            leader = sim.names[0]
             file = unit(f"MachineOf={leader}\n[Unit]\nBindsTo={leader}")
-        await trial.orders.submit(name, file, Wanted.LAUNCHED)
-    await trial.comes_to_rest()
+        await sim.commands.submit(name, file, Wanted.LAUNCHED)
+    await sim.converge()
 
 
 def misplaced(fleet: Fleet, hosts: Iterable[Host]) -> list[str]:

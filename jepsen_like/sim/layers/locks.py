@@ -12,7 +12,7 @@ from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers.fakes import Link
-from jepsen_like.sim.layers.run import LayerRun, wait_until_right
+from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.claim import Claim
 from kvraft.client.election import Election
 from kvraft.client.errors import LockLost
@@ -21,7 +21,7 @@ from kvraft.testing.fakekeys import LATE_S, FakeKeys
 from kvraft.testing.virtual import now
 
 KINDS: Final = ("lock", "claim", "election")
-PROGRAMS: Final = 2  # of each kind
+CONTENDERS: Final = 2  # of each kind
 TTL_S: Final = 5
 EVENTS: Final = 15
 BETWEEN_S: Final = 4.0
@@ -30,16 +30,16 @@ OVERTIME_S: Final = 12.0  # the same, now and then: longer than the TTL
 FREE_S: Final = 5.0  # beside the TTL, until there is a new holder
 
 
-class Program:
+class Contender:
     """Takes one lock, claim or election again and again; a restart has a new object and link."""
 
-    def __init__(self, trial: LocksTrial, kind: str, name: str) -> None:
+    def __init__(self, sim: LocksSim, kind: str, name: str) -> None:
         self.name = name
         self.kind = kind
         self.inside = False
-        self.link = Link(trial.store)
-        self._trial = trial
-        self._thing = self._make()
+        self.link = Link(sim.store)
+        self._sim = sim
+        self._recipe = self._make()
         self.task = asyncio.create_task(self._work(), name=name)
 
     def _make(self) -> Lock | Claim | Election:
@@ -52,14 +52,14 @@ class Program:
     @property
     def holds(self) -> bool:
         """Whether it believes so, or works as if it did."""
-        return self._thing.held or self.inside
+        return self._recipe.held or self.inside
 
     async def _work(self) -> None:
-        rng = self._trial.run.rng
+        rng = self._sim.run.rng
         while True:
             try:
-                async with self._thing as held:
-                    self._trial.taken(self, held.fencing_index)
+                async with self._recipe as held:
+                    self._sim.taken(self, held.fencing_index)
                     self.inside = True
                     try:
                         longest_s = OVERTIME_S if rng.random() < 0.1 else WORK_S
@@ -67,8 +67,8 @@ class Program:
                     finally:
                         self.inside = False
             except LockLost as error:
-                self._trial.run.tell(f"{self.name}: {error}")
-            await self._trial.run.pause(0.5)
+                self._sim.run.log(f"{self.name}: {error}")
+            await self._sim.run.pause(0.5)
 
     async def end(self) -> None:
         """Stop working, and give back what can be given back."""
@@ -76,42 +76,44 @@ class Program:
         await asyncio.wait((self.task,))
 
 
-class LocksTrial:
+class LocksSim:
     def __init__(self, run: LayerRun) -> None:
         self.run = run
         self.store = FakeKeys(run.request_faults(50, 50_000))
-        self.wrong: list[str] = []
+        self.problems: list[str] = []
         self.taken_s = dict.fromkeys(KINDS, now())
         self._fences = dict.fromkeys(KINDS, 0)
-        self.programs = [
-            Program(self, kind, f"{kind}-{number}") for kind in KINDS for number in range(PROGRAMS)
+        self.contenders = [
+            Contender(self, kind, f"{kind}-{number}")
+            for kind in KINDS
+            for number in range(CONTENDERS)
         ]
 
-    def taken(self, program: Program, fence: int) -> None:
-        self.run.tell(f"{program.name} begins with fence {fence}")
+    def taken(self, contender: Contender, fence: int) -> None:
+        self.run.log(f"{contender.name} begins with fence {fence}")
         others = [
             other.name
-            for other in self.programs
-            if other is not program and other.kind == program.kind and other.holds
+            for other in self.contenders
+            if other is not contender and other.kind == contender.kind and other.holds
         ]
         if others:
-            self.wrong.append(f"{program.name} got what {others} still hold")
-        if fence <= self._fences[program.kind]:
-            self.wrong.append(f"{program.name} has fence {fence} after {self._fences}")
-        self._fences[program.kind] = fence
-        self.taken_s[program.kind] = now()
+            self.problems.append(f"{contender.name} got what {others} still hold")
+        if fence <= self._fences[contender.kind]:
+            self.problems.append(f"{contender.name} has fence {fence} after {self._fences}")
+        self._fences[contender.kind] = fence
+        self.taken_s[contender.kind] = now()
 
     async def kill(self, place: int) -> None:
         """Kill a program, which gives nothing back; it restarts."""
-        program = self.programs[place]
-        self.run.tell(f"{program.name} dies")
-        program.link.cut = True
-        await program.end()
-        self.programs[place] = Program(self, program.kind, program.name)
+        contender = self.contenders[place]
+        self.run.log(f"{contender.name} dies")
+        contender.link.cut = True
+        await contender.end()
+        self.contenders[place] = Contender(self, contender.kind, contender.name)
 
     async def outage(self, links: list[Link], seconds: float) -> None:
         """Take the store away from some programs for a while."""
-        self.run.tell(f"{len(links)} programs are cut off for {seconds:.1f} s")
+        self.run.log(f"{len(links)} programs are cut off for {seconds:.1f} s")
         for link in links:
             link.cut = True
         await asyncio.sleep(seconds)
@@ -120,29 +122,29 @@ class LocksTrial:
 
 
 async def execute(run: LayerRun) -> list[str]:
-    trial, rng = LocksTrial(run), run.rng
+    sim, rng = LocksSim(run), run.rng
     for _ in range(EVENTS):
         await run.pause(BETWEEN_S)
-        links = [program.link for program in trial.programs]
+        links = [contender.link for contender in sim.contenders]
         fault = rng.choice(("kill", "kill", "cut", "cut", "away"))
         if fault == "kill":
-            await trial.kill(rng.randrange(len(trial.programs)))
+            await sim.kill(rng.randrange(len(sim.contenders)))
         elif fault == "cut":
-            await trial.outage([rng.choice(links)], rng.uniform(0, 3 * TTL_S))
+            await sim.outage([rng.choice(links)], rng.uniform(0, 3 * TTL_S))
         else:
-            await trial.outage(links, rng.uniform(0, 3 * TTL_S))
-    trial.store.faults = {}
-    run.tell("all are well")
-    well_s = now()
+            await sim.outage(links, rng.uniform(0, 3 * TTL_S))
+    sim.store.faults = {}
+    run.log("all are well")
+    healed_s = now()
 
     async def idle() -> list[str]:
-        return [f"nobody gets the {kind}" for kind in KINDS if trial.taken_s[kind] < well_s]
+        return [f"nobody gets the {kind}" for kind in KINDS if sim.taken_s[kind] < healed_s]
 
-    await wait_until_right(OVERTIME_S + TTL_S + FREE_S, idle)
-    await asyncio.gather(*(program.end() for program in trial.programs))
+    await wait_until_valid(OVERTIME_S + TTL_S + FREE_S, idle)
+    await asyncio.gather(*(contender.end() for contender in sim.contenders))
     await asyncio.sleep(max(TTL_S, LATE_S) + 1)
-    if left := trial.store.keys():
-        trial.wrong.append(f"nobody is there, and {left} are left")
-    if trial.wrong:
-        raise Violation("; ".join(trial.wrong))
-    return trial.store.calls
+    if left := sim.store.keys():
+        sim.problems.append(f"nobody is there, and {left} are left")
+    if sim.problems:
+        raise Violation("; ".join(sim.problems))
+    return sim.store.calls

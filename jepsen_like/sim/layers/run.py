@@ -12,7 +12,7 @@ from kvraft.testing.fakekeys import Fault
 from kvraft.testing.virtual import now
 
 BEGIN_S: Final = 1000.0  # where virtual time begins
-LOOK_S: Final = 0.5  # between two checks of a condition
+POLL_S: Final = 0.5  # between two checks of a condition
 
 
 class LayerRun:
@@ -22,7 +22,7 @@ class LayerRun:
         self.rng = random.Random(f"{layer} {seed}")
         self.lines: list[str] = []
 
-    def tell(self, text: str) -> None:
+    def log(self, text: str) -> None:
         self.lines.append(f"{now() - BEGIN_S:7.1f} s  {text}")
 
     def request_faults(self, every: float, requests: int) -> dict[int, Fault]:
@@ -37,10 +37,10 @@ class LayerRun:
         await asyncio.sleep(self.rng.expovariate(1 / mean_s))
 
 
-async def wait_until_right(limit_s: float, wrong: Callable[[], Awaitable[list[str]]]) -> None:
-    """Wait until `wrong` finds nothing. Raises Violation if it still does after that time."""
+async def wait_until_valid(limit_s: float, problems: Callable[[], Awaitable[list[str]]]) -> None:
+    """Wait until `problems` finds nothing. Raises Violation if it still does after that time."""
     end_s = now() + limit_s
-    while found := await wrong():
+    while found := await problems():
         if now() >= end_s:
             raise Violation(f"{limit_s:.0f} s later {'; '.join(found)}")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)

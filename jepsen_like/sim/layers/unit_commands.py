@@ -24,91 +24,91 @@ DONE: Final = "done"
 AT_ONCE: Final = 2  # orders about one unit: more could explain nearly any state
 
 
-class Known(NamedTuple):
+class UnitState(NamedTuple):
     file_hash: str
     wanted: Wanted | None
 
 
-Outcomes = Callable[[Known | None], set[Known | None]]
+Outcomes = Callable[[UnitState | None], set[UnitState | None]]
 """The states that an order may have brought a unit into."""
 
 
-class OperatorOrders:
+class UnitCommands:
     """Gives orders, and knows for each unit which states they may have led to."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
-        self._possible: dict[str, set[Known | None]] = defaultdict(lambda: {None})
-        self._late: dict[str, list[Known]] = defaultdict(list)  # orders without an answer
+        self._possible: dict[str, set[UnitState | None]] = defaultdict(lambda: {None})
+        self._late: dict[str, list[UnitState]] = defaultdict(list)  # orders without an answer
         self._open: dict[str, int] = defaultdict(int)
         self._done: dict[str, list[Outcomes]] = defaultdict(list)
 
-    def may_order(self, name: str) -> bool:
+    def may_send(self, name: str) -> bool:
         """Whether another order about a unit can be judged."""
         return self._open[name] + len(self._done[name]) < AT_ONCE
 
     async def submit(self, name: str, file: UnitFile, wanted: Wanted) -> str:
         """Give a unit a content; returns how that went."""
-        new = Known(file.hash, wanted)
+        new = UnitState(file.hash, wanted)
 
-        def partly(old: Known | None) -> set[Known | None]:
+        def partly(old: UnitState | None) -> set[UnitState | None]:
             if old is not None:
-                return {old, new, Known(file.hash, old.wanted)}
+                return {old, new, UnitState(file.hash, old.wanted)}
             if new not in self._late[name]:
                 self._late[name].append(new)
             return {None, new, new._replace(wanted=Wanted.INACTIVE)}
 
-        return await self._order(
+        return await self._command(
             name, self._registry.submit(name, file, wanted), lambda _: {new}, partly
         )
 
     async def want(self, name: str, wanted: Wanted) -> str:
         """Change the state that a unit is wanted in."""
 
-        def done(old: Known | None) -> set[Known | None]:
+        def done(old: UnitState | None) -> set[UnitState | None]:
             return {None if old is None else old._replace(wanted=wanted)}
 
-        return await self._order(
+        return await self._command(
             name, self._registry.want(name, wanted), done, lambda old: {old} | done(old)
         )
 
     async def destroy(self, name: str) -> str:
-        return await self._order(
+        return await self._command(
             name, self._registry.destroy(name), lambda _: {None}, lambda old: {old, None}
         )
 
-    async def _order(
-        self, name: str, order: Awaitable[int], done: Outcomes, perhaps: Outcomes
+    async def _command(
+        self, name: str, command: Awaitable[int], done: Outcomes, unknown: Outcomes
     ) -> str:
         self._open[name] += 1
-        outcomes, said = done, DONE
+        outcomes, outcome = done, DONE
         try:
-            await order
+            await command
         except UnknownUnit:
-            outcomes, said = lambda _: {None}, DONE
+            outcomes, outcome = lambda _: {None}, DONE
         except DidNotHappen:
-            outcomes, said = lambda old: {old}, "did not happen"
+            outcomes, outcome = lambda old: {old}, "did not happen"
         except (ClientError, Overtaken) as error:
-            outcomes, said = perhaps, f"perhaps: {type(error).__name__}"
+            outcomes, outcome = unknown, f"perhaps: {type(error).__name__}"
         self._open[name] -= 1
         self._done[name].append(outcomes)
         if not self._open[name]:
             self._possible[name] = _in_any_order(self._may_be(name), self._done.pop(name))
-        return said
+        return outcome
 
-    def _may_be(self, name: str) -> set[Known | None]:
+    def _may_be(self, name: str) -> set[UnitState | None]:
         known, late = self._possible[name], self._late[name]
         if None not in known:
             return known
         return (
             known
             | {one._replace(wanted=Wanted.INACTIVE) for one in late}
-            | {Known(one.file_hash, other.wanted) for one, other in permutations(late, 2)}
+            | {UnitState(one.file_hash, other.wanted) for one, other in permutations(late, 2)}
         )
 
-    def wrong(self, units: Iterable[Unit]) -> list[str]:
+    def problems(self, units: Iterable[Unit]) -> list[str]:
         """Units whose state in the registry no order explains."""
-        there = {unit.name: Known(unit.file.hash, unit.wanted) for unit in units}
+        there = {unit.name: UnitState(unit.file.hash, unit.wanted) for unit in units}
         return [
             f"the registry has {there.get(name)} of {name}, and was told {sorted(map(str, known))}"
             for name in sorted(self._possible)
@@ -116,11 +116,11 @@ class OperatorOrders:
         ]
 
 
-def _in_any_order(start: set[Known | None], orders: list[Outcomes]) -> set[Known | None]:
-    found: set[Known | None] = set()
-    for each in permutations(orders):
+def _in_any_order(start: set[UnitState | None], commands: list[Outcomes]) -> set[UnitState | None]:
+    found: set[UnitState | None] = set()
+    for each in permutations(commands):
         possible = start
-        for order in each:
-            possible = {new for old in possible for new in order(old)}
+        for command in each:
+            possible = {new for old in possible for new in command(old)}
         found |= possible
     return found

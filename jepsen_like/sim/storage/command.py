@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
-from jepsen_like.options import explain, natural
+from jepsen_like.options import natural, set_help
 from jepsen_like.sim.storage import corruption, cuts
 from jepsen_like.sim.storage.history import StartOutcome, StartVerdict
 
@@ -57,7 +57,7 @@ class Tally:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     what = "Damage a small log in every way, and cut the power at every moment."
-    explain(parser, what, EXAMPLES)
+    set_help(parser, what, EXAMPLES)
     parser.add_argument(
         "--bits", type=int, default=ALL_BITS, choices=range(ALL_BITS + 1), help="of each byte (8)"
     )
@@ -67,13 +67,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seed", type=int, default=0, help="of what is sampled (0)")
 
 
-def damages(bits: int, seed: int) -> Iterator[FuzzCase]:
+def corruptions(bits: int, seed: int) -> Iterator[FuzzCase]:
     """All damages, each with what came of it; so many `bits` of each byte are flipped."""
     rng = random.Random(seed)
-    for stored in corruption.lives():
+    for stored in corruption.histories():
         for case in corruption.cases(stored, bits, rng):
             yield FuzzCase(
-                case.kind, f"{stored.life}: {case.name}", corruption.verdict(stored, case)
+                case.kind, f"{stored.history}: {case.name}", corruption.verdict(stored, case)
             )
 
 
@@ -87,7 +87,7 @@ def run(options: argparse.Namespace) -> int:
     began_s = time.monotonic()
     tally = Tally()
     seed = options.seed
-    for case in chain(damages(options.bits, seed), power_cuts(options.most, seed)):
+    for case in chain(corruptions(options.bits, seed), power_cuts(options.most, seed)):
         tally.add(case)
     if sys.stderr.isatty():
         print(file=sys.stderr)

@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from jepsen_like.sim.storage.history import (
-    FOUNDED,
-    LIVES,
+    BOOTSTRAPPED,
+    HISTORIES,
     Model,
     StartOutcome,
     StartVerdict,
     StepRunner,
-    judge,
+    check_recovery,
 )
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.errors import Corrupt
@@ -34,7 +34,7 @@ _ROOM_BYTES: Final = 700  # behind the log of a member that was killed
 class Stored(NamedTuple):
     """The files of a stopped member, and what they must be found to hold."""
 
-    life: str
+    history: str
     files: dict[str, bytes]
     states: list[Model]
 
@@ -48,7 +48,7 @@ class Stored(NamedTuple):
         return max(path for path in self.files if path.endswith(".wal"))
 
 
-class DamageCase(NamedTuple):
+class CorruptionCase(NamedTuple):
     kind: str
     name: str
     files: dict[str, bytes]
@@ -58,13 +58,13 @@ class DamageCase(NamedTuple):
     """Whether what was damaged must not be missed."""
 
 
-def lives() -> Iterator[Stored]:
-    for number, (name, steps) in enumerate(LIVES.items()):
+def histories() -> Iterator[Stored]:
+    for number, (name, steps) in enumerate(HISTORIES.items()):
         files = MemoryFiles()
         for directory in _DIRECTORIES:
             files.make_dir(directory)
         runner = StepRunner(files, SEGMENT_BYTES)
-        runner.live(steps, FOUNDED)
+        runner.run_steps(steps, BOOTSTRAPPED)
         runner.storage.close()
         names = [(d, n) for d in _DIRECTORIES for n in files.list_dir(d)]
         paths = [f"{d}/{n}" for d, n in names if n.endswith((".wal", ".snap"))]
@@ -74,7 +74,7 @@ def lives() -> Iterator[Stored]:
         yield stored
 
 
-def places(data: bytes, everywhere: bool) -> Iterator[int]:
+def offsets(data: bytes, everywhere: bool) -> Iterator[int]:
     """Where to damage a file: `everywhere`, or not again amid what it holds more than once.
 
     Entries and snapshots are long repetitions here, and what is lost or changed in the middle of
@@ -88,35 +88,35 @@ def places(data: bytes, everywhere: bool) -> Iterator[int]:
             yield offset
 
 
-def cases(stored: Stored, bits: int, rng: random.Random) -> Iterator[DamageCase]:
+def cases(stored: Stored, bits: int, rng: random.Random) -> Iterator[CorruptionCase]:
     """The damages of the files of one life: all with 8 `bits`, else so many bits of each byte that
-    `places` tells apart."""
+    `offsets` tells apart."""
     everywhere = bits == _BITS
-    yield DamageCase("untouched", "", stored.files, 0)
+    yield CorruptionCase("untouched", "", stored.files, 0)
     for path, data in stored.files.items():
         spared = stored.can_spare(path)
-        for offset in places(data, everywhere):
+        for offset in offsets(data, everywhere):
             for bit in range(_BITS) if everywhere else rng.sample(range(_BITS), bits):
                 changed = bytearray(data)
                 changed[offset] ^= 1 << bit
                 name = f"{path} byte {offset} bit {bit}"
-                yield DamageCase(
+                yield CorruptionCase(
                     "bit flipped", name, {**stored.files, path: bytes(changed)}, 0, spared
                 )
     newest = stored.newest_segment()
     for path, data in stored.files.items():
         earlier = len(stored.states) - 1 if path == newest else 0
         spared = stored.can_spare(path)
-        for size in places(data, everywhere):
+        for size in offsets(data, everywhere):
             name = f"{path} cut at {size}"
-            yield DamageCase(
+            yield CorruptionCase(
                 "file cut off", name, {**stored.files, path: data[:size]}, earlier, spared
             )
         rest = {other: kept for other, kept in stored.files.items() if other != path}
-        yield DamageCase("file gone", path, rest, earlier, spared)
+        yield CorruptionCase("file gone", path, rest, earlier, spared)
 
 
-def expected(case: DamageCase) -> tuple[StartOutcome, ...]:
+def expected(case: CorruptionCase) -> tuple[StartOutcome, ...]:
     if case.kind == "untouched" or case.spared:
         return (StartOutcome.WHOLE,)
     if case.earlier:
@@ -124,11 +124,11 @@ def expected(case: DamageCase) -> tuple[StartOutcome, ...]:
     return (StartOutcome.WHOLE, StartOutcome.REFUSED)
 
 
-def verdict(stored: Stored, case: DamageCase) -> StartVerdict:
+def verdict(stored: Stored, case: CorruptionCase) -> StartVerdict:
     """Start a member on the damaged files. A refusal must not have changed them."""
     files = _written(case.files)
     try:
-        found = judge(files, SEGMENT_BYTES, stored.states, case.earlier)
+        found = check_recovery(files, SEGMENT_BYTES, stored.states, case.earlier)
     except Corrupt as error:  # found out only after the start
         return StartVerdict(StartOutcome.WRONG, f"started, yet cannot go on: {error}")
     if found.outcome is StartOutcome.REFUSED:

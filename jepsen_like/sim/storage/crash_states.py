@@ -59,7 +59,7 @@ class RecordingDisk(Disk):
             self.cut_after_calls = -1
             raise
 
-    def remains(
+    def crash_states(
         self,
         most: int,
         rng: random.Random,

@@ -1,7 +1,7 @@
 """Every moment at which the power can go in a short life, with everything that may survive it.
 
 At each disk call the power goes, and takes any part of what was not synced, in blocks of 512 bytes
-and of 4096 (see `remains`). A start must then find what was acknowledged before the cut, with or
+and of 4096 (see `crash_states`). A start must then find what was acknowledged before the cut, with or
 without the step that it struck; it may not refuse.
 
 The power also goes after other mishaps: soon after the disk was full, at any call, and had space
@@ -20,18 +20,18 @@ from typing import Final, NamedTuple
 from jepsen_like.sim.disk import Disk, DiskFiles, PowerCut
 from jepsen_like.sim.storage.crash_states import RecordingDisk
 from jepsen_like.sim.storage.history import (
+    BOOTSTRAPPED,
     DATA,
-    FOUNDED,
-    LIVES,
+    HISTORIES,
     TORN,
     Model,
     StartOutcome,
     StartVerdict,
     Step,
     StepRunner,
+    check_recovery,
     difference,
     exists,
-    judge,
     reopen,
 )
 from kvraft.errors import Corrupt, StorageError
@@ -56,7 +56,7 @@ class PowerCutCase(NamedTuple):
     """Whether there has to be a member."""
 
 
-class Life(NamedTuple):
+class History(NamedTuple):
     """The steps of a member until the power goes."""
 
     name: str
@@ -66,19 +66,19 @@ class Life(NamedTuple):
 
 def cuts(most: int, rng: random.Random) -> Iterator[PowerCutCase]:
     """All of them; at one moment at most about `most`."""
-    lives = [Life(name, steps, SEGMENT_BYTES) for name, steps in LIVES.items()]
-    lives.append(Life("torn", TORN, LARGE_SEGMENT_BYTES))
+    histories = [History(name, steps, SEGMENT_BYTES) for name, steps in HISTORIES.items()]
+    histories.append(History("torn", TORN, LARGE_SEGMENT_BYTES))
     afterwards = min(most, _MOST_AFTERWARDS)
-    for life in lives:
-        yield from _cuts_of(life, most, rng)
-        yield from after_a_full_disk(life, afterwards, rng)
-        yield from after_a_kill(life, afterwards, rng)
+    for history in histories:
+        yield from _cuts_of(history, most, rng)
+        yield from after_a_full_disk(history, afterwards, rng)
+        yield from after_a_kill(history, afterwards, rng)
 
 
-def _cuts_of(life: Life, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
-    for call, disk, runner in ended_at_each_call(life.steps, life.segment_bytes):
-        for kind, left in _left(disk, life, most, rng):
-            yield _struck(kind, f"call {call}", left, life, runner)
+def _cuts_of(history: History, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+    for call, disk, runner in ended_at_each_call(history.steps, history.segment_bytes):
+        for kind, left in _crash_states(disk, history, most, rng):
+            yield _interrupted(kind, f"call {call}", left, history, runner)
 
 
 def ended_at_each_call(
@@ -101,17 +101,21 @@ def run_until_call(
     runner = StepRunner(DiskFiles(disk), segment_bytes)
     disk.cut_after_calls = cut_at
     with contextlib.suppress(PowerCut):
-        runner.live(steps, FOUNDED)
+        runner.run_steps(steps, BOOTSTRAPPED)
     disk.cut_after_calls = 0
     return disk, runner
 
 
-def _struck(kind: str, where: str, left: Disk, life: Life, runner: StepRunner) -> PowerCutCase:
+def _interrupted(
+    kind: str, where: str, left: Disk, history: History, runner: StepRunner
+) -> PowerCutCase:
     """The power has gone in a step of this life, or behind its last one."""
     states = runner.states + ([runner.pending] if runner.pending is not None else [])
     earlier = 1 if runner.pending is not None and runner.states else 0
-    name = f"{life.name}, {where}"
-    return PowerCutCase(kind, name, left, life.segment_bytes, states, earlier, bool(runner.states))
+    name = f"{history.name}, {where}"
+    return PowerCutCase(
+        kind, name, left, history.segment_bytes, states, earlier, bool(runner.states)
+    )
 
 
 class _FillingDisk(RecordingDisk):
@@ -126,7 +130,7 @@ class _FillingDisk(RecordingDisk):
         self.full = self.full or self.calls == self._full_at
 
 
-def after_a_full_disk(life: Life, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+def after_a_full_disk(history: History, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
     """The disk is full at any call; once it has space again, the power goes soon."""
     for call in itertools.count(1):
         disk = _FillingDisk(random.Random(call), call)
@@ -136,24 +140,24 @@ def after_a_full_disk(life: Life, most: int, rng: random.Random) -> Iterator[Pow
             disk.full = False
             disk.cut_after_calls = rng.randint(1, _SOON)
 
-        runner = StepRunner(DiskFiles(disk), life.segment_bytes, make_room)
+        runner = StepRunner(DiskFiles(disk), history.segment_bytes, make_room)
         with contextlib.suppress(PowerCut):
-            runner.live(life.steps, FOUNDED)
+            runner.run_steps(history.steps, BOOTSTRAPPED)
         if disk.calls < call:
             return
-        for _, left in _left(disk, life, most, rng):
+        for _, left in _crash_states(disk, history, most, rng):
             where = f"full at call {call}"
-            yield _struck("full disk, then power cut", where, left, life, runner)
+            yield _interrupted("full disk, then power cut", where, left, history, runner)
 
 
-def after_a_kill(life: Life, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
+def after_a_kill(history: History, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
     """The process is killed at any call and started again; then the power goes."""
-    for call, disk, runner in ended_at_each_call(life.steps, life.segment_bytes):
-        state = _start_again(disk, life.segment_bytes, runner)
-        for _, left in _left(disk, life, most, rng):
-            name = f"{life.name}, killed at call {call}"
+    for call, disk, runner in ended_at_each_call(history.steps, history.segment_bytes):
+        state = _start_again(disk, history.segment_bytes, runner)
+        for _, left in _crash_states(disk, history, most, rng):
+            name = f"{history.name}, killed at call {call}"
             yield PowerCutCase(
-                "kill, then power cut", name, left, life.segment_bytes, [state], 0, True
+                "kill, then power cut", name, left, history.segment_bytes, [state], 0, True
             )
 
 
@@ -161,8 +165,8 @@ def _start_again(disk: Disk, segment_bytes: int, killed: StepRunner) -> Model:
     """Start the next process, which makes a member if there is none yet."""
     files = DiskFiles(disk)
     if not exists(files):
-        StepRunner(files, segment_bytes).live([], FOUNDED)
-        return FOUNDED
+        StepRunner(files, segment_bytes).run_steps([], BOOTSTRAPPED)
+        return BOOTSTRAPPED
     states = killed.states[-1:] + ([killed.pending] if killed.pending is not None else [])
     with contextlib.suppress(StorageError):  # what is wrong with it the verdict will say
         storage, found = reopen(files, segment_bytes)
@@ -170,13 +174,13 @@ def _start_again(disk: Disk, segment_bytes: int, killed: StepRunner) -> Model:
     return states[0]
 
 
-def _left(
-    disk: RecordingDisk, life: Life, most: int, rng: random.Random
+def _crash_states(
+    disk: RecordingDisk, history: History, most: int, rng: random.Random
 ) -> Iterator[tuple[str, Disk]]:
-    for left in disk.remains(most, rng):
+    for left in disk.crash_states(most, rng):
         yield "power cut, blocks of 512", left
-    if life.segment_bytes > _LARGE_BLOCK:  # else it has no file with two of them
-        for left in disk.remains(most, rng, _LARGE_BLOCK):
+    if history.segment_bytes > _LARGE_BLOCK:  # else it has no file with two of them
+        for left in disk.crash_states(most, rng, _LARGE_BLOCK):
             yield "power cut, of 4096", left
 
 
@@ -192,7 +196,7 @@ def verdict(cut: PowerCutCase) -> StartVerdict:
             if cut.created
             else StartVerdict(StartOutcome.NONE)
         )
-    found = judge(files, cut.segment_bytes, cut.states, cut.earlier)
+    found = check_recovery(files, cut.segment_bytes, cut.states, cut.earlier)
     if found.outcome is StartOutcome.REFUSED:
         return StartVerdict(StartOutcome.WRONG, f"refused: {found.reason}")
     return found

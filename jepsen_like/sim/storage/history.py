@@ -71,7 +71,7 @@ class Model(NamedTuple):
 NEW: Final = Model()
 """A member's first moment."""
 
-FOUNDED: Final = Model(
+BOOTSTRAPPED: Final = Model(
     HardState(1, 0, 3),
     3,
     tuple(Entry(1, i, int(EntryKind.CONFIG), b"member %d" % i) for i in (1, 2, 3)),
@@ -225,7 +225,7 @@ class StepRunner:
         self.pending: Model | None = None
         """The state that the present step leads to."""
 
-    def live(self, steps: Iterable[Step], first: Model) -> None:
+    def run_steps(self, steps: Iterable[Step], first: Model) -> None:
         """Create the member with this content, and run all steps."""
         self._attempt(first, partial(self._create, first))
         for step in steps:
@@ -269,7 +269,7 @@ def reopen(files: Files, segment_bytes: int = SEGMENT_BYTES) -> tuple[Storage, R
 def run(files: Files, steps: Iterable[Step]) -> tuple[Storage, Model]:
     """All steps, none of which is expected to fail."""
     runner = StepRunner(files)
-    runner.live(steps, NEW)
+    runner.run_steps(steps, NEW)
     return runner.storage, runner.states[-1]
 
 
@@ -296,7 +296,7 @@ def chunks(meta: SnapshotMeta, sizes: Iterable[int]) -> Iterator[bytes]:
 _SNAPSHOT: Final = Snapshot((30, 60, 90))
 _ROUNDS: Final[list[Step]] = [Save((200, 120), advance=2), _SNAPSHOT] * 3
 
-LIVES: Final[dict[str, list[Step]]] = {
+HISTORIES: Final[dict[str, list[Step]]] = {
     # Several segments and no snapshot: all of it is needed.
     "plain": [
         Save((120, 60), advance=1),
@@ -370,7 +370,9 @@ class StartVerdict(NamedTuple):
     reason: str = ""
 
 
-def judge(files: Files, segment_bytes: int, states: Sequence[Model], earlier: int) -> StartVerdict:
+def check_recovery(
+    files: Files, segment_bytes: int, states: Sequence[Model], earlier: int
+) -> StartVerdict:
     """Start from these files, twice, and compare with the last `states`.
 
     Of them the last one is expected; one of the `earlier` before it counts as SHORTER.

@@ -27,7 +27,7 @@ from jepsen_like.cluster.members import raise_file_limit
 from jepsen_like.faults import observers
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.mix import Mix
-from jepsen_like.options import NO_VERDICT, add_seed, explain, folder, natural, positive
+from jepsen_like.options import NO_VERDICT, add_seed, natural, output_directory, positive, set_help
 from jepsen_like.workloads.fanout.watcherload import CrowdWork
 
 MINUTES: Final = 10.0
@@ -85,7 +85,7 @@ class Run(Trial):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     examples = {"observing --minutes 1 --watchers 2000 --observers 4": "a short one, to try it out"}
-    explain(parser, __doc__ or "", examples)
+    set_help(parser, __doc__ or "", examples)
     add = parser.add_argument
     add("--minutes", type=positive, default=MINUTES, help="of faults (10)")
     add("--members", type=int, choices=SIZES[1:], default=3, help="of the cluster (3)")
@@ -118,7 +118,7 @@ def run(options: argparse.Namespace) -> int:
 
     mix = Mix("members and observers struck", observers.ROW, faults)
     job = Job(mix, options.members, options.seed, options.minutes * 60)
-    with folder("kvraft-observing-") as place, Bar(0, 1, job, sys.stderr, more):
+    with output_directory("kvraft-observing-") as place, Bar(0, 1, job, sys.stderr, more):
         stage = run_stage(job, place / "run", keep=options.keep, make=make)
     for text in told(stage, runs[0].crowd.figures if runs else []):
         print(text)

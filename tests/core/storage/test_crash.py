@@ -110,7 +110,7 @@ def check(left: Disk, author: StepRunner) -> Recovered | None:
 def test_a_power_cut_at_any_call_loses_nothing_promised(name: str) -> None:
     rng = random.Random(f"{name}")
     for _, disk, author in ended_at_each_call(HISTORIES[name], SEGMENT_BYTES):
-        for left in disk.remains(200, rng):
+        for left in disk.crash_states(200, rng):
             check(left, author)
 
 
@@ -118,18 +118,18 @@ def test_a_power_cut_at_any_call_loses_nothing_promised(name: str) -> None:
 def test_power_cuts_during_recovery_change_nothing(name: str) -> None:
     rng = random.Random(7)
     for _, disk, author in ended_at_each_call(HISTORIES[name], SEGMENT_BYTES):
-        for left in disk.remains(6, rng) if author.states else ():
+        for left in disk.crash_states(6, rng) if author.states else ():
             expected = check(left.copied(), author)
             assert expected is not None
             seen: set[object] = set()
             for call in itertools.count(1):
-                (again,) = left.remains(1, rng)  # all of it is certain: the same once more
+                (again,) = left.crash_states(1, rng)  # all of it is certain: the same once more
                 again.cut_after_calls = call
                 try:
                     reopen(DiskFiles(again))
                     break
                 except PowerCut:
-                    for third in again.remains(12, rng, seen=seen):
+                    for third in again.crash_states(12, rng, seen=seen):
                         _, found = reopen(DiskFiles(third))
                         assert found._replace(repaired=[]) == expected._replace(repaired=[])
 
@@ -155,7 +155,7 @@ def test_random_histories_survive_a_random_power_cut(
     cut_at = 1 + where % (whole.calls + 1)
     note(f"cut at call {cut_at}")
     disk, author = run_until_call(steps, SEGMENT_BYTES, cut_at)
-    for left in disk.remains(12, random.Random(seed)):
+    for left in disk.crash_states(12, random.Random(seed)):
         check(left, author)
 
 
@@ -166,9 +166,9 @@ def test_the_harness_notices_a_missing_sync() -> None:
 
     disk = RecordingDisk(random.Random(1))
     author = StepRunner(Careless(disk))
-    author.live([Save((900,)), Save((900,))], NEW)
+    author.run_steps([Save((900,)), Save((900,))], NEW)
     outcomes = []
-    for left in disk.remains(16, random.Random(1)):
+    for left in disk.crash_states(16, random.Random(1)):
         try:
             check(left, author)
             outcomes.append(True)

@@ -586,7 +586,7 @@ def test_a_power_cut_leaves_the_whole_member_or_none() -> None:
             break
         except PowerCut:
             pass
-        for left in map(DiskFiles, disk.remains(24, rng)):
+        for left in map(DiskFiles, disk.crash_states(24, rng)):
             try:
                 there = Storage.exists(left, DATA)
             except Corrupt:

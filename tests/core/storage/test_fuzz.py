@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.storage import command, corruption, cuts
-from jepsen_like.sim.storage.history import LIVES, StartOutcome
+from jepsen_like.sim.storage.history import HISTORIES, StartOutcome
 from kvraft.core.storage import record
 from kvraft.core.storage.record import Tail
 
@@ -30,7 +30,7 @@ def _tally(cases: Iterable[command.FuzzCase]) -> command.Tally:
 
 
 def test_damage_cuts_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
-    tally = _tally(command.damages(bits=1, seed=1))
+    tally = _tally(command.corruptions(bits=1, seed=1))
     assert tally.wrong == []
     assert {kind for kind, _ in tally.counts} == DAMAGES
     found = {outcome for _, outcome in tally.counts}
@@ -46,18 +46,18 @@ def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> N
 
 
 def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
-    life = cuts.Life("whole", LIVES["whole"], cuts.SEGMENT_BYTES)
-    for cut in cuts.after_a_full_disk(life, most=4, rng=random.Random(1)):
+    history = cuts.History("whole", HISTORIES["whole"], cuts.SEGMENT_BYTES)
+    for cut in cuts.after_a_full_disk(history, most=4, rng=random.Random(1)):
         outcome, reason = cuts.verdict(cut)
         assert outcome is not StartOutcome.WRONG, f"{cut.name}: {reason}"
 
 
 def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
-    for stored in corruption.lives():
+    for stored in corruption.histories():
         for case in corruption.cases(stored, 0, random.Random(1)):
             if case.spared:
                 outcome, reason = corruption.verdict(stored, case)
-                assert outcome is StartOutcome.WHOLE, f"{stored.life}, {case.name}: {reason}"
+                assert outcome is StartOutcome.WHOLE, f"{stored.history}, {case.name}: {reason}"
 
 
 def _cut_at_the_first_bad_record(*_: object) -> tuple[Tail, str, None]:
@@ -70,7 +70,7 @@ def _no_sync(files: DiskFiles, what: int | str) -> None:
 
 def test_cutting_at_the_first_bad_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record, "_judge", _cut_at_the_first_bad_record)
-    found = (case.verdict.outcome for case in command.damages(bits=1, seed=1))
+    found = (case.verdict.outcome for case in command.corruptions(bits=1, seed=1))
     assert StartOutcome.WRONG in found  # and looks no further
 
 

@@ -82,7 +82,7 @@ def test_wrong_use_is_told_in_one_line(
     (tmp_path / "partial").write_text(json.dumps({"format": 1}))
     (tmp_path / "binary").write_bytes(b"\xff\xfe")
     place = str(tmp_path)
-    assert ends([word.replace(PLACE, place) for word in words.split()]) == options.WRONG_USE
+    assert ends([word.replace(PLACE, place) for word in words.split()]) == options.USAGE_ERROR
     error = capsys.readouterr().err.rstrip("\n")
     assert says.replace(PLACE, place) in error.splitlines()[-1]
     assert "Traceback" not in error
@@ -99,7 +99,7 @@ def test_a_python_without_the_tools_is_told_where_they_are(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(program.COMMANDS, "sim", ("no_such_package", ""))
-    assert ends(["sim"]) == options.WRONG_USE
+    assert ends(["sim"]) == options.USAGE_ERROR
     assert "make venv" in capsys.readouterr().err
     monkeypatch.setitem(program.COMMANDS, "sim", ("jepsen_like.none", ""))
     with pytest.raises(ModuleNotFoundError):
@@ -109,7 +109,7 @@ def test_a_python_without_the_tools_is_told_where_they_are(
 def test_without_a_command_there_is_help_and_no_success(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert ends([]) == options.WRONG_USE
+    assert ends([]) == options.USAGE_ERROR
     shown = capsys.readouterr()
     assert (shown.out, "commands:" in shown.err) == ("", True)
     for word in ("help", "--help"):
@@ -208,7 +208,7 @@ def test_an_interruption_stays_one_whatever_else_it_breaks(ends_with: Exception 
                 raise ends_with from None
 
     with options.interruptible(), pytest.raises(KeyboardInterrupt):
-        options.run_to_end(struck())
+        options.run_interruptibly(struck())
 
 
 def test_a_task_that_fails_beside_others_is_no_interruption() -> None:
@@ -221,7 +221,7 @@ def test_a_task_that_fails_beside_others_is_no_interruption() -> None:
             group.create_task(asyncio.Event().wait())
 
     with pytest.raises(ExceptionGroup, match="unhandled errors"):
-        options.run_to_end(together())
+        options.run_interruptibly(together())
 
 
 def test_without_an_interruption_errors_are_what_they_are() -> None:
@@ -229,7 +229,7 @@ def test_without_an_interruption_errors_are_what_they_are() -> None:
         raise ValueError("a defect")
 
     with pytest.raises(ValueError, match="a defect"):
-        options.run_to_end(fails())
+        options.run_interruptibly(fails())
 
 
 def test_an_interrupted_stage_leaves_nothing_behind(tmp_path: Path) -> None:
@@ -250,9 +250,9 @@ def test_a_folder_stays_only_if_something_is_kept_in_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    with pytest.raises(KeyboardInterrupt), options.folder("x-") as place:
+    with pytest.raises(KeyboardInterrupt), options.output_directory("x-") as place:
         raise KeyboardInterrupt
     assert not place.exists()
-    with options.folder("x-") as place:
+    with options.output_directory("x-") as place:
         (place / "log").touch()
     assert place.exists()

@@ -10,7 +10,7 @@ from jepsen_like.__main__ import main
 from jepsen_like.mutants import command, trial
 from jepsen_like.mutants.mutant import Mutant, OneTest, Simulated, planted
 from jepsen_like.mutants.registry import MUTANTS, by_name
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
 from kvraft.core.replica.replica import Replica
 
@@ -86,9 +86,9 @@ def test_the_simulator_knows_every_action_of_the_scripts() -> None:
     for mutant in MUTANTS:
         for run in mutant.caught_by:
             if isinstance(run, Simulated):
-                actor = Run(1, run.shape).actor
+                executor = Run(1, run.config).executor
                 for action in run.script:
-                    actor.check(action.name, action.details)
+                    executor.check(action.name, action.details)
 
 
 def test_another_verdict_than_the_expected_one_does_not_count() -> None:
@@ -105,15 +105,15 @@ def test_an_error_of_the_harness_does_not_count() -> None:
     def broken() -> list[tuple[type, str, object]]:
         return [(Replica, "tick", lambda replica: 1 / 0)]
 
-    mutant = Mutant("broken", "", "", broken, (Simulated(Shape(safety_ms=1000), "", seeds=1),))
+    mutant = Mutant("broken", "", "", broken, (Simulated(SimConfig(safety_ms=1000), "", seeds=1),))
     [finding] = trial.hunt(mutant)
     assert not finding.caught
     assert finding.verdict.startswith("ZeroDivisionError")
 
 
 def test_a_run_that_fails_anyway_does_not_count() -> None:
-    shape = Shape(safety_ms=1000, faults=("kill",), think_ms=1 << 20)  # nothing is done
-    mutant = Mutant("none", "", "", list, (Simulated(shape, "Violation", seeds=1),))
+    config = SimConfig(safety_ms=1000, faults=("kill",), think_ms=1 << 20)  # nothing is done
+    mutant = Mutant("none", "", "", list, (Simulated(config, "Violation", seeds=1),))
     [finding] = trial.hunt(mutant)
     assert not finding.caught
     assert "without the mistake" in finding.verdict

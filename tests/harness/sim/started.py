@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.run import Run
 
-QUIET = Shape(members=3, drift=False, safety_ms=4000, think_ms=60, clients=3, tick_ms=50)
+QUIET = SimConfig(members=3, drift=False, safety_ms=4000, think_ms=60, clients=3, tick_ms=50)
 
 
-def started(shape: Shape = QUIET, seed: int = 1, seconds: float = 2) -> tuple[Run, Member]:
-    run = Run(seed, shape, ())
+def started(config: SimConfig = QUIET, seed: int = 1, seconds: float = 2) -> tuple[Run, Member]:
+    run = Run(seed, config, ())
     run.cluster.start()
     run.workload.start()
     run.world.run_until(int(seconds * SECOND_NS))
@@ -20,7 +20,7 @@ def started(shape: Shape = QUIET, seed: int = 1, seconds: float = 2) -> tuple[Ru
     return run, leader
 
 
-def go_on(run: Run, seconds: float) -> None:
+def advance(run: Run, seconds: float) -> None:
     run.world.run_until(run.world.now_ns + int(seconds * SECOND_NS))
 
 

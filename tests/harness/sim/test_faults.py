@@ -7,28 +7,28 @@ from inspect import signature
 import pytest
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
-from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, Shape
-from jepsen_like.sim.faults import ACTS, DRAWS
+from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SimConfig
+from jepsen_like.sim.faults import ACTIONS, DRAWS
 from jepsen_like.sim.member import Member
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
 from kvraft.core.raft.core import Role
-from tests.harness.sim.started import QUIET, end, followers, go_on, started
+from tests.harness.sim.started import QUIET, advance, end, followers, started
 
 POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 
 
 def test_every_fault_can_be_drawn_and_every_end_has_its_beginning() -> None:
     assert {*FAULTS, *OBSERVER_FAULTS} == set(DRAWS)
-    ends = {name.removeprefix("heal ") for name in ACTS if name.startswith("heal ")}
-    assert ends <= set(ACTS)
+    ends = {name.removeprefix("heal ") for name in ACTIONS if name.startswith("heal ")}
+    assert ends <= set(ACTIONS)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS + OBSERVER_FAULTS)
 def test_a_run_with_this_fault_alone_passes(name: str) -> None:
-    shape = Shape(observers=2, faults=(name,), fault_every_ms=300, safety_ms=4000)
-    run = Run(7, shape)
+    config = SimConfig(observers=2, faults=(name,), fault_every_ms=300, safety_ms=4000)
+    run = Run(7, config)
     verdict = run.execute()
     assert not verdict.failure, verdict.failure
     assert run.actions
@@ -43,19 +43,19 @@ def test_actions_for_members_that_are_not_there_do_nothing() -> None:
         "observer": 9, **cut,
     }  # fmt: skip
     run, _ = started()
-    for name, act in ACTS.items():
+    for name, act in ACTIONS.items():
         accepted = {k: v for k, v in details.items() if k in signature(act).parameters}
         if name == "crash in recovery":
             accepted["calls"] = [1]
-        run.actor.act(name, accepted)
+        run.executor.act(name, accepted)
     end(run)
 
 
 @pytest.mark.parametrize("steps", [1, 2, 3, 5, 8, 13])
 def test_a_kill_strikes_at_this_very_step(steps: int) -> None:
     run, leader = started()
-    run.actor.act("kill at a step", {"member": leader.number, "steps": steps})
-    go_on(run, 2)
+    run.executor.act("kill at a step", {"member": leader.number, "steps": steps})
+    advance(run, 2)
     assert run.world.faults["killed between two steps"] == 1
     end(run)
 
@@ -63,23 +63,23 @@ def test_a_kill_strikes_at_this_very_step(steps: int) -> None:
 @pytest.mark.parametrize("power", [True, False])
 def test_recoveries_are_struck_again_and_again(power: bool) -> None:
     run, leader = started()
-    life = leader.life
-    run.actor.act(
+    incarnation = leader.incarnation
+    run.executor.act(
         "crash in recovery",
         {"member": leader.number, "calls": [1, 5, 9, 14], "power": power, "ms": 1},
     )
-    go_on(run, 10)
+    advance(run, 10)
     what = "power cut" if power else "process killed"
     assert run.world.faults[f"{what} during recovery"] >= 3
-    assert leader.life >= life + 5
+    assert leader.incarnation >= incarnation + 5
     assert leader.up
     end(run)
 
 
 def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
     run, leader = started()
-    run.actor.act("kill at a disk call", {"member": leader.number, "calls": 7, "power": False})
-    go_on(run, 2)
+    run.executor.act("kill at a disk call", {"member": leader.number, "calls": 7, "power": False})
+    advance(run, 2)
     assert run.world.faults["process killed at a disk call"] == 1
     assert not run.world.faults["power cut"]
     end(run)
@@ -89,8 +89,8 @@ def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
 def test_power_fails_at_a_majority(members: int) -> None:
     run, _ = started(QUIET._replace(members=members))
     for number in range(1, members // 2 + 2):
-        run.actor.act("power", {"member": number, **POWER})
-    go_on(run, 3)
+        run.executor.act("power", {"member": number, **POWER})
+    advance(run, 3)
     assert run.world.faults["power cut"] == members // 2 + 1
     end(run)
 
@@ -104,21 +104,21 @@ def test_kills_come_in_the_middle_of_writes(monkeypatch: pytest.MonkeyPatch) -> 
         original(member)
 
     monkeypatch.setattr(Member, "kill", kill)
-    shape = QUIET._replace(tick_ms=20, election_ticks=5, faults=("kill",), fault_every_ms=1000)
+    config = QUIET._replace(tick_ms=20, election_ticks=5, faults=("kill",), fault_every_ms=1000)
     for seed in range(1, 7):
-        Run(seed, shape._replace(safety_ms=10_000)).safety()
+        Run(seed, config._replace(safety_ms=10_000)).safety()
     assert len(busy) > 24
     assert sum(busy) > 3 * (len(busy) - sum(busy))  # ten times as likely, but a write may end first
 
 
 def test_a_leader_paused_for_long_comes_back_as_a_follower() -> None:
     run, leader = started(QUIET._replace(think_ms=150))
-    run.actor.act("pause", {"member": leader.number})
-    go_on(run, 8)
+    run.executor.act("pause", {"member": leader.number})
+    advance(run, 8)
     assert leader.replica.core.role is Role.LEADER  # it has not noticed
     assert run.cluster.members[leader.number].paused
-    run.actor.act("heal pause", {"member": leader.number})
-    go_on(run, 1)
+    run.executor.act("heal pause", {"member": leader.number})
+    advance(run, 1)
     assert leader.replica.core.role is not Role.LEADER
     end(run)
 
@@ -128,8 +128,8 @@ def test_slow_syncs_leave_the_heartbeats_alone() -> None:
     term = leader.replica.core.term
     victim = followers(run, leader)[0]
     for member in (leader, victim):
-        run.actor.act("slow disk", {"member": member.number, "ms": 10_000})
-    go_on(run, 8)
+        run.executor.act("slow disk", {"member": member.number, "ms": 10_000})
+    advance(run, 8)
     assert leader.replica.core.term == term
     assert leader.replica.core.role is Role.LEADER
     end(run)
@@ -138,16 +138,16 @@ def test_slow_syncs_leave_the_heartbeats_alone() -> None:
 def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -> None:
     run, leader = started()
     victim, helper = followers(run, leader)
-    run.actor.act("empty disk", {"member": victim.number, "ms": 1})
-    go_on(run, 1)
+    run.executor.act("empty disk", {"member": victim.number, "ms": 1})
+    advance(run, 1)
     assert run.world.faults["empty directory refused"] == 1
     assert victim.lost
     assert not victim.up
     run.operator.starts_added_members = True
-    run.actor.act("remove member", {"ask": helper.number, "member": victim.number})
-    go_on(run, 1)
-    run.actor.act("add member", {"ask": helper.number, "urls": ["http://again:2380"]})
-    go_on(run, 6)
+    run.executor.act("remove member", {"ask": helper.number, "member": victim.number})
+    advance(run, 1)
+    run.executor.act("add member", {"ask": helper.number, "urls": ["http://again:2380"]})
+    advance(run, 6)
     assert run.world.faults["membership changed: add"] == 1
     end(run)
 
@@ -155,10 +155,10 @@ def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -
 def test_a_directory_that_was_set_back_ends_its_member() -> None:
     run, leader = started()
     victim = followers(run, leader)[0]
-    run.actor.act("copy disk", {"member": victim.number})
-    go_on(run, 2)
-    run.actor.act("old disk", {"member": victim.number, "ms": 1})
-    go_on(run, 2)
+    run.executor.act("copy disk", {"member": victim.number})
+    advance(run, 2)
+    run.executor.act("old disk", {"member": victim.number, "ms": 1})
+    advance(run, 2)
     assert run.world.faults["member with an old directory ended itself"] == 1
     assert not victim.up
     end(run)
@@ -169,12 +169,12 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
     run, leader = started()
     others = [member.number for member in followers(run, leader)]
     details = {"side": [leader.number], "others": others, "into": into, "out": not into}
-    run.actor.act("one way", details)
-    go_on(run, 5)
+    run.executor.act("one way", details)
+    advance(run, 5)
     new = run.cluster.leader()
     assert new is not None
     assert new is not leader
-    run.actor.act("heal one way", details)
+    run.executor.act("heal one way", details)
     assert not run.cluster.network.cut
     end(run)
 
@@ -182,25 +182,25 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
 def test_clients_are_cut_off_while_members_are_not() -> None:
     run, leader = started()
     everybody = sorted(run.cluster.members)
-    run.actor.act("cut off clients", {"members": everybody})
-    go_on(run, 2)
+    run.executor.act("cut off clients", {"members": everybody})
+    advance(run, 2)
     written = run.workload.written
-    go_on(run, 5)
+    advance(run, 5)
     assert run.workload.written == written
     assert run.cluster.leader() is leader
-    run.actor.act("heal cut off clients", {"members": everybody})
-    go_on(run, 1)
+    run.executor.act("heal cut off clients", {"members": everybody})
+    advance(run, 1)
     assert run.workload.written > written
     end(run)
 
 
 def test_a_delay_is_as_long_as_asked_for() -> None:
     run, leader = started()
-    run.actor.act("delay", {"members": [leader.number], "ms": 5000, "jitter_ms": 500})
+    run.executor.act("delay", {"members": [leader.number], "ms": 5000, "jitter_ms": 500})
     lags = [run.cluster.network.lag_ns((1, leader.number)) for _ in range(100)]
     assert 4500 * MILLISECOND_NS <= min(lags) < max(lags) <= 5500 * MILLISECOND_NS
-    go_on(run, 10)
-    run.actor.act("heal delay", {"members": [leader.number]})
+    advance(run, 10)
+    run.executor.act("heal delay", {"members": [leader.number]})
     assert run.cluster.network.lag_ns((1, leader.number)) == 0
     end(run)
 
@@ -210,15 +210,15 @@ def test_two_snapshots_close_to_each_other() -> None:
     away = followers(run, leader)[0]
     others = sorted(set(run.cluster.members) - {away.number})
     cut = {"side": [away.number], "others": others, "into": True, "out": True}
-    run.actor.act("long absence", cut)
-    go_on(run, 3)
+    run.executor.act("long absence", cut)
+    advance(run, 3)
     for _ in range(2):
         applied = leader.replica.applied_index
-        run.actor.act("snapshot", {"members": others})
+        run.executor.act("snapshot", {"members": others})
         while leader.replica.applied_index < applied + 5:
-            go_on(run, 0.05)
-    run.actor.act("heal long absence", cut)
-    go_on(run, 3)
+            advance(run, 0.05)
+    run.executor.act("heal long absence", cut)
+    advance(run, 3)
     assert run.world.faults["snapshot taken"] == 4
     assert away.replica.snapshot_index
     end(run)
@@ -233,12 +233,12 @@ def test_a_removed_member_that_never_heard_of_it_disturbs_nobody(
     gone = followers(run, leader)[0]
     others = sorted(set(run.cluster.members) - {gone.number})
     cut = {"side": [gone.number], "others": others, "into": True, "out": True}
-    run.actor.act("long absence", cut)
-    run.actor.act("remove member", {"ask": leader.number, "member": gone.number})
-    go_on(run, 5)
+    run.executor.act("long absence", cut)
+    run.executor.act("remove member", {"ask": leader.number, "member": gone.number})
+    advance(run, 5)
     term = leader.replica.core.term
-    run.actor.act("heal long absence", cut)
-    go_on(run, 5)
+    run.executor.act("heal long absence", cut)
+    advance(run, 5)
     assert leader.replica.core.term == term
     assert run.world.faults["removed member left"] == 1
     end(run)
@@ -247,16 +247,16 @@ def test_a_removed_member_that_never_heard_of_it_disturbs_nobody(
 def test_strangers_are_sent_away() -> None:
     run, leader = started()
     gone, other = followers(run, leader)
-    run.actor.act("remove member", {"ask": leader.number, "member": gone.number})
-    go_on(run, 3)
+    run.executor.act("remove member", {"ask": leader.number, "member": gone.number})
+    advance(run, 3)
     term = leader.replica.core.term
     for member in (leader, other):
         for sender, foreign in ((gone.number, False), (other.number, True)):
-            run.actor.act(
+            run.executor.act(
                 "stranger",
                 {"member": member.number, "sender": sender, "foreign": foreign, "terms": 1000},
             )
-    go_on(run, 1)
+    advance(run, 1)
     assert run.world.faults["stranger refused: removed member"] == 2
     assert run.world.faults["stranger refused: request cluster ID mismatch"] == 2
     assert leader.replica.core.term == term
@@ -268,10 +268,10 @@ def test_clocks_drift_and_jump_differently() -> None:
     clocks = [member.clock for member in run.cluster.running()]
     before = [clock.monotonic_ns() for clock in clocks]
     for number, ppm in ((1, 5000), (2, -5000)):
-        run.actor.act("drift", {"member": number, "ppm": ppm})
-        run.actor.act("wall jump", {"member": number, "seconds": ppm // 2})
+        run.executor.act("drift", {"member": number, "ppm": ppm})
+        run.executor.act("wall jump", {"member": number, "seconds": ppm // 2})
     assert [clock.monotonic_ns() for clock in clocks] == before  # no jump
-    go_on(run, 10)
+    advance(run, 10)
     passed = [clock.monotonic_ns() - at for clock, at in zip(clocks, before, strict=True)]
     assert passed == [10_050_000_000, 9_950_000_000, 10_000_000_000]
     end(run)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.ledger import Promises
+from jepsen_like.sim.ledger import DurableState
 from kvraft.core.raft.entry import EMPTY_MEMBERSHIP as NOBODY
 from kvraft.core.raft.entry import Entry, EntryKind, HardState, SnapshotMeta
 from kvraft.core.raft.message import AppendReply, Vote, VoteReply
@@ -13,8 +13,8 @@ ENTRY = Entry(3, 1, int(EntryKind.NORMAL), b"")
 
 def saved(
     state: HardState | None = None, entries: tuple[Entry, ...] = (), snapshot: int = 0
-) -> Promises:
-    promises = Promises()
+) -> DurableState:
+    promises = DurableState()
     meta = SnapshotMeta(snapshot, 1, NOBODY) if snapshot else None
     promises.take(Persist(state, list(entries), meta, [], sync=True))
     return promises

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.sim.config import OBSERVER_FAULTS, Shape
+from jepsen_like.sim.config import OBSERVER_FAULTS, SimConfig
 from jepsen_like.sim.run import Run
 
-SHAPE = Shape(
+SHAPE = SimConfig(
     observers=200, feeds_of_member=1, feeds_of_observer=14, digest_every=256, think_ms=2000,
     faults=("kill leader", "pause", "partition", *OBSERVER_FAULTS * 3), fault_every_ms=100,
     safety_ms=6000, snapshot_count=1000, snapshot_keep_entries=50,
@@ -20,7 +20,7 @@ def test_two_hundred_observers(seed: int) -> None:
     print(f"seed {seed}")
     run = Run(seed, SHAPE)
     run.safety()
-    run.actor.stopped = True
+    run.executor.stopped = True
     members = [*run.cluster.members.values()]
     run.cluster.heal(members)
     run.world.run_until(run.world.now_ns + 5 * SECOND_NS)

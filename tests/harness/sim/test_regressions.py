@@ -10,21 +10,21 @@ from typing import NamedTuple
 
 import pytest
 
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import run_seed
 
 
 class Found(NamedTuple):
     seed: int
     bug: str
-    shape: Shape
+    config: SimConfig
 
 
 FOUND = (
     Found(
         1110,
         "a received snapshot that consensus had dropped was replayed as adopted",
-        Shape(
+        SimConfig(
             members=5, segment_bytes=4096, max_append_bytes=300, max_inflight_appends=2, clients=7,
             faults=(
                 "kill", "power", "partition", "bridge", "reorder", "clog", "slow link",
@@ -36,7 +36,7 @@ FOUND = (
     Found(
         2009,
         "two receptions of one snapshot wrote to the same temporary file",
-        Shape(
+        SimConfig(
             tick_ms=101, election_ticks=5, snapshot_count=100, snapshot_keep_entries=5,
             segment_bytes=4096, max_inflight_appends=16, clients=7, think_ms=20,
             request_timeout_ms=6010,
@@ -50,7 +50,7 @@ FOUND = (
     Found(
         5231,
         "time stamps that a leader cut off had made long ago were taken for fresh ones",
-        Shape(
+        SimConfig(
             tick_ms=29, election_ticks=9, snapshot_keep_entries=50, segment_bytes=4096,
             check_quorum=False, max_append_bytes=4096, drift=False, clients=5, think_ms=150,
             client_timeout_ms=200, request_timeout_ms=5522,
@@ -64,7 +64,7 @@ FOUND = (
     Found(
         1030,
         "with every restart log time fell behind by as long as a stamp took to be committed",
-        Shape(
+        SimConfig(
             tick_ms=29, election_ticks=9, snapshot_count=100, segment_bytes=4096,
             settings=((False, False),), max_append_bytes=300, max_inflight_appends=2, clients=4,
             think_ms=20, request_timeout_ms=5542,
@@ -80,7 +80,7 @@ FOUND = (
     Found(
         1643,
         "the first heartbeat over a slow network set a right wall clock back by its delay",
-        Shape(
+        SimConfig(
             tick_ms=29, election_ticks=9, snapshot_count=100, segment_bytes=4096,
             max_append_bytes=4096, max_inflight_appends=16, clients=7, think_ms=20,
             client_timeout_ms=200, request_timeout_ms=5542,
@@ -96,7 +96,7 @@ FOUND = (
     Found(
         1632,
         "a member that had heard of the time late led, and a later restart made up for it at once",
-        Shape(
+        SimConfig(
             tick_ms=29, election_ticks=9, snapshot_count=100, segment_bytes=1 << 20,
             max_inflight_appends=16, request_timeout_ms=5542,
             faults=(
@@ -115,5 +115,5 @@ FOUND = (
 
 @pytest.mark.parametrize("found", FOUND, ids=lambda found: str(found.seed))
 def test_a_run_that_once_failed(found: Found) -> None:
-    verdict = run_seed(found.seed, found.shape)
+    verdict = run_seed(found.seed, found.config)
     assert not verdict.failure, f"seed {found.seed}, once because {found.bug}: {verdict.failure}"

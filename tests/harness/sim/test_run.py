@@ -14,7 +14,7 @@ from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.agreed import AgreedLog
 from jepsen_like.mutants import situations
 from jepsen_like.sim.auth import RECORDS
-from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, Shape, draw_shape
+from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SimConfig, draw_config
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import SETTLE_NS, Run, run_seed
 from jepsen_like.sim.world import World
@@ -23,7 +23,7 @@ from kvraft.core.replica.reads import Barrier
 from kvraft.core.replica.replica import Replica
 
 SEEDS = (2, 3, 5, 6, 7, 8, 9, 11, 12)  # short runs; `make sim` has thousands
-FULL = Shape(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=4000)
+FULL = SimConfig(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=4000)
 OBSERVED = FULL._replace(
     faults=FAULTS + OBSERVER_FAULTS, observers=5, feeds_of_member=1, safety_ms=6000
 )
@@ -37,14 +37,14 @@ def test_a_seed_passes(seed: int) -> None:
 
 
 def test_a_seed_passes_with_every_fault_at_once() -> None:
-    verdict = run_seed(5, Shape(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=8000))
+    verdict = run_seed(5, SimConfig(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=8000))
     assert not verdict.failure, verdict.failure
     assert len(verdict.faults) > 15
 
 
 def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
-    shape = Shape(observers=4, feeds_of_member=1, safety_ms=1000, replacements=4)
-    verdict = Run(1, shape).execute()
+    config = SimConfig(observers=4, feeds_of_member=1, safety_ms=1000, replacements=4)
+    verdict = Run(1, config).execute()
     assert not verdict.failure, verdict.failure
     assert verdict.faults["observer exited after a replacement"] > 0
     assert verdict.faults["disk of a source full until it is left"] > 0
@@ -60,7 +60,7 @@ def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
 
 
 def test_nothing_is_under_way_in_the_end() -> None:
-    run = Run(5, Shape(members=3, auth_every_ms=50, safety_ms=2000))
+    run = Run(5, SimConfig(members=3, auth_every_ms=50, safety_ms=2000))
     verdict = run.execute()
     assert not verdict.failure, verdict.failure
     entries = run.cluster.agreed.entries
@@ -70,9 +70,9 @@ def test_nothing_is_under_way_in_the_end() -> None:
 
 
 def test_the_shapes_of_a_few_seeds_differ() -> None:
-    shapes = {draw_shape(World(seed).rng("shape")) for seed in range(20)}
+    shapes = {draw_config(World(seed).rng("shape")) for seed in range(20)}
     assert len(shapes) == 20
-    assert {shape.members for shape in shapes} == {1, 3, 5}
+    assert {config.members for config in shapes} == {1, 3, 5}
 
 
 def test_the_same_seed_is_the_same_run_under_any_hash_seed() -> None:
@@ -94,7 +94,7 @@ def test_the_same_seed_is_the_same_run_under_any_hash_seed() -> None:
 def test_frames_that_stay_objects_make_the_same_run() -> None:
     as_bytes = run_seed(5, FULL._replace(change_every_ms=400))
     as_objects = run_seed(5, FULL._replace(change_every_ms=400, encoded=False))
-    assert as_bytes == as_objects._replace(shape=as_bytes.shape)
+    assert as_bytes == as_objects._replace(config=as_bytes.config)
 
 
 def test_a_failure_prints_seed_reason_events_and_the_command(
@@ -124,7 +124,7 @@ def test_the_summary_counts_the_faults(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_too_little_progress_is_a_failure() -> None:
-    run = Run(1, Shape(clients=1, think_ms=60_000, safety_ms=1000))
+    run = Run(1, SimConfig(clients=1, think_ms=60_000, safety_ms=1000))
     assert "writes succeeded" in run.execute().failure
 
 
@@ -136,20 +136,20 @@ def test_a_member_that_serves_nobody_is_a_failure(monkeypatch: pytest.MonkeyPatc
             original(replica, done)
 
     monkeypatch.setattr(Replica, "read_barrier", read_barrier)
-    failure = run_seed(1, Shape(safety_ms=1000)).failure
+    failure = run_seed(1, SimConfig(safety_ms=1000)).failure
     assert "members [2] did not serve, [] got no vote" in failure
 
 
 def test_a_new_member_that_never_gets_a_vote_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LeaderChanges, "_promote", lambda queue: None)
     started = situations.at(2100, "start member", member=situations.NEWCOMER)
-    run = Run(1, Shape(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
+    run = Run(1, SimConfig(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
     assert f"[] did not serve, [{situations.NEWCOMER}] got no vote" in run.execute().failure
 
 
 def test_a_new_member_is_told_of_the_others_only() -> None:
     started = situations.at(2100, "start member", member=situations.NEWCOMER)
-    run = Run(1, Shape(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
+    run = Run(1, SimConfig(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
     assert not run.execute().failure
     assert run.cluster.members[situations.NEWCOMER].known == {1, 2, 3}
 
@@ -160,7 +160,7 @@ def test_the_actions_of_a_run_repeat_it(seed: int) -> None:
     first = drawn.execute()
     text = json.dumps(drawn.actions)
     script = [Action(*fields) for fields in json.loads(text)]
-    repeated = Run(seed, drawn.shape, script)
+    repeated = Run(seed, drawn.config, script)
     again = repeated.execute()
     assert len(drawn.actions) > 10
     assert (again.failure, again.fingerprint, again.counts) == (
@@ -179,13 +179,13 @@ def test_a_script_may_leave_things_out() -> None:
 
 
 def test_a_cluster_whose_members_were_all_removed_ends() -> None:
-    shape = Shape(members=3, strict_reconfig=False, safety_ms=4000, tick_ms=50, clients=2)
+    config = SimConfig(members=3, strict_reconfig=False, safety_ms=4000, tick_ms=50, clients=2)
     script = [
         Action((2000 + ms) * MILLISECOND_NS, "remove member", {"ask": ask, "member": member})
         for ms, ask, member in ((0, 1, 1), (0, 2, 2), (0, 3, 3), (1, 1, 2), (1, 2, 3), (1, 3, 1))
     ]
     for seed in range(1, 6):  # which of the six requests come through is a matter of luck
-        run = Run(seed, shape, script)
+        run = Run(seed, config, script)
         verdict = run.execute()
         assert not verdict.failure, verdict.failure
         if "everybody removed" in verdict.faults:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.scenario import Malformed, Scenario, dump, load, parse, save
@@ -21,7 +21,7 @@ GOOD: dict[str, Any] = {"format": 1, "seed": 3, "shape": {"members": 5, "drift":
 def test_a_drawn_run_can_be_written_down(tmp_path: Path) -> None:
     run = Run(9)
     verdict = run.execute()
-    scenario = Scenario(9, run.shape, tuple(run.actions), "something")
+    scenario = Scenario(9, run.config, tuple(run.actions), "something")
     path = tmp_path / "scenario.json"
     save(scenario, path)
     assert load(path) == scenario
@@ -36,13 +36,13 @@ def test_a_drawn_run_can_be_written_down(tmp_path: Path) -> None:
 @given(st.lists(st.integers(0, 10**14), max_size=4), st.integers(0, 2**40), st.text(max_size=20))
 def test_times_are_kept_to_the_nanosecond(times: list[int], seed: int, fails: str) -> None:
     actions = tuple(Action(at_ns, "kill", {"member": 1, "ms": 1}) for at_ns in times)
-    scenario = Scenario(seed, Shape(members=5), actions, fails)
+    scenario = Scenario(seed, SimConfig(members=5), actions, fails)
     assert parse(dump(scenario)) == scenario
 
 
 def test_the_file_is_short() -> None:
     kill = Action(1_500_000, "kill", {"member": 1, "ms": 1})
-    assert dump(Scenario(7, Shape(members=1), (kill,), "dead")) == (
+    assert dump(Scenario(7, SimConfig(members=1), (kill,), "dead")) == (
         '{\n "format": 1,\n "fails": "dead",\n "seed": 7,\n "shape": {"members": 1},\n'
         ' "actions": [\n  {"at_ms": 1.5, "do": "kill", "member": 1, "ms": 1}\n ]\n}\n'
     )

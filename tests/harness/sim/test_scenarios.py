@@ -12,7 +12,7 @@ from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica.replica import Replica
 from kvraft.core.store.store import Store
-from tests.harness.sim.started import QUIET, end, followers, go_on, started
+from tests.harness.sim.started import QUIET, advance, end, followers, started
 
 
 def _cut_off(run: Run, member: Member) -> None:
@@ -24,9 +24,9 @@ def test_a_returning_member_leaves_the_leader_alone() -> None:
     run, leader = started()
     term = leader.replica.core.term
     _cut_off(run, followers(run, leader)[0])
-    go_on(run, 30)
+    advance(run, 30)
     run.cluster.network.heal()
-    go_on(run, 5)
+    advance(run, 5)
     assert run.cluster.leader() is leader
     assert leader.replica.core.term == term
     end(run)
@@ -36,9 +36,9 @@ def test_without_pre_vote_and_stickiness_it_does_not() -> None:
     run, leader = started(QUIET._replace(pre_vote=False, check_quorum=False))
     term = leader.replica.core.term
     _cut_off(run, followers(run, leader)[0])
-    go_on(run, 30)
+    advance(run, 30)
     run.cluster.network.heal()
-    go_on(run, 5)
+    advance(run, 5)
     new = run.cluster.leader()
     assert new is not None
     assert new.replica.core.term > term
@@ -48,7 +48,7 @@ def test_without_pre_vote_and_stickiness_it_does_not() -> None:
 def test_a_leader_without_a_majority_steps_down() -> None:
     run, leader = started()
     _cut_off(run, leader)
-    go_on(run, 2 * QUIET.election_ns / SECOND_NS + 0.5)
+    advance(run, 2 * QUIET.election_ns / SECOND_NS + 0.5)
     assert leader.replica.core.role is not Role.LEADER
     end(run)
 
@@ -59,11 +59,11 @@ def test_a_long_absent_member_gets_a_snapshot_and_its_watchers_go_on() -> None:
     watches = [watch for watch in run.history.watches if watch.member == away.number]
     assert watches
     _cut_off(run, away)
-    go_on(run, 5)
+    advance(run, 5)
     run.cluster.network.heal()
-    go_on(run, 5)
+    advance(run, 5)
     assert run.world.faults["snapshot sent"] >= 1
-    assert away.life == 1
+    assert away.incarnation == 1
     end(run)
     assert any(watch.ended == "" and watch.events for watch in watches)
 
@@ -77,9 +77,9 @@ def test_snapshots_that_consensus_ignored_do_not_keep_out_later_ones() -> None:
         message = InstallSnapshot(away.number, leader.number, core.term - 1, meta)
         away.replica.receive_snapshot(message, Store())
     _cut_off(run, away)
-    go_on(run, 5)
+    advance(run, 5)
     run.cluster.network.heal()
-    go_on(run, 5)
+    advance(run, 5)
     assert run.world.faults["snapshot sent"] >= 1
     assert away.replica.applied_index > leader.replica.applied_index - 50
 
@@ -91,7 +91,7 @@ def test_no_acknowledged_write_is_lost_by_a_power_cut_everywhere(members: int) -
         for member in run.cluster.running():
             member.cut_power(2, "some", member.number)
             run.cluster.restart_later(member)
-        go_on(run, 2)
+        advance(run, 2)
     assert run.world.faults["power cut"] >= 4 * members
     end(run)
 
@@ -99,10 +99,10 @@ def test_no_acknowledged_write_is_lost_by_a_power_cut_everywhere(members: int) -
 def test_a_full_disk_refuses_writes_and_recovers() -> None:
     run, leader = started(QUIET._replace(members=1))
     leader.disk.full = True
-    go_on(run, 1)
+    advance(run, 1)
     assert leader.replica.disk_full
     leader.disk.full = False
-    go_on(run, 1)
+    advance(run, 1)
     assert not leader.replica.disk_full
     end(run)
 

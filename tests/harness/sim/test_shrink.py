@@ -13,16 +13,16 @@ from jepsen_like.__main__ import main
 from jepsen_like.mutants.mutant import Simulated
 from jepsen_like.mutants.mutant import planted as mutated
 from jepsen_like.mutants.registry import by_name
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.scenario import Scenario, dump, load, parse
-from jepsen_like.sim.shrink import Bounds, NoFailure, Progress, kind_of, of_seed, shrink
+from jepsen_like.sim.shrink import Limits, NoFailure, Progress, kind_of, of_seed, shrink
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.store.store import Store
 
-BOUNDS = Bounds(runs=40, seconds=60.0)
-SHAPE = Shape(
+BOUNDS = Limits(runs=40, seconds=60.0)
+SHAPE = SimConfig(
     faults=("kill", "power", "kill leader"), fault_every_ms=400, safety_ms=3_000, think_ms=30,
     clients=2, check_core=False,
 )  # fmt: skip
@@ -63,7 +63,7 @@ def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
         assert kind_of(again.failure) == short.fails == long.fails
     assert short.prepare().execute().failure == "", "fails without the bug, too"
     assert len(short.actions) <= 4
-    assert short.shape.safety_ms < long.shape.safety_ms
+    assert short.config.safety_ms < long.config.safety_ms
     assert [progress.runs for progress in told] == list(range(1, len(told) + 1))
 
 
@@ -72,11 +72,11 @@ def test_the_bounds_hold() -> None:
     with planted(name):
         long = failing()
         told: list[Progress] = []
-        short = shrink(long, Bounds(runs=5, seconds=60.0), told.append)
+        short = shrink(long, Limits(runs=5, seconds=60.0), told.append)
         assert len(told) == 5
         assert kind_of(short.prepare().execute().failure) == long.fails
         with pytest.raises(NoFailure):
-            shrink(long, Bounds(runs=5, seconds=-1.0))
+            shrink(long, Limits(runs=5, seconds=-1.0))
 
 
 def test_a_passing_run_is_not_shrunk(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -132,7 +132,7 @@ def test_known_mutants_come_down_to_little(name: str) -> None:
     runs = next(run for run in mutant.caught_by if isinstance(run, Simulated))
     with mutated(mutant.patches):
         for long in islice(failures(runs), 3):
-            short = shrink(long, Bounds(runs=120, seconds=100.0))
+            short = shrink(long, Limits(runs=120, seconds=100.0))
             assert kind_of(short.prepare().execute().failure) == long.fails
             if len(short.actions) <= 5:
                 break
@@ -143,4 +143,4 @@ def test_known_mutants_come_down_to_little(name: str) -> None:
 def failures(runs: Simulated) -> Iterator[Scenario]:
     for seed in range(1, runs.seeds + 1):
         with suppress(NoFailure):
-            yield of_seed(Run(seed, runs.shape))
+            yield of_seed(Run(seed, runs.config))

@@ -8,9 +8,9 @@ from jepsen_like.base import Violation
 from jepsen_like.check.agreed import AgreedLog, TagOf
 from jepsen_like.check.commands import Tally, check_commands
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.state_comparison import ShownStates, StateComparison
+from jepsen_like.sim.state_comparison import ReferenceStates, StateComparison
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
@@ -18,7 +18,7 @@ from kvraft.core.store.store import Store
 
 def pair() -> tuple[StateComparison, StateComparison]:
     """Two members of a cluster whose log sets /a to x, then to y."""
-    known, agreed = ShownStates(), AgreedLog(TagOf())
+    known, agreed = ReferenceStates(), AgreedLog(TagOf())
     for index, value in enumerate((b"x", b"y"), 1):
         data = encode_request(index, Request(Op.SET, b"/a", value))
         agreed.observe(1, index - 1, [Entry(1, index, EntryKind.NORMAL, data)])
@@ -81,7 +81,9 @@ def test_what_no_event_shows_is_found_by_the_digest() -> None:
 
 
 def test_digests_are_taken_at_the_same_indexes_everywhere() -> None:
-    run = Run(3, Shape(members=3, safety_ms=3000, think_ms=20, digest_every=16, faults=("check",)))
+    run = Run(
+        3, SimConfig(members=3, safety_ms=3000, think_ms=20, digest_every=16, faults=("check",))
+    )
     verdict = run.execute()
     assert not verdict.failure
     digests = run.cluster.agreed.digests

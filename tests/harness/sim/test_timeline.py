@@ -11,10 +11,10 @@ import pytest
 from jepsen_like.__main__ import main
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim import page
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action, bands, pairs
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.timeline import Timeline, Wanted, lines, record, render
+from jepsen_like.sim.timeline import LineFilter, Timeline, lines, record, render
 from tests.support.pages import check_page
 
 CUT = {"side": [1], "others": [2, 3], "into": True, "out": True}
@@ -30,15 +30,15 @@ SHORT = "7"  # a seed whose run is short
 
 @cache
 def recorded() -> Timeline:
-    return record(Run(1, Shape(members=3, tick_ms=20, safety_ms=2000), SCRIPT))
+    return record(Run(1, SimConfig(members=3, tick_ms=20, safety_ms=2000), SCRIPT))
 
 
-def texts(wanted: Wanted) -> list[str]:
+def texts(wanted: LineFilter) -> list[str]:
     return [render(line) for line in lines(recorded(), wanted)]
 
 
 def test_lines_are_in_order_and_tell_everything() -> None:
-    found = list(lines(recorded(), Wanted()))
+    found = list(lines(recorded(), LineFilter()))
     assert [line.at_ns for line in found] == sorted(line.at_ns for line in found)
     text = "\n".join(map(render, found))
     for words in (
@@ -50,12 +50,14 @@ def test_lines_are_in_order_and_tell_everything() -> None:
 
 
 def test_lines_can_be_chosen() -> None:
-    assert len(texts(Wanted())) > len(texts(Wanted(members=frozenset((2,))))) > 100
-    for line in lines(recorded(), Wanted(frozenset((2,)), frozenset(("frame",)), 10**9, 2 * 10**9)):
+    assert len(texts(LineFilter())) > len(texts(LineFilter(members=frozenset((2,))))) > 100
+    for line in lines(
+        recorded(), LineFilter(frozenset((2,)), frozenset(("frame",)), 10**9, 2 * 10**9)
+    ):
         assert 2 in line.members
         assert line.kind == "frame"
         assert SECOND_NS <= line.at_ns <= 2 * SECOND_NS
-    assert not texts(Wanted(from_ns=10**12))
+    assert not texts(LineFilter(from_ns=10**12))
 
 
 def test_bands_end_where_the_fault_does() -> None:

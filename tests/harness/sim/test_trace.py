@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.sim.config import Shape
+from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.trace import DOWN, Recorder
 
-SHAPE = Shape(
+SHAPE = SimConfig(
     members=3, safety_ms=3000, fault_every_ms=200, faults=("kill", "power", "pause", "loss", "clog")
 )
 

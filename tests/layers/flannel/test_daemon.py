@@ -15,14 +15,15 @@ from kvraft.client.client import Client
 from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
 from kvraft.client.refresher import boot_time
 from kvraft.embedded.node import Node
-from kvraft.layers.flannel import iptables, limits
-from kvraft.layers.flannel.daemon import HOLD_S
+from kvraft.layers.flannel import iptables
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.networkconfig import BackendError
 from kvraft.layers.flannel.routes import Tunnel
 from tests.layers.flannel.hosts import SUBNETS, given, running
 from tests.support.loops import until
+
+SHORT_HOLD_S = 0.2
 
 pytestmark = pytest.mark.asyncio
 
@@ -37,9 +38,9 @@ ROUTE = "10.5.2.0/24 via 192.168.77.2 dev eth0"
 def _soon(monkeypatch):
     """Repeat at once what is usually repeated after seconds."""
     for name in ("REPAIR_INTERVAL_S", "RETRY_S", "RENEW_RETRY_S"):
-        monkeypatch.setattr(limits, name, 0.01)
+        monkeypatch.setattr(f"kvraft.layers.flannel.daemon.{name}", 0.01)
     monkeypatch.setattr("kvraft.layers.flannel.daemon.SETTLE_S", 0.0)
-    monkeypatch.setattr("kvraft.layers.flannel.daemon.HOLD_S", 0.2)
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.HOLD_S", SHORT_HOLD_S)
 
 
 @pytest.fixture(autouse=True)
@@ -57,8 +58,8 @@ async def kernel(store):
 
 async def passes(kernel, count=3):
     """Wait until the daemon has looked at the kernel so many more times."""
-    looked = kernel.looked
-    await until(lambda: kernel.looked > looked + count)
+    looked = kernel.reads
+    await until(lambda: kernel.reads > looked + count)
 
 
 async def own_key(store):
@@ -96,14 +97,14 @@ async def test_changes_by_others_are_repaired(store, kernel, tmp_path, caplog):
     async with running(store, kernel, given(tmp_path)):
         complete = kernel.state
         assert len(complete) == 3
-        kernel.there.pop()
+        kernel.installed.pop()
         await until(lambda: kernel.state == complete)
         (tunnel,) = kernel.tunnels.values()
         await kernel.remove_device(tunnel.name)
         await until(lambda: kernel.state == complete)
         assert list(kernel.tunnels.values()) == [tunnel]  # others know its MAC
         kernel.refused = set(complete)
-        kernel.there.clear()
+        kernel.installed.clear()
         await passes(kernel)
         kernel.refused = set()
         await until(lambda: kernel.state == complete)
@@ -152,7 +153,7 @@ async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_p
         assert again.value == before.value
         await until(lambda: kernel.state == [])
         # others need time to take theirs back, too
-        assert boot_time() - lost_s >= HOLD_S
+        assert boot_time() - lost_s >= SHORT_HOLD_S
         await store.set(key, OTHERS.replace("77.2", "77.9"))
         await until(daemon.done)
         daemon.result()
@@ -278,7 +279,7 @@ async def test_twenty_hosts_with_little_rights(store, tmp_path, monkeypatch):
     daemons = []
     for number in range(1, 21):
         kernel = FakeKernel(number)
-        kernel.may = False
+        kernel.net_admin = False
         words = given(tmp_path, "-net-config", config, number=number)
         daemons.append(running(store, kernel, words, seed=number))
     await asyncio.gather(*(daemon.__aenter__() for daemon in daemons))

@@ -132,7 +132,7 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
         }
     ]
     assert "has no lease" in said[1]
-    kernel.there = set(WELL.entries)
+    kernel.installed = set(WELL.entries)
     assert await diagnostics.clean_up(options, kernel, said.append) == 0
-    assert not kernel.there
+    assert not kernel.installed
     assert said[-1] == f"removed {options.subnet_file}\n"

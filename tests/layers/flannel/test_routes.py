@@ -163,14 +163,14 @@ def test_two_passes_lead_to_what_is_wanted(want, have):
 
     async def main():
         kernel = FakeKernel()
-        kernel.there = set(have)
+        kernel.installed = set(have)
         for _ in range(2):
-            todo = difference(unique.values(), kernel.there)
+            todo = difference(unique.values(), kernel.installed)
             for entry in todo.remove:
                 await kernel.remove(entry)
             for entry in todo.put:
                 await kernel.put(entry)
-        assert kernel.there == set(unique.values())
+        assert kernel.installed == set(unique.values())
 
     asyncio.run(main())
 

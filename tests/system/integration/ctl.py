@@ -6,7 +6,7 @@ import os
 import subprocess
 from typing import Final
 
-PATIENT: Final = ("--timeout", "25s", "--total-timeout", "25s")  # this machine may be busy
+TIMEOUT_FLAGS: Final = ("--timeout", "25s", "--total-timeout", "25s")  # this machine may be busy
 
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:
@@ -16,7 +16,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 def etcdctl(*arguments: str, status: int = 0, typed: str = "") -> str:
     """The output of the command on both streams. It has to end with this status."""
     done = subprocess.run(
-        ["etcdctl", *PATIENT, *arguments],
+        ["etcdctl", *TIMEOUT_FLAGS, *arguments],
         env={**os.environ, "ETCDCTL_API": "2"},
         input=typed,
         stdout=subprocess.PIPE,

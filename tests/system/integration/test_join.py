@@ -170,7 +170,9 @@ def test_a_member_at_a_new_peer_url_takes_part(cluster: Cluster) -> None:
     second.wait_ready()
     assert not is_recorded()
     _, *words = hinted(second.log_file.read_text())
-    assert ctl.run(sys.executable, "-m", "kvraft_cli.main", *ctl.PATIENT, *words).returncode == 0
+    assert (
+        ctl.run(sys.executable, "-m", "kvraft_cli.main", *ctl.TIMEOUT_FLAGS, *words).returncode == 0
+    )
     wait_until("the record is updated", is_recorded)
 
 

@@ -21,7 +21,7 @@ from jepsen_like.cluster.members import ETCD, KVRAFT, LOCALHOST, Cluster
 pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(180)]
 
 # On a busy machine a leader that is late would lose its place, and answer 500 to what it was asked.
-PATIENT: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
+TIMEOUT_FLAGS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
 STEPS: Final = 1000
 MAX_STRANGERS: Final = 2  # with three that run: still a majority
 TYPE: Final = "application/json"
@@ -209,7 +209,7 @@ def test_random_changes_get_the_same_answers(tmp_path: Path, seed: int) -> None:
     ):
         for cluster in (ours, theirs):
             for member in cluster.members:
-                member.extra_flags = ("--strict-reconfig-check=false", *PATIENT)
+                member.extra_flags = ("--strict-reconfig-check=false", *TIMEOUT_FLAGS)
         servers = [Server(cluster.start()) for cluster in (ours, theirs)]
         try:
             for step in range(STEPS):

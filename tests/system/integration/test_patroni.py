@@ -43,7 +43,7 @@ pytestmark = [
 ]
 
 TTL_S: Final = 20  # the least that Patroni takes
-PATIENCE_S: Final = 120.0  # for databases that are copied on a busy machine
+TIMEOUT_S: Final = 120.0  # for databases that are copied on a busy machine
 STORES: Final = ("etcd", "etcd3", "raft")
 PAGE: Final = Path(__file__).parents[3] / "docs/patroni.md"
 Store = dict[str, dict[str, Any]]
@@ -99,7 +99,7 @@ class Database:
         """Restart Patroni with another store; while it is paused, PostgreSQL goes on."""
         assert self.process is not None
         self.process.terminate()
-        self.process.wait(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
         self.use(store)
         self.start()
 
@@ -183,7 +183,7 @@ def database() -> Iterator[MakeDatabase]:
 def until(what: str, holds: Callable[[], object]) -> float:
     """Wait for it; how long that took."""
     began = time.monotonic()
-    wait_until(what, holds, PATIENCE_S, poll_s=0.2)  # Patroni has few threads to answer with
+    wait_until(what, holds, TIMEOUT_S, poll_s=0.2)  # Patroni has few threads to answer with
     return time.monotonic() - began
 
 
@@ -244,7 +244,7 @@ def test_databases_change_their_leader_only_when_they_lose_it(
 def patronictl(database: Database, *words: str) -> bool:
     """Returns whether it was done."""
     asked = ["patronictl", "-c", str(database.file), *words]
-    return subprocess.run(asked, check=False, timeout=PATIENCE_S).returncode == 0
+    return subprocess.run(asked, check=False, timeout=TIMEOUT_S).returncode == 0
 
 
 @pytest.mark.parametrize("old", ["raft", pytest.param("etcd", marks=pytest.mark.realetcd)])

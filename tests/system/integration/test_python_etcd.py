@@ -29,13 +29,13 @@ SERVERS: Final = [
     pytest.param(KVRAFT, id="kvraft"),
     pytest.param(ETCD, id="etcd", marks=pytest.mark.realetcd),
 ]
-PATIENCE_S: Final = 20
+TIMEOUT_S: Final = 20
 T = TypeVar("T")
 
 
 def client_of(member: Member, **options: Any) -> Any:
     """A client of this member only, unless told otherwise."""
-    return etcd.Client(LOCALHOST, member.ports[0], **({"read_timeout": PATIENCE_S} | options))
+    return etcd.Client(LOCALHOST, member.ports[0], **({"read_timeout": TIMEOUT_S} | options))
 
 
 @pytest.fixture(scope="module", params=SERVERS)
@@ -162,7 +162,7 @@ def test_time_to_live(client: Any, top: str) -> None:
     made = client.write(f"{top}/t", "short", ttl=1)
     assert made.ttl == 1
     assert made.expiration is not None
-    gone = client.watch(f"{top}/t", index=made.modifiedIndex + 1, timeout=PATIENCE_S)
+    gone = client.watch(f"{top}/t", index=made.modifiedIndex + 1, timeout=TIMEOUT_S)
     assert (gone.action, gone._prev_node.value) == ("expire", "short")
     with pytest.raises(etcd.EtcdKeyNotFound):
         client.read(f"{top}/t")
@@ -173,7 +173,7 @@ def test_refresh_tells_no_watcher(client: Any, top: str) -> None:
     refreshed = client.refresh(f"{top}/r", ttl=120)
     assert (refreshed.action, refreshed.value, refreshed.ttl) == ("update", "kept", 120)
     changed = client.write(f"{top}/r", "changed")
-    seen = client.watch(f"{top}/r", index=made.modifiedIndex + 1, timeout=PATIENCE_S)
+    seen = client.watch(f"{top}/r", index=made.modifiedIndex + 1, timeout=TIMEOUT_S)
     assert seen.modifiedIndex == changed.modifiedIndex
 
 
@@ -183,7 +183,7 @@ def test_refresh_tells_no_watcher(client: Any, top: str) -> None:
 def test_watch_waits_for_the_next_change(
     member: Member, client: Any, top: str, background: Callable[[Callable[[], Any]], Any]
 ) -> None:
-    watching = background(lambda: client_of(member).watch(f"{top}/w", timeout=PATIENCE_S))
+    watching = background(lambda: client_of(member).watch(f"{top}/w", timeout=TIMEOUT_S))
 
     def told() -> bool:
         client.write(f"{top}/w", "news")
@@ -215,7 +215,7 @@ def test_eternal_watch_sees_every_change(
     for number in range(200):
         client.write(f"{top}/{number % 7}", str(number))
     client.delete(f"{top}/0")
-    assert watching.result(PATIENCE_S) == [str(number) for number in range(200)]
+    assert watching.result(TIMEOUT_S) == [str(number) for number in range(200)]
 
 
 # --- locks --------------------------------------------------------------------------------------
@@ -243,7 +243,7 @@ def test_lock_is_held_by_one_at_a_time(
 
     workers = [background(partial(work, number)) for number in range(5)]
     for worker in workers:
-        worker.result(PATIENCE_S)
+        worker.result(TIMEOUT_S)
     assert sorted(order) == list(range(5))
 
 
@@ -256,7 +256,7 @@ def test_lock_that_is_held_is_refused_or_waited_for(
     assert not second.acquire(blocking=False, lock_ttl=60)
     waiting = background(lambda: second.acquire(lock_ttl=60))
     first.release()
-    assert waiting.result(PATIENCE_S)
+    assert waiting.result(TIMEOUT_S)
     assert second.is_acquired
     assert not first.is_acquired
     second.release()
@@ -266,7 +266,7 @@ def test_lock_of_a_holder_that_vanished_expires(member: Member) -> None:
     name = f"lock-{uuid.uuid4().hex}"
     assert etcd.Lock(client_of(member), name).acquire(lock_ttl=1)
     second = etcd.Lock(client_of(member), name)
-    assert second.acquire(lock_ttl=60, timeout=PATIENCE_S)
+    assert second.acquire(lock_ttl=60, timeout=TIMEOUT_S)
     with etcd.Lock(client_of(member), f"{name}-other") as third:
         assert third.is_acquired
     second.release()
@@ -393,7 +393,7 @@ def test_goes_to_another_member(start_cluster: StartCluster) -> None:
             return False
 
     wait_until("a write through another member", write)
-    seen = client.watch("/k", index=before.modifiedIndex + 1, timeout=PATIENCE_S)
+    seen = client.watch("/k", index=before.modifiedIndex + 1, timeout=TIMEOUT_S)
     assert seen.value == "after"
     assert len(client.members) == 3
     assert client.leader["name"] != leader.name
@@ -423,4 +423,4 @@ def test_watch_goes_on_at_another_member(
     for number in range(50, 100):
         writer.write("/w/k", str(number))
     writer.write("/w/k", "end")
-    assert watching.result(PATIENCE_S) == [*(str(number) for number in range(100)), "end"]
+    assert watching.result(TIMEOUT_S) == [*(str(number) for number in range(100)), "end"]

@@ -28,7 +28,7 @@ SERVERS: Final = [
     pytest.param(KVRAFT, id="kvraft"),
     pytest.param(ETCD, id="etcd", marks=pytest.mark.realetcd),
 ]
-PATIENCE_S: Final = 30
+TIMEOUT_S: Final = 30
 
 
 @pytest.fixture(scope="module", params=SERVERS)
@@ -89,12 +89,12 @@ async def test_shares_its_queue_with_python_etcd(member: Member, client: Client,
     waiting = asyncio.create_task(asyncio.to_thread(theirs.acquire, lock_ttl=60))
     await asyncio.sleep(0.1)
     await ours.release()
-    assert await asyncio.wait_for(waiting, PATIENCE_S)
+    assert await asyncio.wait_for(waiting, TIMEOUT_S)
     assert not await ours.try_acquire()
     acquiring = asyncio.create_task(ours.acquire())
     await asyncio.sleep(0.1)
     await asyncio.to_thread(theirs.release)
-    await asyncio.wait_for(acquiring, PATIENCE_S)
+    await asyncio.wait_for(acquiring, TIMEOUT_S)
     assert ours.held
     await ours.release()
 
@@ -114,7 +114,7 @@ async def test_lock_and_leased_keys_are_kept_beyond_their_ttl(client: Client, na
         await client.set(f"/{name}/3", "somebody else's")
         await client.delete(f"/{name}/4")
         while len(lease.lost_keys) < 2:
-            await asyncio.wait_for(lease.lost.wait(), PATIENCE_S)
+            await asyncio.wait_for(lease.lost.wait(), TIMEOUT_S)
             await asyncio.sleep(0.05)
         with pytest.raises(LeaseLost) as caught:
             lease.check()
@@ -130,7 +130,7 @@ async def test_lock_and_leased_keys_are_kept_beyond_their_ttl(client: Client, na
 def lose(client: SyncClient, lock: SyncLock) -> None:
     with lock:
         client.delete(lock.key)
-        assert lock.wait_lost(PATIENCE_S)
+        assert lock.wait_lost(TIMEOUT_S)
 
 
 def test_without_an_event_loop(member: Member, name: str) -> None:
@@ -157,7 +157,7 @@ def test_without_an_event_loop(member: Member, name: str) -> None:
             assert lease.keys == (f"/{name}/a",)
             lease.check()
             client.delete(f"/{name}/a")
-            assert lease.wait_lost(PATIENCE_S)
+            assert lease.wait_lost(TIMEOUT_S)
             assert list(lease.lost_keys) == [f"/{name}/a"]
 
 
@@ -180,7 +180,7 @@ def test_election_without_an_event_loop(member: Member, name: str) -> None:
             leader = leadership.leader()
             assert leader is not None
             assert (leader.value, leader.key) == ("me", leadership.key)
-        observer.join(PATIENCE_S)
+        observer.join(TIMEOUT_S)
         assert seen == [None, "me", None]
 
 
@@ -221,7 +221,7 @@ async def test_one_holder_at_a_time_while_leaders_die(
                 leader = await asyncio.to_thread(cluster.leader)
                 await _strike(leader, number)
                 goal = len(fences) + 4
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     while len(fences) < goal:  # noqa: ASYNC110
                         await asyncio.sleep(0.05)
             ended.set()

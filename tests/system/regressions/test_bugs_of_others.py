@@ -237,7 +237,7 @@ def test_torn_multi_write_append() -> None:
     rng = random.Random(1)
     for _, disk, author in ended_at_each_call([Save((300, 400, 500, 600))], SEGMENT_BYTES):
         if author.states:
-            for left in disk.remains(200, rng):
+            for left in disk.crash_states(200, rng):
                 reopen(DiskFiles(left))
 
 

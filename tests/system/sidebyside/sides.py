@@ -24,7 +24,7 @@ from jepsen_like.cluster.members import FORM, Cluster, Member, call, wait_until
 
 TIMEOUT_S: Final = 40.0
 # A busy server may take longer than etcdctl waits by itself. Options of the line itself win.
-PATIENCE: Final = ("--timeout", "30s", "--total-timeout", "35s")
+TIMEOUT_FLAGS: Final = ("--timeout", "30s", "--total-timeout", "35s")
 FILLERS: Final = 32
 _ARGUMENT: Final = re.compile(r"\{(\w+)([+-]\d+)?(?::(\w+))?\}")
 _INDEX: Final = re.compile(
@@ -146,7 +146,7 @@ class Side:
         last.kill()
         for member in self.cluster.members:
             if member.running:
-                wait_until("it is noticed", partial(_judged, member, self._quorum()))
+                wait_until("it is noticed", partial(_reports_health, member, self._quorum()))
 
     def fill(self, key: str, times: int) -> None:
         """Set a key so many times, over a few connections, so that the server's disk need not
@@ -183,7 +183,7 @@ class Side:
         out = tempfile.TemporaryFile()  # noqa: SIM115  closed when the job has ended
         err = tempfile.TemporaryFile()  # noqa: SIM115
         process = subprocess.Popen(
-            ["etcdctl", *(PATIENCE if self._quorum() else ()), *words],
+            ["etcdctl", *(TIMEOUT_FLAGS if self._quorum() else ()), *words],
             stdin=subprocess.PIPE,
             stdout=out,
             stderr=err,
@@ -248,7 +248,7 @@ class Side:
         return f"idx{number - self.base:+}" if number >= self.base else digits
 
 
-def _judged(member: Member, healthy: bool) -> bool:
+def _reports_health(member: Member, healthy: bool) -> bool:
     """The member has noticed that it is healthy, or is not any more."""
     return bool(member.call("GET", "/health").body["health"] == ("true" if healthy else "false"))
 

@@ -26,7 +26,7 @@ SHOWN = (
 @pytest.mark.parametrize("seed", range(4))
 def test_a_seed_passes(layer: str, seed: int) -> None:
     found = run_layer(layer, seed)
-    assert not found.failure, "\n".join([f"{layer}, seed {seed}", *found.story, found.failure])
+    assert not found.failure, "\n".join([f"{layer}, seed {seed}", *found.events, found.failure])
     assert found.requests > 30
 
 
@@ -52,20 +52,20 @@ def test_every_layer_is_drawn() -> None:
 def test_a_failure_tells_its_story_and_how_to_see_it_again(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def broken(story: LayerRun) -> Coroutine[Any, Any, Any]:
+    def broken(events: LayerRun) -> Coroutine[Any, Any, Any]:
         async def end() -> None:
-            story.tell("the roof falls in")
+            events.log("the roof falls in")
             raise Violation("it is wet")
 
         return end()
 
     monkeypatch.setitem(layers.LAYERS, "fleet", broken)
     assert main(["fates", "--layer", "fleet", "--seed", "7", "--runs", "2", "--jobs", "1"]) == 1
-    said = capsys.readouterr().out
-    assert "0.0 s  the roof falls in" in said
-    assert "FAILED: Violation: it is wet" in said
-    assert "again: python -m jepsen_like fates --seed 8 --layer fleet" in said
-    assert "2 runs (2 fleet), 2 failed [7, 8]" in said
+    outcome = capsys.readouterr().out
+    assert "0.0 s  the roof falls in" in outcome
+    assert "FAILED: Violation: it is wet" in outcome
+    assert "again: python -m jepsen_like fates --seed 8 --layer fleet" in outcome
+    assert "2 runs (2 fleet), 2 failed [7, 8]" in outcome
 
 
 def test_one_seed_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from jepsen_like.sim.layers.flannel import COMPLETE_S, CONFIG, PREFIX, SHORT_S, FlannelTrial, Host
+from jepsen_like.sim.layers.flannel import COMPLETE_S, CONFIG, PREFIX, SHORT_S, FlannelSim, Host
 from jepsen_like.sim.layers.run import LayerRun
 from kvraft.layers.flannel.daemon import HOLD_S
 from kvraft.testing.fakekeys import Fault
@@ -18,30 +18,30 @@ pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
 
 @pytest_asyncio.fixture
-async def trial(tmp_path: Path) -> AsyncIterator[FlannelTrial]:
-    trial = FlannelTrial(LayerRun("flannel", 1), tmp_path)
-    await trial.store.set(f"{PREFIX}/config", CONFIG % "host-gw")
-    trial.hosts = [Host(trial, number) for number in (1, 2, 3)]
-    await trial.complete(COMPLETE_S)
-    yield trial
-    for host in trial.hosts:
+async def sim(tmp_path: Path) -> AsyncIterator[FlannelSim]:
+    sim = FlannelSim(LayerRun("flannel", 1), tmp_path)
+    await sim.store.set(f"{PREFIX}/config", CONFIG % "host-gw")
+    sim.hosts = [Host(sim, number) for number in (1, 2, 3)]
+    await sim.complete(COMPLETE_S)
+    yield sim
+    for host in sim.hosts:
         await host.kill()
 
 
 async def test_a_lost_lease_is_taken_back_soon_though_the_first_try_fails(
-    trial: FlannelTrial,
+    sim: FlannelSim,
 ) -> None:
-    first = len(trial.store.calls) + len(trial.hosts)
-    trial.store.faults = dict.fromkeys(range(first, first + 6), Fault.REFUSED)
-    await trial.lose_leases()
+    first = len(sim.store.calls) + len(sim.hosts)
+    sim.store.faults = dict.fromkeys(range(first, first + 6), Fault.REFUSED)
+    await sim.lose_leases()
     await asyncio.sleep(2 * HOLD_S)
-    assert not trial.wrong
+    assert not sim.problems
 
 
-async def test_a_new_daemon_waits_for_leases_that_are_being_taken_back(trial: FlannelTrial) -> None:
-    one, *others = trial.hosts
-    for key in trial.store.keys(f"{PREFIX}/subnets"):
-        await trial.store.refresh(key, SHORT_S)
+async def test_a_new_daemon_waits_for_leases_that_are_being_taken_back(sim: FlannelSim) -> None:
+    one, *others = sim.hosts
+    for key in sim.store.keys(f"{PREFIX}/subnets"):
+        await sim.store.refresh(key, SHORT_S)
     await one.kill()
     for host in others:
         host.link.cut = True
@@ -51,5 +51,5 @@ async def test_a_new_daemon_waits_for_leases_that_are_being_taken_back(trial: Fl
     for host in others:
         host.link.cut = False
     await asyncio.sleep(2 * HOLD_S)
-    assert not trial.wrong
-    assert not await trial.incomplete()
+    assert not sim.problems
+    assert not await sim.incomplete()
