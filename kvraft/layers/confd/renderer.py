@@ -105,7 +105,7 @@ def functions(seen: Keys, host: Host) -> dict[str, Function]:
     keyring, and nothing here reads one.
     """
     return {
-        **arithmetic.FUNCTIONS,
+        **arithmetic.ARITHMETIC,
         **jsontext.FUNCTIONS,
         **lists.FUNCTIONS,
         **strings.FUNCTIONS,

@@ -85,7 +85,7 @@ def test_a_document_without_its_first_line(text):
 
 
 def test_too_large_documents_are_refused_at_once(monkeypatch):
-    monkeypatch.setattr("kvraft.layers.cloudinit.files.MAX_CONTENT_BYTES", 4 << 20)
+    monkeypatch.setattr("kvraft.layers.cloudinit.validator.MAX_CONTENT_BYTES", 4 << 20)
     values = "the document has more than 100000 values"
     lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]

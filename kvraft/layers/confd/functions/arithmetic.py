@@ -55,7 +55,7 @@ def _sequence(first: int, last: int) -> Slice:
     return Slice(INTEGERS, range(first, last + 1))
 
 
-FUNCTIONS: Final[dict[str, Function]] = {
+ARITHMETIC: Final[dict[str, Function]] = {
     "add": _add,
     "atoi": function("(string) (int, error)")(parse_integer),
     "div": _divide,
