@@ -13,7 +13,7 @@ from jepsen_like.sim.member import Member
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
 from kvraft.core.raft.core import Role
-from tests.harness.sim.started import QUIET, advance, end, followers, started
+from tests.harness.sim.support import QUIET, advance, end, followers, started
 
 POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 

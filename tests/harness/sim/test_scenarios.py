@@ -12,7 +12,7 @@ from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica.replica import Replica
 from kvraft.core.store.store import Store
-from tests.harness.sim.started import QUIET, advance, end, followers, started
+from tests.harness.sim.support import QUIET, advance, end, followers, started
 
 
 def _cut_off(run: Run, member: Member) -> None:

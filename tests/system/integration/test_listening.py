@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from tests.system.integration import lonely
+from tests.system.integration import ipv4_only as lonely
 
 pytestmark = [
     pytest.mark.timeout(180),
