@@ -171,7 +171,7 @@ class FlannelPackets:
     async def _container(self, number: int) -> socket.socket:
         """A socket at the first address of a host's subnet, as soon as it has one."""
         deadline = Deadline(BEGIN_S + len(self._numbers))
-        while (found := subnetfile.read(str(self._file(number)))) is None:
+        while (found := subnetfile.read_subnet_file(str(self._file(number)))) is None:
             await deadline.wait(f"host {number} has no subnet")
         address, namespace = str(found.subnet[1]), self._hosts.namespace(number)
         ip(f"addr add {address}/{found.subnet.prefixlen} dev {BRIDGE}", namespace=namespace)

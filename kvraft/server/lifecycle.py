@@ -135,7 +135,7 @@ class MemberServer(Server):
         return f"member {own} of cluster {cluster} with {len(member.members())} members, {role}"
 
     def reload(self) -> None:
-        self.certificates.look()
+        self.certificates.reload()
 
     async def hand_over(self) -> None:
         await self.member.transfer_leadership()

@@ -66,7 +66,7 @@ class Host:
     @property
     def subnet(self) -> str:
         """The host's subnet, as containers have it; "" before the first one."""
-        known = subnetfile.read(str(self._file))
+        known = subnetfile.read_subnet_file(str(self._file))
         return "" if known is None else str(known.subnet)
 
     def reachable(self) -> set[str]:

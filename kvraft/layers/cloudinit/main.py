@@ -46,7 +46,7 @@ class BadDocument(CallerError):
 
 
 def main(argv: list[str] | None = None) -> None:
-    given = settings.parse(sys.argv[1:] if argv is None else argv)
+    given = settings.parse_flags(sys.argv[1:] if argv is None else argv)
     if isinstance(given, Exit):
         given.exit()
     try:

@@ -49,7 +49,7 @@ class CloudinitSettings(NamedTuple):
     oem: str = ""
 
 
-def parse(argv: Sequence[str]) -> CloudinitSettings | Exit:
+def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
     """Read the command line."""
     flags = FlagSet(flags_of(CloudinitSettings._field_defaults))
     try:

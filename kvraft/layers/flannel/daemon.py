@@ -127,14 +127,14 @@ class Daemon:
     def _previous(self) -> SubnetFile | None:
         path = self._settings.subnet_file
         try:
-            return subnetfile.read(path)
+            return subnetfile.read_subnet_file(path)
         except (OSError, ValueError) as error:
             _log.warning("Couldn't parse previous subnet from subnet file at %s: %s", path, error)
             return None
 
     def _write(self, subnet_file: SubnetFile) -> None:
         try:
-            subnetfile.write(self._settings.subnet_file, subnet_file)
+            subnetfile.write_subnet_file(self._settings.subnet_file, subnet_file)
         except (OSError, StorageError) as error:
             _log.warning("Failed to write subnet file: %s", error)
 

@@ -64,7 +64,7 @@ async def clean_up(given: FlannelSettings, kernel: Kernel, write: Write) -> int:
                 write(f"removed {count} rules from {rules.table} {rules.chain}\n")
         except RuleError as error:
             write(f"{error}\n")
-    subnetfile.remove(given.subnet_file)
+    subnetfile.remove_subnet_file(given.subnet_file)
     write(f"removed {given.subnet_file}\n")
     return 0
 
@@ -114,7 +114,7 @@ def _tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
 def _subnet_file(given: FlannelSettings) -> SubnetFile:
     """Read the daemon's subnet file. Raises CallerError."""
     try:
-        file = subnetfile.read(given.subnet_file)
+        file = subnetfile.read_subnet_file(given.subnet_file)
     except (OSError, ValueError) as error:
         raise CallerError(f"{given.subnet_file} cannot be read: {error}") from None
     if file is None:

@@ -33,7 +33,7 @@ class SubnetFile(NamedTuple):
         )
 
 
-def parse(text: str) -> SubnetFile:
+def parse_subnet_file(text: str) -> SubnetFile:
     """Read the text, which people may have edited. Raises ValueError."""
     lines = text.removeprefix("\ufeff").splitlines()
     pairs = (line.partition("=") for line in lines)
@@ -46,15 +46,15 @@ def parse(text: str) -> SubnetFile:
     )
 
 
-def read(path: str) -> SubnetFile | None:
+def read_subnet_file(path: str) -> SubnetFile | None:
     """Read the file; None if it does not exist. Raises ValueError, OSError."""
     try:
-        return parse(Path(path).read_text("utf-8", errors="replace"))
+        return parse_subnet_file(Path(path).read_text("utf-8", errors="replace"))
     except FileNotFoundError:
         return None
 
 
-def write(path: str, content: SubnetFile) -> bool:
+def write_subnet_file(path: str, content: SubnetFile) -> bool:
     """Write atomically; False if nothing has changed. Raises OSError, StorageError."""
     files, text = PosixFiles(), content.text().encode()
     try:
@@ -67,6 +67,6 @@ def write(path: str, content: SubnetFile) -> bool:
     return True
 
 
-def remove(path: str) -> None:
+def remove_subnet_file(path: str) -> None:
     """Forget the subnet. Raises OSError."""
     Path(path).unlink()

@@ -57,7 +57,7 @@ class Certificates:
         if self._watched():
             self._task = asyncio.create_task(self._watch(), name="certificates")
 
-    def look(self) -> None:
+    def reload(self) -> None:
         """Look at the files soon: what SIGHUP asks for."""
         if self._watched():
             _log.info("looking for changed TLS files")

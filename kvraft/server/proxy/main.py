@@ -178,7 +178,7 @@ class ProxyServer(Server):
         return "passing requests on to the members of a cluster"
 
     def reload(self) -> None:
-        self.certificates.look()
+        self.certificates.reload()
 
     @property
     def addresses(self) -> list[tuple[str, int]]:

@@ -47,7 +47,7 @@ from kvraft.server.bootstrap.runningcluster import JoinError
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 from kvraft.tools.admin import checkdisk
-from kvraft.tools.admin.findings import Finding, Severity, error, ok, warning, write
+from kvraft.tools.admin.findings import Finding, Severity, error, ok, warning, write_findings
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
@@ -60,7 +60,7 @@ _COMFORTABLE_CLIENTS: Final = 1000
 def run(settings: ServerSettings, out: TextIO) -> int:
     """Report to `out`; 0 if a start would succeed as far as can be told, else 1."""
     colour = out.isatty() and not os.environ.get("NO_COLOR")
-    counts = write(examine(settings), out, colour)
+    counts = write_findings(examine(settings), out, colour)
     if counts[Severity.ERROR]:
         out.write(f"It would not start: {_count(counts[Severity.ERROR], 'error')}.\n")
         return 1

@@ -40,7 +40,7 @@ _COLOURS = {Severity.OK: "32", Severity.WARNING: "33", Severity.ERROR: "31"}
 _WIDTH = max(len(severity.value) for severity in Severity)
 
 
-def write(findings: Iterable[Finding], out: TextIO, colour: bool) -> dict[Severity, int]:
+def write_findings(findings: Iterable[Finding], out: TextIO, colour: bool) -> dict[Severity, int]:
     """Print each as soon as it is known; returns their number by severity."""
     counts = dict.fromkeys(Severity, 0)
     for severity, text in findings:

@@ -107,7 +107,7 @@ def make_bridge() -> None:
 def _bridge() -> tuple[Bridge, IPv4Network]:
     """The host's bridge and its network, which flannel may have changed."""
     own, mtu = _DEFAULT_ADDRESS, _DEFAULT_MTU
-    if found := subnetfile.read(_SUBNET_FILE):
+    if found := subnetfile.read_subnet_file(_SUBNET_FILE):
         own = IPv4Interface((found.subnet.network_address + 1, found.subnet.prefixlen))
         mtu = found.mtu
         ip(f"addr replace {own} dev {_NAME}")

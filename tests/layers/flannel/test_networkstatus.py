@@ -117,7 +117,7 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
     said = []
     with pytest.raises(CallerError, match="has not joined a network on this host"):
         await diagnostics.show(options, store, kernel, said.append)
-    subnetfile.write(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
+    subnetfile.write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
     await store.set("/coreos.com/network/config", CONFIG)
     await store.set(f"{SUBNETS}/10.5.2.0-24", WELL.listing.leases[1].attributes.to_json())
     assert await diagnostics.show(options, store, kernel, said.append) == 0

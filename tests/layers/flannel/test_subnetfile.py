@@ -20,13 +20,13 @@ FLANNEL_IPMASQ=true
 
 def test_the_file_is_written_only_if_it_changes(tmp_path):
     path = tmp_path / "new" / "subnet.env"
-    assert subnetfile.read(str(path)) is None
-    assert subnetfile.write(str(path), FOUND)
+    assert subnetfile.read_subnet_file(str(path)) is None
+    assert subnetfile.write_subnet_file(str(path), FOUND)
     assert path.read_text() == TEXT
     assert path.stat().st_mode & 0o777 == 0o644
-    assert not subnetfile.write(str(path), FOUND)
-    assert subnetfile.write(str(path), FOUND._replace(masquerade=False))
-    assert subnetfile.read(str(path)) == FOUND._replace(masquerade=False)
+    assert not subnetfile.write_subnet_file(str(path), FOUND)
+    assert subnetfile.write_subnet_file(str(path), FOUND._replace(masquerade=False))
+    assert subnetfile.read_subnet_file(str(path)) == FOUND._replace(masquerade=False)
     assert [each.name for each in path.parent.iterdir()] == ["subnet.env"]
 
 
@@ -34,10 +34,10 @@ def test_the_file_is_written_only_if_it_changes(tmp_path):
     "text", [TEXT, "\ufeff" + TEXT.replace("\n", "\r\n"), TEXT.rstrip(), TEXT.replace("=", ' = "')]
 )
 def test_an_edited_file_is_read(text):
-    assert subnetfile.parse(text) == FOUND
+    assert subnetfile.parse_subnet_file(text) == FOUND
 
 
 def test_a_subnet_alone_is_enough():
-    assert subnetfile.parse("FLANNEL_SUBNET=10.5.5.1/24\n").subnet == FOUND.subnet
+    assert subnetfile.parse_subnet_file("FLANNEL_SUBNET=10.5.5.1/24\n").subnet == FOUND.subnet
     with pytest.raises(ValueError, match="junk"):
-        subnetfile.parse("FLANNEL_SUBNET=junk\n")
+        subnetfile.parse_subnet_file("FLANNEL_SUBNET=junk\n")

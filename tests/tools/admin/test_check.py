@@ -123,7 +123,7 @@ def test_a_closed_pipe_causes_no_traceback(place):
 def test_colours_and_counts():
     out = io.StringIO()
     some = [findings.ok("a  b\nc"), findings.error("d"), findings.warning("e"), findings.error("f")]
-    counts = findings.write(some, out, colour=True)
+    counts = findings.write_findings(some, out, colour=True)
     assert counts == {Severity.OK: 1, Severity.WARNING: 1, Severity.ERROR: 2}
     assert out.getvalue().splitlines()[:2] == [
         "\x1b[32mok     \x1b[0m  a b c",
