@@ -23,7 +23,7 @@ from kvraft.lib.cli.errors import (
     Usage,
 )
 from kvraft.lib.cli.flags import BOOL, is_flag, parse
-from kvraft.lib.go.quoting import without_credentials
+from kvraft.lib.quoting import without_credentials
 from kvraft_cli.helptext import aligned
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, Command, Group
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvraft.lib.go.quoting import one_line
+from kvraft.lib.quoting import one_line
 
 # Counters of the store that a write moves.
 WRITES: Final = (

@@ -318,6 +318,6 @@ def _curl_line(method: str, url: Url, body: bytes | None) -> str:
     line = f"cURL Command: curl -X {method} {url}"
     if body is None:
         return line
-    from kvraft.lib.go.quoting import quote
+    from kvraft.lib.quoting import quote
 
     return f"{line} -d {quote(body.decode('utf-8', 'surrogateescape'))}"

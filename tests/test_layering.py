@@ -22,7 +22,7 @@ OURS = ("kvraft", "kvraft_cli", "jepsen_like", "benchmarks", "tests")
 WITHOUT_DISK = ("kvraft.core", "kvraft.server", "kvraft.lib.program", "kvraft.tools.admin")
 # No member uses these: they read /proc, or belong to the discovery service.
 EXEMPT = (
-    "kvraft.lib.program.processtree",
+    "kvraft.lib.program.process_tree",
     "kvraft.lib.program.supervisor",
     "kvraft.server.discovery",
 )

@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Cluster
 from kvraft.main import main
-from kvraft.server.bootstrap import serverflags
+from kvraft.server.bootstrap import server_flags as serverflags
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_a_member_loads_only_what_it_needs(tmp_path: Path) -> None:
         "aiohappyeyeballs aiohttp bcrypt dataclasses decimal email encodings.idna http.client"
         " platform prometheus_client rich kvraft.server.api.profiling kvraft.client"
         " kvraft.server.discovery"
-        " kvraft.lib.go.gojson kvraft.server.proxy kvraft.server.bootstrap.forcenewcluster"
-        " kvraft.server.bootstrap.runningcluster kvraft.tools"
+        " kvraft.lib.go.gojson kvraft.server.proxy kvraft.server.bootstrap.force_new_cluster"
+        " kvraft.server.bootstrap.running_cluster kvraft.tools"
     )
     assert not modules.intersection(unused.split())

@@ -24,7 +24,8 @@ from kvraft import main
 from kvraft.core.storage import Files, PosixFiles
 from kvraft.core.storage.wal import Wal
 from kvraft.server import lifecycle
-from kvraft.server.bootstrap import bootstrap, initialstate
+from kvraft.server.bootstrap import initial_state as initialstate
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap import settings as server_settings
 
 SEGMENT_BYTES: Final = 1 << 16

@@ -21,7 +21,7 @@ from kvraft.core.storage.datadir import SnapshotWriter, Storage
 from kvraft.core.storage.snapshots import SnapshotFile
 from kvraft.core.storage.wal import Wal
 from kvraft.server import lifecycle
-from kvraft.server.bootstrap import initialstate
+from kvraft.server.bootstrap import initial_state as initialstate
 from kvraft.server.driver import Driver
 
 When = Callable[..., bool]

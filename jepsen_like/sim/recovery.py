@@ -15,7 +15,7 @@ from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.storage.datadir import Storage
 from kvraft.core.storage.wal import Identity
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap.bootstrap import build_replica, initial_entries, restore_store
+from kvraft.server.bootstrap.replica_builder import build_replica, initial_entries, restore_store
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member

@@ -29,9 +29,9 @@ from kvraft.core.storage import Identity, Storage
 from kvraft.core.store.codec import with_records
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
-from kvraft.server.bootstrap.bootstrap import initial_entries
-from kvraft.server.bootstrap.forcenewcluster import forced_log
-from kvraft.server.bootstrap.initialstate import restore
+from kvraft.server.bootstrap.force_new_cluster import forced_log
+from kvraft.server.bootstrap.initial_state import restore
+from kvraft.server.bootstrap.replica_builder import initial_entries
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster

@@ -22,7 +22,7 @@ from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.namespaces import Namespaces, ip, socket_in
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.layers.flannel import subnetfile
+from kvraft.layers.flannel import subnet_file as subnetfile
 
 FLANNELD: Final = (sys.executable, "-m", "kvraft.layers.flannel.main")
 FIRST: Final = 100

@@ -15,8 +15,8 @@ from kvraft.core.storage import Identity, Recovered, Storage
 from kvraft.core.storage.startcounter import next_start
 from kvraft.lib.files import make_dirs
 from kvraft.lib.program.logs import logger
-from kvraft.server.bootstrap import bootstrap
-from kvraft.server.bootstrap.initialstate import OpenedMember, restore
+from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap.initial_state import OpenedMember, restore
 
 if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry, HardState

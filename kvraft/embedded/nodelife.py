@@ -27,15 +27,20 @@ from kvraft.embedded.settings import (
     memory_peer_url,
 )
 from kvraft.lib.clock import SystemClock
-from kvraft.lib.go.urls import address, url_of
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
+from kvraft.lib.net.urls import address, url_of
 from kvraft.lib.program.refusal import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.bootstrap import addresses, bootstrap
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
-from kvraft.server.bootstrap.initialstate import OpenedMember, cluster_mismatch_warning, open_member
+from kvraft.server.bootstrap.initial_state import (
+    OpenedMember,
+    cluster_mismatch_warning,
+    open_member,
+)
 from kvraft.server.diskqueue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.lib.go.urls import UrlError, address, parse_url
+from kvraft.lib.net.urls import UrlError, address, parse_url
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.server.webui.modes import MODES

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvraft.lib.go.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, parse_urls
 from kvraft.server import limits
 
 if TYPE_CHECKING:

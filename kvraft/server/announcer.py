@@ -53,7 +53,7 @@ class Announcer:
     def log_removal(self) -> None:
         """Log, once, that this member has been removed."""
         if not self._removed:
-            from kvraft.server.bootstrap.runningcluster import (
+            from kvraft.server.bootstrap.running_cluster import (
                 log_removal,  # a module for members that join
             )
 

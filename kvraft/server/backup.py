@@ -26,13 +26,13 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
-from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Recovered
-    from kvraft.lib.outputfile import OutputFile
+    from kvraft.lib.output_file import OutputFile
 
 PROGRAM: Final = "kvraft"
 _ATTEMPTS: Final = 4

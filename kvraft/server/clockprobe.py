@@ -22,7 +22,7 @@ from kvraft.lib.program.descriptors import count_descriptors
 from kvraft.lib.program.logs import logger
 from kvraft.server import limits
 from kvraft.server.bootstrap import limits as start_limits
-from kvraft.server.bootstrap.peerdocument import fetch
+from kvraft.server.bootstrap.peer_documents import fetch
 from kvraft.server.metrics import Probe
 from kvraft.server.transport.handshake import HandshakeError
 

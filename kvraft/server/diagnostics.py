@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.progress import ProgressState
-from kvraft.lib.go.quoting import without_credentials
 from kvraft.lib.program import logs
+from kvraft.lib.quoting import without_credentials
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica

@@ -17,22 +17,24 @@ from typing import TYPE_CHECKING, Final
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
 from kvraft.lib.clock import SystemClock
-from kvraft.lib.go.urls import address
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.net.tls import TlsError
+from kvraft.lib.net.urls import address
 from kvraft.lib.program import daemon, descriptors, logs
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus
 from kvraft.lib.program.refusal import StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.bootstrap import addresses, bootstrap, datadirkind
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap import process_kind as datadirkind
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates
-from kvraft.server.bootstrap.datadirkind import ProcessKind
-from kvraft.server.bootstrap.discoveryerrors import ClusterFull
-from kvraft.server.bootstrap.initialstate import OpenedMember, open_member
+from kvraft.server.bootstrap.discovery_errors import ClusterFull
+from kvraft.server.bootstrap.initial_state import OpenedMember, open_member
+from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.collector import Collector
 from kvraft.server.diskqueue import AdaptiveQueue
 from kvraft.server.http.listener import Listener, listen

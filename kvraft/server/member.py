@@ -41,7 +41,7 @@ from kvraft.server import limits
 from kvraft.server.addressbook import AddressBook
 from kvraft.server.announcer import Announcer
 from kvraft.server.bootstrap import addresses
-from kvraft.server.bootstrap.peerdocument import CALLERS_PATH, LEADER_PATH
+from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH
 from kvraft.server.clockprobe import ClockProbe
 from kvraft.server.corruption import CorruptionCheck
 from kvraft.server.diagnostics import MemberDiagnostics, MemberParts

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft import __version__
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
-from kvraft.lib.outputfile import OutputError, OutputFile
+from kvraft.lib.output_file import OutputError, OutputFile
 from kvraft_cli.extracommand import (
     CommandFailed,
     Parser,

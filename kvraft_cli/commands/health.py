@@ -19,7 +19,7 @@ from kvraft.lib.cli.errors import (
     command_failure,
 )
 from kvraft.lib.cli.exitcodes import SERVER_ERROR, SUCCESS, UNHEALTHY
-from kvraft.lib.go.quoting import one_line
+from kvraft.lib.quoting import one_line
 from kvraft_cli.adminapi import document_of, members
 from kvraft_cli.answers import health_reason
 from kvraft_cli.commands.watch import end_on_interrupt

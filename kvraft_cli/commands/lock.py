@@ -24,7 +24,7 @@ from kvraft.client.lockqueue import queued
 from kvraft.client.readmodifywrite import rewrite
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.limits import GRACE_S
-from kvraft.lib.program import processtree
+from kvraft.lib.program import process_tree as processtree
 from kvraft.lib.program.supervisor import (
     DEADLINE_POLL_S,
     FATAL,

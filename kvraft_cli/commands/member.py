@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from kvraft.lib.cli.errors import Failure, RequestError
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
-from kvraft.lib.go.quoting import quote
-from kvraft.lib.go.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.lib.quoting import quote
 from kvraft_cli.adminapi import (
     MEMBERS,
     Member,

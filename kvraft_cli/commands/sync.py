@@ -375,7 +375,7 @@ class _SyncRun:
         from rich.table import Table
         from rich.text import Text
 
-        from kvraft.lib.go.quoting import visible
+        from kvraft.lib.quoting import visible
 
         self._mirror.look_at_the_source()
         status = self._mirror.status

@@ -8,9 +8,9 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.errors import ClientError
-from kvraft.lib.go.quoting import visible
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.net.addresses import host_header, path_prefix
+from kvraft.lib.quoting import visible
 from kvraft_cli.extracommand import Parser, Settings, add_seconds, add_switch, connect, pool_of
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 from kvraft_cli.memberstatus import (

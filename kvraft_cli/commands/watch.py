@@ -135,7 +135,7 @@ def _start(command: list[str], variables: dict[str, str]) -> None:
 def cannot_start(program: str, error: OSError) -> str:
     """The reason without a line end."""
     if "/" not in program and error.errno in (errno.ENOENT, errno.EACCES):
-        from kvraft.lib.go.quoting import quote
+        from kvraft.lib.quoting import quote
 
         return f"exec: {quote(program)}: executable file not found in $PATH"
     return f"fork/exec {program}: {os.strerror(error.errno or 0).lower()}"

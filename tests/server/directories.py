@@ -11,7 +11,7 @@ from kvraft.core.storage import limits as storage_limits
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.replay import replay
 from tests.core.replica.replicas import infos
 

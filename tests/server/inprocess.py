@@ -22,7 +22,7 @@ from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import Clock, SystemClock
-from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.member import Member
 from tests.support.loops import until
 

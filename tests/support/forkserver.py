@@ -31,7 +31,11 @@ PROGRAM: Final = (
 )
 REQUEST_BYTES: Final = 1 << 20  # flags and environment
 # All modules that servers load, so that edits of the sources meanwhile do not reach the forks.
-LOADED: Final = ("kvraft.main", "kvraft.server.lifecycle", "kvraft.server.bootstrap.runningcluster")
+LOADED: Final = (
+    "kvraft.main",
+    "kvraft.server.lifecycle",
+    "kvraft.server.bootstrap.running_cluster",
+)
 
 
 class Fork(subprocess.Popen[bytes]):

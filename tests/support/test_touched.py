@@ -10,7 +10,7 @@ def test_each_file_leads_to_its_tests() -> None:
     for file, test in {
         "kvraft/core/raft/log.py": "tests/core/raft/test_log.py",
         "kvraft/core/raft/core.py": "tests/core/raft",  # no file of that name
-        "kvraft/lib/go/urls.py": "tests/lib/go/test_urls.py",
+        "kvraft/lib/net/urls.py": "tests/lib/net/test_urls.py",
         "kvraft/errors.py": "tests/embedded",
         "kvraft/server/webui/files/any.js": "tests/server/webui",
         "kvraft_cli/commands/keys.py": "tests/cli/test_keys.py",

@@ -18,7 +18,8 @@ from jepsen_like.base import Violation
 from jepsen_like.sim.layers.fakes import FakeKernel, Link
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
-from kvraft.layers.flannel import settings, subnetfile
+from kvraft.layers.flannel import settings
+from kvraft.layers.flannel import subnet_file as subnetfile
 from kvraft.layers.flannel.daemon import HOLD_S, Daemon
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import read_listing

@@ -38,7 +38,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.lib.go.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, parse_urls
 
 if TYPE_CHECKING:
     from collections.abc import Callable

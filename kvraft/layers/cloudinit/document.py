@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
-from kvraft.lib.program.optionaldeps import need
+from kvraft.lib.program.optional_deps import need
 
 MAX_VALUES: Final = 100_000  # and keys of a document; usual ones have a hundred
 

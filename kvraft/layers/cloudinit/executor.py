@@ -15,7 +15,7 @@ from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.plan import Call, Mask, Step, Unmask, Write
-from kvraft.lib.atomicfile import AtomicFile, failed
+from kvraft.lib.atomic_file import AtomicFile, failed
 
 MAX_TABLE_CHARS: Final = 64 << 20  # of a file that is read on the host; /etc/passwd is the longest
 MAX_LINKS: Final = 40  # followed on the way to a file; what Linux does

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.document import Item
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 MAX_FILE_BYTES: Final = 64 << 20  # of one unpacked file: a few bytes can unpack to gigabytes
 MAX_CONTENT_BYTES: Final = 256 << 20  # of all files together, which are held in memory

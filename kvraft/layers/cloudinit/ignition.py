@@ -16,7 +16,7 @@ from kvraft.layers.cloudinit import document
 from kvraft.layers.cloudinit.document import EMPTY, INT, TEXT, Item
 from kvraft.layers.cloudinit.files import DEFAULT_MODE, MAX_CONTENT_BYTES, BadContent, gunzip
 from kvraft.layers.cloudinit.plan import DropIn, NotApplied, Step, Unit, Write, unit_steps
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 VERSION: Final = "2.0.0"
 _ROOT: Final = "root"  # the only file system that needs no definition

@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from kvraft.errors import CallerError
+from kvraft.layers.cloudinit import cloud_config as cloudconfig
 from kvraft.layers.cloudinit import (
-    cloudconfig,
     document,
     executor,
     ignition,
@@ -24,15 +24,15 @@ from kvraft.layers.cloudinit import (
     validator,
     variables,
 )
-from kvraft.layers.cloudinit.cloudconfig import Host
+from kvraft.layers.cloudinit.cloud_config import Host
 from kvraft.layers.cloudinit.executor import RootDirectory
 from kvraft.layers.cloudinit.files import BadContent, encode, gunzip
 from kvraft.layers.cloudinit.plan import Call, NotApplied, Step, Write
 from kvraft.layers.cloudinit.settings import CloudinitSettings
 from kvraft.layers.cloudinit.validator import Finding
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
-from kvraft.lib.go.quoting import visible
 from kvraft.lib.program.flags import Exit
+from kvraft.lib.quoting import visible
 
 MAX_DOCUMENT_BYTES: Final = 16 << 20  # clouds pass 16 KiB at most, and people write less
 

@@ -14,7 +14,7 @@ from kvraft.layers.cloudinit import schema
 from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, LIST, MAP, NULL, TEXT, Item
 from kvraft.layers.cloudinit.files import MAX_CONTENT_BYTES, BadContent, content_of, mode_of
 from kvraft.layers.cloudinit.schema import Field, ListOf, Schema
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 MAX_SHOWN_CHARS: Final = 100  # of a wrong value: enough to find it
 

@@ -17,12 +17,12 @@ from kvraft.layers.confd.backends.listing import Listing, without_prefix
 from kvraft.layers.confd.each import NAME_FIELD, file_of, matching, variables_of
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError, retry_delay_s
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.renderer import render
 from kvraft.layers.confd.resource import Group, Resource
-from kvraft.layers.confd.stagedfile import Manifest, StagedFile
-from kvraft.lib.atomicfile import AtomicFile
-from kvraft.lib.go.quoting import quote
+from kvraft.layers.confd.staged_file import Manifest, StagedFile
+from kvraft.lib.atomic_file import AtomicFile
+from kvraft.lib.quoting import quote
 
 SHOWN_ERRORS: Final = 10  # of one run, in one line
 

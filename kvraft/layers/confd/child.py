@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.layers.confd.commands import SHELL, Commands
-from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.logger import log
 
 HANDLER_S: Final = 10.0  # until a program that starts handles the signal for changes; most do soon
 HANDLER_POLL_S: Final = 0.05  # how often that is checked; it takes microseconds
@@ -98,7 +98,7 @@ def _handler(pid: int, number: int) -> int:
 
     The shell of `sh -c 'prepare; serve'` would die of the signal, which is meant for its child.
     """
-    from kvraft.lib.program.processtree import descendants, is_alive
+    from kvraft.lib.program.process_tree import descendants, is_alive
 
     if survives(pid, number):
         return pid

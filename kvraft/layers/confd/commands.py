@@ -22,9 +22,9 @@ import threading
 from typing import IO, TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.confd.lines import log
-from kvraft.lib.go.quoting import quote
+from kvraft.layers.confd.logger import log
 from kvraft.lib.go.template import Template
+from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
     import subprocess

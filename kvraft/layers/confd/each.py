@@ -12,9 +12,9 @@ from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.confd.errors import KeySkipped
-from kvraft.layers.confd.functions.strings import base
+from kvraft.layers.confd.functions.scalars import base
 from kvraft.lib.go.globs import translate
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 MAX_EACH: Final = 100_000  # files of one resource: a runaway client must not use up all inodes
 MAX_NAME_BYTES: Final = 255  # of a file name, on all common file systems

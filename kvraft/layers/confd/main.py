@@ -14,12 +14,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.confd import lines, settings, toml
+from kvraft.layers.confd import logger as lines
+from kvraft.layers.confd import settings, toml
 from kvraft.layers.confd.backends.listing import Backend
 from kvraft.layers.confd.child import Child
 from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped
-from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, grouped, load
 from kvraft.layers.confd.settings import ConfdSettings
 from kvraft.layers.confd.update import Lock, RunSettings, Updater, read

@@ -15,7 +15,7 @@ from kvraft.layers.confd.each import file_of, matching, variables_of
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.renderer import render
 from kvraft.layers.confd.resource import Resource
-from kvraft.lib.go.quoting import visible
+from kvraft.lib.quoting import visible
 
 _MISSING_KEY: Final = re.compile(r"key does not exist: (.*)")
 _NO_END: Final = "\n\\ No newline at end of file\n"

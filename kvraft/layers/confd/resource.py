@@ -15,13 +15,13 @@ from kvraft.errors import CallerError
 from kvraft.layers.confd import toml
 from kvraft.layers.confd.commands import FILE_FIELD
 from kvraft.layers.confd.each import NAME_FIELD
-from kvraft.layers.confd.functions.strings import clean
-from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.functions.scalars import clean
+from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.toml import Table, TomlError
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.go.globs import PatternError, literal_start, translate
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.program.flags import FlagValueError, read_unsigned
+from kvraft.lib.quoting import quote
 
 ENDING: Final = "toml"  # confd takes names without a dot before it, too
 PERMISSIONS: Final = 0o777

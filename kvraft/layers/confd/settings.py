@@ -13,10 +13,9 @@ from typing import Final, NamedTuple
 
 from kvraft import __version__
 from kvraft.client.requests import url_list
-from kvraft.layers.confd.lines import LEVELS
+from kvraft.layers.confd.logger import LEVELS
 from kvraft.layers.confd.toml import Table, TomlError
 from kvraft.lib.go.durations import parse_seconds
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program.flags import (
     Exit,
@@ -29,6 +28,7 @@ from kvraft.lib.program.flags import (
     read_time,
     refuse,
 )
+from kvraft.lib.quoting import quote
 
 BACKENDS: Final = ("etcd", "env", "file")
 DEFAULT_NODE: Final = "http://127.0.0.1:4001"

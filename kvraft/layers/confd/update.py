@@ -18,9 +18,9 @@ from kvraft.layers.confd.batch import Batch, Change
 from kvraft.layers.confd.child import Child
 from kvraft.layers.confd.commands import CommandError, Commands
 from kvraft.layers.confd.errors import ReloadFailed
-from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group, Resource, check_group
-from kvraft.layers.confd.stagedfile import ReloadMarker
+from kvraft.layers.confd.staged_file import ReloadMarker
 from kvraft.lib.go.template import TemplateError
 
 LOCK_TTL_S: Final = 30  # how long others may have to wait for a machine that has died

@@ -25,7 +25,7 @@ from kvraft.client.errors import KeyNotFound
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Backend, Change, Closed, Listing, NextChange
 from kvraft.layers.confd.errors import RETRY_S, retry_delay_s
-from kvraft.layers.confd.lines import log
+from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
 from kvraft.layers.confd.update import Updater, read
 

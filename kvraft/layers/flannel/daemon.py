@@ -29,11 +29,13 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
 from kvraft.errors import StorageError
-from kvraft.layers.flannel import iptables, networkconfig, subnetfile
+from kvraft.layers.flannel import iptables
+from kvraft.layers.flannel import network_config as networkconfig
+from kvraft.layers.flannel import subnet_file as subnetfile
 from kvraft.layers.flannel.interface import choose, public_address
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
-from kvraft.layers.flannel.kernelsync import KernelSync
+from kvraft.layers.flannel.kernel_sync import KernelSync
 from kvraft.layers.flannel.leases import (
     Attributes,
     Lease,
@@ -43,9 +45,9 @@ from kvraft.layers.flannel.leases import (
     attributes_of,
     read_listing,
 )
-from kvraft.layers.flannel.networkconfig import BackendError, ConfigError, NetworkConfig
+from kvraft.layers.flannel.network_config import BackendError, ConfigError, NetworkConfig
 from kvraft.layers.flannel.settings import FlannelSettings
-from kvraft.layers.flannel.subnetfile import SubnetFile
+from kvraft.layers.flannel.subnet_file import SubnetFile
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.troublelog import DedupLogger
 

@@ -12,7 +12,9 @@ from ipaddress import IPv4Interface
 
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import iptables, networkconfig, networkstatus, subnetfile
+from kvraft.layers.flannel import iptables, networkstatus
+from kvraft.layers.flannel import network_config as networkconfig
+from kvraft.layers.flannel import subnet_file as subnetfile
 from kvraft.layers.flannel.interface import Interface, choose, public_address
 from kvraft.layers.flannel.iptables import RuleError
 from kvraft.layers.flannel.kernel import Kernel
@@ -20,7 +22,7 @@ from kvraft.layers.flannel.leases import Leases
 from kvraft.layers.flannel.networkstatus import NetworkState
 from kvraft.layers.flannel.routes import Attachment
 from kvraft.layers.flannel.settings import FlannelSettings
-from kvraft.layers.flannel.subnetfile import SubnetFile
+from kvraft.layers.flannel.subnet_file import SubnetFile
 
 Write = Callable[[str], object]
 

@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.routes import Attachment, Entry, Forwarding, Neighbour, Route, Tunnel
-from kvraft.lib.program.optionaldeps import missing
+from kvraft.lib.program.optional_deps import missing
 
 LIST_TRIES: Final = 100  # containers that start and end interrupt some, each of a few milliseconds
 

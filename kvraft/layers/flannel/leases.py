@@ -20,7 +20,7 @@ from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
-from kvraft.layers.flannel.networkconfig import ALLOC, UDP, NetworkConfig, lower_names
+from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lower_names
 
 LEASE_TTL_S: Final = 86_400  # a host that is gone frees its subnet after a day, as with flanneld
 MAX_CANDIDATES: Final = 100  # free subnets to choose from: enough for few to meet at the same one

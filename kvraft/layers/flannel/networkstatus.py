@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.iptables import rule_sets
 from kvraft.layers.flannel.leases import Lease, Listing
-from kvraft.layers.flannel.networkconfig import ALLOC, NetworkConfig
+from kvraft.layers.flannel.network_config import ALLOC, NetworkConfig
 from kvraft.layers.flannel.routes import Attachment, Entry, Wanted, difference, wanted
 
 _DOCKER: Final = "docker0"

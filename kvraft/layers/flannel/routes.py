@@ -19,7 +19,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Final, NamedTuple
 
 from kvraft.layers.flannel.leases import Lease
-from kvraft.layers.flannel.networkconfig import ALLOC, HOST_GW, UDP, VXLAN, Backend
+from kvraft.layers.flannel.network_config import ALLOC, HOST_GW, UDP, VXLAN, Backend
 
 
 @dataclass(frozen=True, slots=True)

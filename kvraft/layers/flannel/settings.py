@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from kvraft import __version__
 from kvraft.client.from_settings import StoreAccess
-from kvraft.layers.flannel import networkconfig
-from kvraft.layers.flannel.networkconfig import ConfigError
+from kvraft.layers.flannel import network_config as networkconfig
+from kvraft.layers.flannel.network_config import ConfigError
 from kvraft.lib.program.flags import (
     Exit,
     Flag,

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Protocol
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.program.optionaldeps import missing
+from kvraft.lib.program.optional_deps import missing
 
 BOOTED: Final = "/run/systemd/system"  # there if systemd runs the machine, as sd_booted(3) says
 _ADVICE: Final = "-unit-backend=process does without"

@@ -26,9 +26,9 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet import limits
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import write_machine
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.quoting import quote
 
 ID_FILE: Final = "/etc/machine-id"
 _ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs

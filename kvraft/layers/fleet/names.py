@@ -6,7 +6,7 @@ import re
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 MAX_NAME_BYTES: Final = 256  # as systemd
 TYPES: Final = frozenset(

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from kvraft.layers.fleet.model import Fleet, Unit
-from kvraft.lib.atomicfile import AtomicFile, FileError
+from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
 FILE_NAME = ".registry"

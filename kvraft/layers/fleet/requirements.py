@@ -16,7 +16,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.unitfile import UnitFile
 from kvraft.lib.go.globs import PatternError, translate
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 SECTION: Final = "X-Fleet"
 _SPELLINGS: Final = {

@@ -17,7 +17,6 @@ from kvraft.client.from_settings import StoreAccess
 from kvraft.layers.fleet import limits
 from kvraft.layers.fleet.backend import BackendKind
 from kvraft.lib.go.durations import parse_seconds, read_duration
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.program.flags import (
     Exit,
     Flag,
@@ -30,6 +29,7 @@ from kvraft.lib.program.flags import (
     read_text,
 )
 from kvraft.lib.program.logs import LogLine
+from kvraft.lib.quoting import quote
 
 PREFIX: Final = "FLEET"
 DEFAULT_FILE: Final = "/etc/fleet/fleet.conf"

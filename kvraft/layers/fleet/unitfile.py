@@ -16,7 +16,7 @@ from itertools import chain, groupby
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 MAX_LINE_BYTES: Final = 2048  # systemd's own limit, which other fleets refuse by
 SPACE: Final = (

@@ -77,7 +77,7 @@ class UrlError(ValueError):
 
 
 def _quoted(text: str) -> str:
-    from kvraft.lib.go.quoting import quote
+    from kvraft.lib.quoting import quote
 
     return quote(text)
 

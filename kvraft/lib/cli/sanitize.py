@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, BinaryIO, TextIO, cast
 
-from kvraft.lib.go.quoting import visible
+from kvraft.lib.quoting import visible
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -60,7 +60,7 @@ def read_duration(text: str) -> float:
 
 
 def _quoted(text: str) -> str:
-    from kvraft.lib.go.quoting import (
+    from kvraft.lib.quoting import (
         quote,  # each start of kvraftctl reads durations, and few are wrong
     )
 

@@ -10,7 +10,7 @@ import json
 import re
 from typing import Final
 
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")

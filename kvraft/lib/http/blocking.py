@@ -183,7 +183,7 @@ def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.
     try:
         sock = connect_first(addresses, limit_s)
     except NoConnection as error:
-        from kvraft.lib.go.urls import join_host_port  # for failures only
+        from kvraft.lib.net.urls import join_host_port  # for failures only
 
         why = f"connect: {reason(error)}" if error.errno else "i/o timeout"
         where = join_host_port(*error.address[:2])
@@ -246,7 +246,7 @@ def _is_our_timeout(error: OSError) -> bool:
 
 
 def _malformed(data: bytes) -> str:
-    from kvraft.lib.go.quoting import quote
+    from kvraft.lib.quoting import quote
 
     line = data.partition(b"\n")[0].rstrip(b"\r").decode("utf-8", "surrogateescape")
     broken = "net/http: HTTP/1.x transport connection broken"
@@ -260,6 +260,6 @@ def _addresses(sock: socket.socket) -> str:
         return "tcp ?"
     if sock.family == socket.AF_UNIX:
         return f"unix @->{there}"
-    from kvraft.lib.go.urls import join_host_port  # for failures only
+    from kvraft.lib.net.urls import join_host_port  # for failures only
 
     return f"tcp {join_host_port(*here[:2])}->{join_host_port(*there[:2])}"

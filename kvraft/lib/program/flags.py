@@ -18,9 +18,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
 from kvraft.lib.go.durations import parse_whole
-from kvraft.lib.go.quoting import quote, without_credentials
-from kvraft.lib.go.urls import UrlError, check_url, join_host_port, parse_urls, split_host_port
+from kvraft.lib.net.urls import UrlError, check_url, join_host_port, parse_urls, split_host_port
 from kvraft.lib.program.logs import LogLine
+from kvraft.lib.quoting import quote, without_credentials
 
 _UNSIGNED: Final = (
     r"(?P<hex>0[xX](?:_?[0-9a-fA-F])+)|(?P<bin>0[bB](?:_?[01])+)"

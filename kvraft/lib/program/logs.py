@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, TextIO
 
-from kvraft.lib.go.quoting import one_line, without_credentials
+from kvraft.lib.quoting import one_line, without_credentials
 
 MAX_MERGED_LINES: Final = 256  # different lines whose repetitions are counted in one second
 

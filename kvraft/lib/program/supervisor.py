@@ -30,7 +30,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
-from kvraft.lib.program import processtree
+from kvraft.lib.program import process_tree as processtree
 
 LEFTOVER_S: Final = 2.0  # for processes that outlive a command: a `tee` still writes its last lines
 DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps

@@ -13,7 +13,7 @@ import re
 from collections.abc import Generator
 from typing import Final, NamedTuple
 
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 from kvraft.server.api.errors import (
     INDEX_NOT_A_NUMBER,
     INVALID_FIELD,

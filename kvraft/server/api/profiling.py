@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from kvraft.lib.go.quoting import without_credentials
+from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.limits import PROFILE_SLICE_OBJECTS, PROFILED_OBJECTS, PROFILED_TASKS
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.router import Router, plain_text

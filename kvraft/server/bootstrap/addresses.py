@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv6Address
 from typing import Any, Final, NamedTuple
 
-from kvraft.lib.go.urls import MAX_PORT, Address, address
+from kvraft.lib.net.urls import MAX_PORT, Address, address
 from kvraft.server.http.listener import bind_error
 
 FREE_PORT_ATTEMPTS: Final = 20  # at a name: one is rarely free at one address and taken at another

@@ -32,11 +32,12 @@ from kvraft.core.storage import Identity
 from kvraft.core.store.request import Op, Request
 from kvraft.errors import KvraftError
 from kvraft.lib.files import PosixFiles, disk_errors
-from kvraft.lib.go.urls import address
 from kvraft.lib.net import tls
+from kvraft.lib.net.urls import address
 from kvraft.lib.program.logs import logger
-from kvraft.server.bootstrap import limits, runningcluster
-from kvraft.server.bootstrap.runningcluster import JoinedCluster, JoinError, RemoteCluster
+from kvraft.server.bootstrap import limits
+from kvraft.server.bootstrap import running_cluster as runningcluster
+from kvraft.server.bootstrap.running_cluster import JoinedCluster, JoinError, RemoteCluster
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client

@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from kvraft.core import ids
-from kvraft.lib.go.urls import UrlError
+from kvraft.lib.net.urls import UrlError
 from kvraft.lib.program import logs
-from kvraft.server.bootstrap import discoveryerrors as errors
+from kvraft.server.bootstrap import discovery_errors as errors
 from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.discoveryclient import (
     HISTORY_CLEARED,

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 
 from kvraft.core.ids import format_id
 from kvraft.core.replica.outcomes import ChangeKind, ChangeOutcome, MemberChange, MemberChangeError
-from kvraft.lib.go.urls import resolve_host, same_urls
+from kvraft.lib.net.urls import resolve_host, same_urls
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.refusal import refused
 from kvraft.lib.program.troublelog import DedupLogger
 from kvraft.server.bootstrap import limits
-from kvraft.server.bootstrap.runningcluster import serves_at
+from kvraft.server.bootstrap.running_cluster import serves_at
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -22,7 +22,7 @@ from kvraft.core.store.request import Op, Request, decode_request, op_of
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
-from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap import replica_builder as bootstrap
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -17,12 +17,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
-from kvraft.lib.go.quoting import quote, without_credentials
-from kvraft.lib.go.urls import MAX_PORT, UrlError, address, parse_urls, resolve_host, same_urls
+from kvraft.lib.net.urls import MAX_PORT, UrlError, address, parse_urls, resolve_host, same_urls
 from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpWanted
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
+from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
-from kvraft.server.bootstrap import serverflags
+from kvraft.server.bootstrap import server_flags as serverflags
 
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import TlsFiles

@@ -15,13 +15,13 @@ import socket
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
-from kvraft.lib.go.quoting import quote
-from kvraft.lib.go.urls import address, join_host_port
 from kvraft.lib.net import services
 from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.urls import address, join_host_port
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LogLine
-from kvraft.server.bootstrap.discoveryerrors import SrvFailed
+from kvraft.lib.quoting import quote
+from kvraft.server.bootstrap.discovery_errors import SrvFailed
 
 DNS_MAX_RECORDS: Final = 1000  # SRV records of one name: each costs a look-up of an address
 

@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from kvraft.lib.go.quoting import one_line
 from kvraft.lib.http.aiohttp_guard import Connection, GuardedServer
 from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.program import logs
+from kvraft.lib.quoting import one_line
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.discovery import limits

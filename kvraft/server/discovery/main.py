@@ -13,7 +13,7 @@ import sys
 from functools import partial
 from typing import Final
 
-from kvraft.lib.go.urls import Address, join_host_port, url_of
+from kvraft.lib.net.urls import Address, join_host_port, url_of
 from kvraft.lib.program import daemon, descriptors, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote as escape
 from urllib.parse import unquote_to_bytes
 
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 from kvraft.server.http.target import clean_path
 
 REGISTRY: Final = "/_etcd/registry"

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from kvraft import __version__
 from kvraft.lib.go.durations import parse_whole
-from kvraft.lib.go.urls import MAX_PORT, UrlError, check_url, parse_url, split_host_port
+from kvraft.lib.net.urls import MAX_PORT, UrlError, check_url, parse_url, split_host_port
 from kvraft.lib.program.flags import Exit
 from kvraft.server.discovery import limits
 

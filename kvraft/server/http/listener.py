@@ -30,9 +30,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
-from kvraft.lib.go.urls import join_host_port
 from kvraft.lib.http.slots import accept_slack, usual_backlog
 from kvraft.lib.http.user_gate import ProtocolFactory, gated
+from kvraft.lib.net.urls import join_host_port
 from kvraft.server.api import limits
 from kvraft.server.transport.tls import ContextSource, handshaking
 

@@ -17,7 +17,8 @@ from kvraft.core.raft.message import from_wire
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import logs
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.bootstrap import addresses, bootstrap
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.http.listener import listen
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.observer.peers import ObserverPeers

@@ -12,7 +12,7 @@ from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.program.logs import logger
 from kvraft.server.bootstrap.limits import MAX_MEMBERS_BYTES
-from kvraft.server.bootstrap.peerdocument import fetch
+from kvraft.server.bootstrap.peer_documents import fetch
 from kvraft.server.observer.frames import SourceFrames
 from kvraft.server.observer.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
 from kvraft.server.observer.replica import ClusterReplaced

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from kvraft.lib.clock import Clock
-from kvraft.lib.go.urls import Address, UrlError, address
+from kvraft.lib.net.urls import Address, UrlError, address
 from kvraft.server.proxy.limits import MIN_REFRESH_MS
 
 LONG_REFRESH_MS: Final = 30_000

@@ -14,10 +14,10 @@ import time
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from kvraft.lib.go.urls import join_host_port
 from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header
+from kvraft.lib.net.urls import join_host_port
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.proxy.director import Director

@@ -18,8 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.errors import StorageError
 from kvraft.lib.clock import Clock, SystemClock
 from kvraft.lib.files import PosixFiles
-from kvraft.lib.go.quoting import quote
-from kvraft.lib.go.urls import address
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.pool import Pool
@@ -28,15 +26,19 @@ from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.names import DNS_CACHE
 from kvraft.lib.net.tls import TlsError
+from kvraft.lib.net.urls import address
 from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
 from kvraft.lib.program.refusal import refused
+from kvraft.lib.quoting import quote
 from kvraft.server.api.client_port import Port
-from kvraft.server.bootstrap import addresses, datadirkind, proxystate
+from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap import process_kind as datadirkind
+from kvraft.server.bootstrap import proxy_state as proxystate
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_port
-from kvraft.server.bootstrap.firstmembers import initial_peer_urls
-from kvraft.server.bootstrap.peerdocument import read_members
+from kvraft.server.bootstrap.initial_members import initial_peer_urls
+from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.proxy.director import Director, own_addresses
 from kvraft.server.proxy.forwarder import ProxyContext

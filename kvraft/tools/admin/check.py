@@ -19,21 +19,18 @@ from urllib.parse import urlsplit
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
-from kvraft.lib.go.urls import address, resolve_host
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.tls import TlsError
+from kvraft.lib.net.urls import address, resolve_host
 from kvraft.lib.program import descriptors
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.refusal import StartRefused
-from kvraft.server.bootstrap import (
-    addresses,
-    admission,
-    bootstrap,
-    datadirkind,
-    firstmembers,
-    runningcluster,
-)
+from kvraft.server.bootstrap import addresses, admission
+from kvraft.server.bootstrap import initial_members as firstmembers
 from kvraft.server.bootstrap import limits as start_limits
+from kvraft.server.bootstrap import process_kind as datadirkind
+from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import running_cluster as runningcluster
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.bootstrap.admission import ADMISSION_S
@@ -42,8 +39,8 @@ from kvraft.server.bootstrap.certificates import (
     peer_port_warnings,
     proxy_peer_port,
 )
-from kvraft.server.bootstrap.datadirkind import ProcessKind
-from kvraft.server.bootstrap.runningcluster import JoinError
+from kvraft.server.bootstrap.process_kind import ProcessKind
+from kvraft.server.bootstrap.running_cluster import JoinError
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 from kvraft.tools.admin import checkdisk

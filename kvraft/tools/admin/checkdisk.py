@@ -14,8 +14,8 @@ from kvraft.core.storage import PosixFiles, Storage, datadirstatus
 from kvraft.core.storage.datadir import Paths
 from kvraft.errors import StorageError
 from kvraft.lib.files import DIRECTORY_MODE, parent
-from kvraft.server.bootstrap import proxystate
-from kvraft.server.bootstrap.datadirkind import ProcessKind, lock_held, name_warning
+from kvraft.server.bootstrap import proxy_state as proxystate
+from kvraft.server.bootstrap.process_kind import ProcessKind, lock_held, name_warning
 from kvraft.tools.admin.findings import Finding, error, ok, warning
 
 if TYPE_CHECKING:

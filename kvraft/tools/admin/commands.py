@@ -28,9 +28,9 @@ from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import KvraftError
 from kvraft.lib.go.durations import parse_seconds
-from kvraft.lib.go.quoting import without_credentials
 from kvraft.lib.net.tls import command_context
-from kvraft.lib.outputfile import OutputError, OutputFile
+from kvraft.lib.output_file import OutputError, OutputFile
+from kvraft.lib.quoting import without_credentials
 from kvraft.server.backup import (
     DataDirState,
     backup_directory,
@@ -41,9 +41,14 @@ from kvraft.server.backup import (
 )
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
-from kvraft.tools.admin import newcluster
-from kvraft.tools.admin.download import NO_QUORUM, BackupSource, DownloadFailed, download
-from kvraft.tools.admin.limits import BACKUP_READ_TIMEOUT_S
+from kvraft.tools.admin import new_cluster as newcluster
+from kvraft.tools.admin.download import (
+    BACKUP_READ_TIMEOUT_S,
+    NO_QUORUM,
+    BackupSource,
+    DownloadFailed,
+    download,
+)
 
 _MIB: Final = 1 << 20
 # kvraftctl's flags, with the other names under which this command accepts them.

@@ -24,7 +24,7 @@ from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 from kvraft.lib.net.addresses import path_prefix
 
 if TYPE_CHECKING:
-    from kvraft.lib.outputfile import OutputFile, Write
+    from kvraft.lib.output_file import OutputFile, Write
 
 BACKUP_READ_TIMEOUT_S: Final = 60  # a member that sends nothing for so long will not go on
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import NamedTuple, TextIO
 
-from kvraft.lib.go.quoting import one_line, without_credentials
+from kvraft.lib.quoting import one_line, without_credentials
 
 
 class Severity(Enum):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
-from kvraft.lib.go.quoting import visible
+from kvraft.lib.quoting import visible
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client

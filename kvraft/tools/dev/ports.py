@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from kvraft.lib.go.urls import MAX_PORT
+from kvraft.lib.net.urls import MAX_PORT
 
 # The addresses of `localhost`: a program at either of them would get some of our calls.
 _HOSTS: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from kvraft.lib.go.urls import MAX_PORT
+from kvraft.lib.net.urls import MAX_PORT
 
 MAX_NODES: Final = 9  # more make every write slower and no experiment better
 MAX_OBSERVERS: Final = 9  # more show nothing new, and slow down all that is in this process

@@ -14,7 +14,7 @@ from ipaddress import IPv4Interface, IPv4Network
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import subnetfile
+from kvraft.layers.flannel import subnet_file as subnetfile
 from kvraft.tools.lab.cables import Bridge, CableError, ip
 
 FOLDER: Final = "/run/docker"

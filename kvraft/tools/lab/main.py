@@ -18,7 +18,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
 from kvraft.lib.http import user_gate as usergate
-from kvraft.lib.program.optionaldeps import need
+from kvraft.lib.program.optional_deps import need
 from kvraft.tools.lab import control, isolation, plan, programs
 from kvraft.tools.lab.settings import parse
 

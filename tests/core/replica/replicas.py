@@ -26,7 +26,7 @@ from kvraft.core.store.machine import Machine
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
-from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap import replica_builder as bootstrap
 
 TICK_MS = 100
 ELECTION_TICKS = 10

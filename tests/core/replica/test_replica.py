@@ -15,7 +15,7 @@ from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.core.replica.logtime import LogTime
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request, decode_request
-from kvraft.server.bootstrap.bootstrap import restore_store
+from kvraft.server.bootstrap.replica_builder import restore_store
 from tests.core.replica.replicas import (
     ELECTION_TICKS,
     TICK_MS,

@@ -12,7 +12,7 @@ from kvraft.core.store.codec import MACHINE
 from kvraft.core.store.machine import Applied, MachineFailed, MachineMissing, MachineNotSaved
 from kvraft.core.store.request import Op
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap.bootstrap import restore_store
+from kvraft.server.bootstrap.replica_builder import restore_store
 from tests.core.replica.machines import Adder
 from tests.core.replica.replicas import (
     ELECTION_TICKS,

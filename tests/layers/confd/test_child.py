@@ -12,7 +12,7 @@ import pytest
 
 from jepsen_like.cluster.members import wait_until
 from kvraft.layers.confd.child import arguments, survives
-from kvraft.lib.program.processtree import is_alive
+from kvraft.lib.program.process_tree import is_alive
 
 # Logs its signals, and ends with a status of its own.
 PROGRAM: Final = """\

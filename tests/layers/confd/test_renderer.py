@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
+from kvraft.layers.confd.functions.host import Service
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.functions.surroundings import Service
 from kvraft.layers.confd.renderer import LocalHost, RenderingError, functions, render, render_jinja
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.verbs import text_of

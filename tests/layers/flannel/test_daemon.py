@@ -18,7 +18,7 @@ from kvraft.embedded.node import Node
 from kvraft.layers.flannel import iptables
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
-from kvraft.layers.flannel.networkconfig import BackendError
+from kvraft.layers.flannel.network_config import BackendError
 from kvraft.layers.flannel.routes import Tunnel
 from tests.layers.flannel.hosts import SUBNETS, given, running
 from tests.support.loops import until

@@ -28,7 +28,7 @@ from kvraft.layers.flannel.leases import (
     read_listing,
     subnet_of,
 )
-from kvraft.layers.flannel.networkconfig import parse
+from kvraft.layers.flannel.network_config import parse
 
 CONFIG = parse('{"Network": "10.5.0.0/16", "SubnetMax": "10.5.3.0"}')
 WIDE = parse('{"Network": "10.5.0.0/20", "SubnetLen": 24}')

@@ -17,8 +17,8 @@ from jepsen_like.cluster import probes
 from jepsen_like.cluster.members import wait_until
 from jepsen_like.cluster.namespaces import Namespaces, socket_in
 from kvraft.embedded.sync import SyncNode
-from kvraft.layers.flannel import subnetfile
-from kvraft.layers.flannel.subnetfile import SubnetFile
+from kvraft.layers.flannel import subnet_file as subnetfile
+from kvraft.layers.flannel.subnet_file import SubnetFile
 
 MISSING: Final = probes.missing("namespaces", "iptables") or (
     "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from jepsen_like.sim.layers.fakes import FakeKernel, kernel_key
 from kvraft.layers.flannel.leases import Attributes, Lease
-from kvraft.layers.flannel.networkconfig import Backend
+from kvraft.layers.flannel.network_config import Backend
 from kvraft.layers.flannel.routes import (
     Attachment,
     Difference,

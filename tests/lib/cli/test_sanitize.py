@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.lib.cli.sanitize import on_one_line
-from kvraft.lib.go.quoting import visible
+from kvraft.lib.quoting import visible
 from tests.cli.conftest import Ran
 
 EVIL = "a\x1b]0;title\x07\x1b[2J\x9b1m\x85\u202egpj\u2028\u2066\x7f\x08\rz"

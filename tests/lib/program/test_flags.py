@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.program import flags
 from kvraft.lib.program.flags import Flag, FlagSet, FlagSyntaxError, FlagValueError, HelpWanted
 from kvraft.lib.program.logs import LogLine
+from kvraft.lib.quoting import quote
 
 
 def _flag_set():

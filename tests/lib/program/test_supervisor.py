@@ -12,7 +12,14 @@ import pytest
 
 from jepsen_like.cluster.members import wait_until
 from kvraft.layers.confd.child import survives
-from kvraft.lib.program.processtree import descendants, is_alive, is_stopped, kill_all, parent, send
+from kvraft.lib.program.process_tree import (
+    descendants,
+    is_alive,
+    is_stopped,
+    kill_all,
+    parent,
+    send,
+)
 from kvraft_cli.commands.lock import LOST
 from tests.cli.test_lock import Machines
 from tests.cli.test_main import PROGRAM_WORDS, environment

@@ -10,9 +10,9 @@ import pytest
 from kvraft.client.http import basic
 from kvraft.server.bootstrap import admission, limits, settings
 from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_S
-from kvraft.server.bootstrap.initialstate import open_member
-from kvraft.server.bootstrap.peerdocument import CALLERS_PATH
-from kvraft.server.bootstrap.runningcluster import JoinError
+from kvraft.server.bootstrap.initial_state import open_member
+from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
+from kvraft.server.bootstrap.running_cluster import JoinError
 from kvraft.server.bootstrap.settings import ServerSettings
 from tests.cli.conftest import closed_url
 from tests.support.scripted import Scripted, answer, sends

@@ -22,13 +22,13 @@ from kvraft.server.bootstrap.discovery import (
     join_cluster,
     proxy_url,
 )
-from kvraft.server.bootstrap.discoveryclient import DiscoveryClient, RequestFailed
-from kvraft.server.bootstrap.discoveryerrors import (
+from kvraft.server.bootstrap.discovery_errors import (
     ClusterFull,
     DiscoveryError,
     DiscoveryFailed,
     DuplicateId,
 )
+from kvraft.server.bootstrap.discoveryclient import DiscoveryClient, RequestFailed
 from kvraft.server.discovery import limits as discovery_limits
 from tests.server.discovery.world import World
 from tests.server.transport.authority import Authority

@@ -7,8 +7,9 @@ import re
 import pytest
 
 from kvraft.lib.program.logs import NOTICE
-from kvraft.server.bootstrap import serverflags, settings
-from kvraft.server.bootstrap.serverflags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
+from kvraft.server.bootstrap import server_flags as serverflags
+from kvraft.server.bootstrap import settings
+from kvraft.server.bootstrap.server_flags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
 from kvraft.server.bootstrap.settings import Exit, ServerSettings
 from kvraft.server.transport.tls import TlsFiles
 

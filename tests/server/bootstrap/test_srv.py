@@ -9,7 +9,7 @@ from kvraft.lib.net import services
 from kvraft.lib.net.services import Service, ServicesUnknown
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LineFormatter
-from kvraft.server.bootstrap.discoveryerrors import SrvFailed
+from kvraft.server.bootstrap.discovery_errors import SrvFailed
 from kvraft.server.bootstrap.settings import parse_cluster
 from kvraft.server.bootstrap.srv import (
     DNS_MAX_RECORDS,

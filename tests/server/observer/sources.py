@@ -12,7 +12,7 @@ from kvraft.core.storage import Recovered
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
-from kvraft.server.bootstrap import bootstrap
+from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.observer.frames import SourceFrames

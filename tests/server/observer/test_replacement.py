@@ -7,7 +7,7 @@ import pytest
 
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait_until
-from kvraft.server.bootstrap import proxystate
+from kvraft.server.bootstrap import proxy_state as proxystate
 from tests.server.observer.test_main import followed, is_healthy, put, value_of
 from tests.system.integration.test_proxy import initial
 

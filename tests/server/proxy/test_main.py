@@ -10,7 +10,7 @@ import trustme
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.net.tls import TlsError
-from kvraft.server.bootstrap import proxystate
+from kvraft.server.bootstrap import proxy_state as proxystate
 from kvraft.server.proxy.main import ProxyServer
 from tests.server.proxy.fakes import FakeMember, no_fatal, proxying, say_nothing, settings
 from tests.server.transport.authority import Authority
@@ -135,7 +135,7 @@ async def test_a_full_disk_does_not_stop_it(member, tmp_path, monkeypatch, lines
     def full(*_args):
         raise DiskFull("cluster: No space left on device")
 
-    monkeypatch.setattr("kvraft.server.bootstrap.proxystate.save", full)
+    monkeypatch.setattr("kvraft.server.bootstrap.proxy_state.save", full)
     async with proxying(tmp_path, member) as (_, connect):
         assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 200
         assert any("No space left" in line for line in lines)

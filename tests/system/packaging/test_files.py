@@ -20,7 +20,7 @@ import yaml
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
 from kvraft.lib.net.tls import default_context
-from kvraft.server.bootstrap import serverflags
+from kvraft.server.bootstrap import server_flags as serverflags
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.discovery import settings as discovery_settings
 from tests.server.transport.authority import Authority

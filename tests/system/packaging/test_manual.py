@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from kvraft.layers.fleet.settings import USAGE as FLEETD_USAGE
-from kvraft.server.bootstrap import serverflags
+from kvraft.server.bootstrap import server_flags as serverflags
 from kvraft.tools.admin import commands as tools
 from kvraft_cli import table
 from kvraft_cli.extracommand import parser_of

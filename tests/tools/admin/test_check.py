@@ -19,9 +19,9 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.core.raft.entry import HardState
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.server.bootstrap import settings
-from kvraft.server.bootstrap.bootstrap import initial_entries, new_cluster
 from kvraft.server.bootstrap.certificates import Certificates
-from kvraft.server.bootstrap.datadirkind import ProcessKind
+from kvraft.server.bootstrap.process_kind import ProcessKind
+from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.tools.admin import check, checkdisk, findings
 from kvraft.tools.admin.findings import Severity

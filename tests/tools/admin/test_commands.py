@@ -28,10 +28,10 @@ from kvraft.lib.program.refusal import StartRefused
 from kvraft.server import backup
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings
-from kvraft.server.bootstrap.initialstate import open_member
+from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.replay import summarize_store
 from kvraft.tools.admin import commands as tools
-from kvraft.tools.admin import newcluster
+from kvraft.tools.admin import new_cluster as newcluster
 from tests.cli.conftest import closed_url
 from tests.server import directories
 from tests.server.inprocess import running

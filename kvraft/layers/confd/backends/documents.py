@@ -23,12 +23,12 @@ from kvraft.layers.confd.backends.listing import (
     NextChange,
     Read,
 )
-from kvraft.layers.confd.functions.strings import clean
+from kvraft.layers.confd.functions.scalars import clean
 from kvraft.lib.files import PosixFiles
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
-from kvraft.lib.program.optionaldeps import need
+from kvraft.lib.program.optional_deps import need
 
 FILE_POLL_S: Final = 1.0  # to notice changed files; mounts of containers send no events
 MAX_FILE_VALUES: Final = 2_000_000  # and keys of a YAML file: a million pairs, aliases included

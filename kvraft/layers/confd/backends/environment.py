@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from kvraft.layers.confd.backends.listing import Closed, Listing, MergedChanges, NextChange, Read
-from kvraft.layers.confd.functions.strings import clean
+from kvraft.layers.confd.functions.scalars import clean
 
 
 def select(environ: Mapping[str, str], wanted: Sequence[str]) -> dict[str, str]:

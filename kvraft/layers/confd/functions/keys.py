@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvraft.layers.confd.functions.strings import base, clean
+from kvraft.layers.confd.functions.scalars import base, clean
 from kvraft.lib.go.globs import PatternError, literal_start, translate
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.strings import to_bytes, to_text

@@ -21,7 +21,7 @@ from kvraft.layers.fleet.api import discovery, documents
 from kvraft.layers.fleet.model import Fleet, Unit, UnitState, Wanted
 from kvraft.layers.fleet.records import write_json
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 T = TypeVar("T")
 ROOTS: Final = ("/fleet/v1", "/v1-alpha")

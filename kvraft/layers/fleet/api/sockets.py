@@ -13,10 +13,10 @@ from aiohttp import web
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.api.limits import MAX_CONNECTIONS, SHUTDOWN_S
-from kvraft.lib.go import urls
 from kvraft.lib.http.aiohttp_guard import GuardedApplication
 from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.http.slots import connection_cap
+from kvraft.lib.net import urls
 from kvraft.lib.program.logs import logger
 
 UNIX: Final = "unix://"

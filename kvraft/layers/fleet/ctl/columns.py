@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from kvraft.layers.fleet.model import SHORT_ID
 from kvraft.lib.cli.errors import Failure
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

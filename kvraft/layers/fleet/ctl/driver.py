@@ -12,7 +12,7 @@ from kvraft.layers.fleet.unitfile import UnitFile
 from kvraft.lib.cli.endpoints import Url, UrlError, parse_url
 from kvraft.lib.cli.errors import ConfigError, Failure
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
     import ssl

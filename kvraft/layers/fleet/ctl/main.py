@@ -23,7 +23,7 @@ from kvraft.lib.cli.errors import Failure
 from kvraft.lib.cli.exitcodes import OWN_USAGE, SUCCESS
 from kvraft.lib.cli.flags import Flags, Parsed, parse
 from kvraft.lib.cli.process import run_and_exit
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Driver

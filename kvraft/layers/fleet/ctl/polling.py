@@ -19,7 +19,7 @@ from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, UnitState, Wanted
 from kvraft.lib.cli.errors import Failure
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE
 from kvraft.lib.cli.sanitize import raw_terminal
-from kvraft.lib.go.quoting import visible
+from kvraft.lib.quoting import visible
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

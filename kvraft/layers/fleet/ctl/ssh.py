@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.model import Fleet, Machine
-from kvraft.lib.go.urls import UrlError, split_host_port
+from kvraft.lib.net.urls import UrlError, split_host_port
 
 PROGRAM: Final = "ssh"
 FAILED: Final = 255  # the exit code of ssh when it could not connect

@@ -22,7 +22,7 @@ from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registryview import RegistryView
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 from kvraft.lib.versions import FLEET_VERSION
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.ctl.sources import BadSource, path_of, template_path
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

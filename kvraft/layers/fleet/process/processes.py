@@ -14,7 +14,7 @@ from typing import Final
 
 from kvraft.layers.fleet.process.exitstatus import Exit
 from kvraft.layers.fleet.process.limits import KILL_S
-from kvraft.lib.program.processtree import (
+from kvraft.lib.program.process_tree import (
     adopt_orphans,
     all_pids,
     descendants,

@@ -15,7 +15,7 @@ from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import SYSTEMD, JournalEntry
 from kvraft.layers.fleet.process.lifecycle import ACTIVE, Result, State
 from kvraft.layers.fleet.process.status import Process, Status
-from kvraft.lib.go.quoting import visible
+from kvraft.lib.quoting import visible
 
 ACTIVE_CODE: Final = 0  # exit codes of `systemctl status`
 INACTIVE_CODE: Final = 3

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.errors import CallerError
 from kvraft.lib.go.goyaml.scalars import TAG, BadScalar, Value, resolve, tagged
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 MAX_DEPTH: Final = 100  # of lists and maps within each other, aliases included; people use ten
 CHARS_PER_VALUE: Final = 1024  # longer text counts as several values: an alias repeats it for free

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.errors import ExecutionError, TemplateError
 from kvraft.lib.go.template.evaluation import AND_OR
@@ -21,6 +20,7 @@ from kvraft.lib.go.template.nodes import Body
 from kvraft.lib.go.template.parser import parse
 from kvraft.lib.go.template.signatures import Function
 from kvraft.lib.go.template.values import MISSING
+from kvraft.lib.quoting import quote
 
 __all__ = ["Template", "TemplateError"]
 

@@ -9,8 +9,8 @@ import re
 from math import isinf
 from typing import Final, NamedTuple
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.strings import to_bytes, to_text
+from kvraft.lib.quoting import quote
 
 _ESCAPE: Final = re.compile(
     r"\\(?:x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[0-7]{3}|.)", re.DOTALL

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.errors import ExecutionError
 from kvraft.lib.go.template.evaluation import Evaluation
 from kvraft.lib.go.template.nodes import (
@@ -31,6 +30,7 @@ from kvraft.lib.go.template.signatures import Function
 from kvraft.lib.go.template.strings import to_bytes
 from kvraft.lib.go.template.values import MISSING, is_true
 from kvraft.lib.go.template.verbs import text_of
+from kvraft.lib.quoting import quote
 
 MAX_TEMPLATE_DEPTH: Final = 100_000  # templates that call templates; what Go allows
 

@@ -13,7 +13,7 @@ import re
 from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 _BLANKS: Final = " \t\r\n"
 _BLANK_RUN: Final = re.compile(r"[ \t\r\n]*+")

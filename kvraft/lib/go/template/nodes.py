@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from kvraft.lib.go.quoting import quote
+from kvraft.lib.quoting import quote
 
 
 @dataclass(frozen=True, slots=True)

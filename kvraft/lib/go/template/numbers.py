@@ -10,8 +10,8 @@ import re
 from decimal import Decimal
 from typing import Final
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.signatures import FunctionError
+from kvraft.lib.quoting import quote
 
 _HALF: Final = 1 << 63
 _INTEGER: Final = re.compile(r"([+-]?)([0-9]+)")

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Container
 from dataclasses import dataclass, field
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.cursor import Cursor
 from kvraft.lib.go.template.lexer import Kind, Token
 from kvraft.lib.go.template.nodes import (
@@ -28,6 +27,7 @@ from kvraft.lib.go.template.nodes import (
     With,
 )
 from kvraft.lib.go.template.pipelines import Declared, PipelineParser
+from kvraft.lib.quoting import quote
 
 
 def parse(name: str, text: str, functions: Container[str]) -> dict[str, Body]:

@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Callable, Container
 from typing import Final, TypeVar
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template import constants
 from kvraft.lib.go.template.cursor import Cursor
 from kvraft.lib.go.template.lexer import Kind, Token
@@ -25,6 +24,7 @@ from kvraft.lib.go.template.nodes import (
     Pipeline,
     Variable,
 )
+from kvraft.lib.quoting import quote
 
 MAX_PARENTHESES: Final = 50  # within each other: people use 5; each costs some frames of Python
 

@@ -13,11 +13,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.numbers import float_text
 from kvraft.lib.go.template.signatures import Function
 from kvraft.lib.go.template.strings import character, is_raw, to_bytes
 from kvraft.lib.go.template.values import MISSING, Integer, Struct, type_name
+from kvraft.lib.quoting import quote
 
 _NIL: Final = "<nil>"
 _BASES: Final = {"v": "d", "d": "d", "b": "b", "o": "o", "O": "o", "x": "x", "X": "X"}

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvraft.layers.confd.functions.keys import Keys, functions
-from kvraft.layers.confd.functions.strings import base
+from kvraft.layers.confd.functions.scalars import base
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.verbs import text_of
 

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.printf import fill, join, join_line
 from kvraft.lib.go.template.signatures import function
 from kvraft.lib.go.template.values import ANYTHING, MISSING, STRINGS, Integer, Slice, Struct
 from kvraft.lib.go.template.verbs import text_of
+from kvraft.lib.quoting import quote
 
 
 class Pair(Struct):

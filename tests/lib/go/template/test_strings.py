@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.go.quoting import quote
 from kvraft.lib.go.template.strings import character, is_raw, to_bytes, to_text, well_formed
+from kvraft.lib.quoting import quote
 
 
 @pytest.mark.parametrize(

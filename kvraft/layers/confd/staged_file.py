@@ -1,0 +1,136 @@
+"""New files that wait beside their destinations, and hidden files with notes for later runs."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import stat
+from typing import Any, Final
+
+from kvraft.layers.confd.logger import log
+from kvraft.lib.atomic_file import AtomicFile, FileError, failed
+
+_READ_BYTES: Final = 1 << 20
+
+
+class StagedFile(AtomicFile):
+    """A rendered file beside its destination."""
+
+    def __exit__(self, *error: Any) -> None:
+        super().__exit__(*error)
+        if self.keep and not self.replaced:
+            log.info("Keeping staged file: %s", self.path)
+
+    def differences(self) -> list[str]:
+        """How the destination differs, in confd's words; empty if it does not. Raises FileError."""
+        wanted = _properties(self.path)
+        present = _properties(self.dest)
+        if present is None or wanted is None:
+            return [f"{self.dest} does not exist"]
+        names = ("UID", "GID", "mode", "md5sum")
+        return [
+            f"{self.dest} has {name} {is_} should be {should}"
+            for name, is_, should in zip(names, present, wanted, strict=True)
+            if is_ != should
+        ]
+
+
+class ReloadMarker:
+    """A hidden file beside the destination: its service has not been reloaded yet.
+
+    It outlives this process, which may end between the change and the reload. Only a file of this
+    user counts, as others may write to the folder.
+    """
+
+    def __init__(self, dest: str) -> None:
+        directory, name = os.path.split(dest)
+        self._path = os.path.join(directory, f".{name}.reload")
+
+    def is_set(self) -> bool:
+        try:
+            return _is_own(os.lstat(self._path))
+        except OSError:
+            return False
+
+    def set(self) -> None:
+        """Raises FileError."""
+        os.close(_open_own(self._path, os.O_WRONLY | os.O_CREAT))
+
+    def clear(self) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(self._path)
+
+
+class Manifest:
+    """The list of files that `each` has made, kept in a hidden file beside them.
+
+    No others are replaced or removed. A file is listed before it is made, and removed before it is
+    dropped from the list. So a process that is killed in between leaves no unlisted file.
+    """
+
+    def __init__(self, dest: str) -> None:
+        """Read the list, if there is one. Raises FileError."""
+        name = os.path.basename(dest)
+        directory = dest.removesuffix(name)
+        self._path = f"{directory}.{name}.made"
+        self.old, self.new, self.gone = set[str](), set[str](), set[str]()
+        if os.path.lexists(self._path):
+            with open(_open_own(self._path, os.O_RDONLY), encoding="utf-8-sig") as file:
+                names = map(os.path.basename, file.read().splitlines())
+                self.old = {directory + name for name in names if name}
+
+    def update(self, changing: set[str]) -> None:
+        """Remove the files in `gone`, and list the new ones in `changing`. Raises FileError."""
+        for path in self.gone:
+            try:
+                os.unlink(path)
+            except FileNotFoundError:
+                pass
+            except OSError as error:
+                raise failed("remove", path, error) from None
+        listed = (self.old | self.new & changing) - self.gone
+        if listed != self.old:
+            with AtomicFile(self._path) as staged:
+                text = "".join(f"{os.path.basename(path)}\n" for path in sorted(listed))
+                staged.fill(text.encode(), 0o600, None, None)
+                staged.replace()
+
+
+def _open_own(path: str, flags: int) -> int:
+    """Open a file that belongs to this user. Raises FileError."""
+    try:
+        # Through a link, another user could choose where the file is made.
+        flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+        handle = os.open(path, flags, 0o600)
+    except OSError as error:
+        raise failed("open", path, error) from None
+    if not _is_own(os.fstat(handle)):
+        os.close(handle)
+        raise FileError(f"open {path}: it belongs to somebody else; remove it")
+    return handle
+
+
+def _open_at_once(path: str, flags: int) -> int:
+    """Open a file without waiting: others may have put a pipe there."""
+    return os.open(path, flags | os.O_NONBLOCK)
+
+
+def _is_own(status: os.stat_result) -> bool:
+    return stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
+
+
+def _properties(path: str) -> tuple[object, ...] | None:
+    """Owner, group, mode and digest of a file; None if it does not exist. Raises FileError."""
+    try:
+        with open(path, "rb", opener=_open_at_once) as file:
+            status = os.fstat(file.fileno())
+            digest = hashlib.md5(usedforsecurity=False)
+            while block := file.read(_READ_BYTES):
+                digest.update(block)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise failed("open", path, error) from None
+    mode = "-" + stat.filemode(status.st_mode)[1:]
+    return status.st_uid, status.st_gid, mode, digest.hexdigest()

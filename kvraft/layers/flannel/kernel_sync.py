@@ -1,0 +1,179 @@
+"""Keeps the kernel's state in line with the leases, for all backends.
+
+`prepare` runs before the host has a lease, so that a host that cannot use the backend takes none.
+Then `apply` is called with all leases: at the start, after each change, after a gap in the history
+and every few seconds. An entry that the kernel refuses does not stop the others, and is tried again
+the next time.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Iterable
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from typing import Final
+
+from kvraft.layers.flannel.interface import Interface
+from kvraft.layers.flannel.kernel import Kernel, KernelError
+from kvraft.layers.flannel.leases import Lease
+from kvraft.layers.flannel.network_config import (
+    ALLOC,
+    HOST_GW,
+    OVERHEAD_BYTES,
+    UDP,
+    VXLAN,
+    NetworkConfig,
+)
+from kvraft.layers.flannel.routes import Attachment, Entry, Route, Tunnel, difference, wanted
+from kvraft.layers.flannel.udp import Forwarder
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.troublelog import DedupLogger
+
+_log = logger("flannel")
+_PRIVATE_MAC: Final = 0x02  # in the first byte: no manufacturer's; its lowest bit, 0: for one host
+
+
+class KernelSync:
+    """The kernel's state for one network."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        config: NetworkConfig,
+        interface: Interface,
+        address: IPv4Interface,
+        public_ip: IPv4Address,
+    ) -> None:
+        self.mac = ""
+        self.mtu = interface.mtu - OVERHEAD_BYTES[config.backend.kind]
+        self._kernel = kernel
+        self._config = config
+        self._interface = interface
+        self._address = address
+        self._public_ip = public_ip
+        self._tunnel: Tunnel | None = None
+        self._forwarder: Forwarder | None = None
+        self._here: Attachment | None = None
+        self._inherited: frozenset[Entry] | None = None  # the entries before the first `apply`
+        self._problems = DedupLogger(_log)
+
+    async def prepare(self, rng: random.Random) -> None:
+        """Make sure that this host can use the backend. Raises KernelError."""
+        backend = self._config.backend
+        if backend.kind != ALLOC and not self._kernel.has_net_admin():
+            raise KernelError(
+                f"the backend {backend.kind} changes this host's network: run as root or with "
+                "CAP_NET_ADMIN; without, only the backend alloc works"
+            )
+        if backend.kind == HOST_GW and self._public_ip != self._address.ip:
+            raise KernelError(
+                "your PublicIP differs from interface IP, meaning that probably you're on a NAT, "
+                "which is not supported by host-gw backend"
+            )
+        if backend.kind == UDP:
+            self._forwarder = Forwarder(self._address.ip, backend.port)
+            self._kernel.claim(self._forwarder.device)
+        if backend.kind == VXLAN:
+            self._tunnel = Tunnel(
+                f"flannel.{backend.vni}",
+                backend.vni,
+                backend.port,
+                backend.gbp,
+                self._interface.name,
+                self._address.ip,
+            )
+            self._kernel.claim(self._tunnel.name)
+            self._tunnel = await self._ensure_tunnel(self._tunnel, rng)
+            self.mac = self._tunnel.mac
+
+    async def start(self, subnet: IPv4Network) -> None:
+        """Set up the devices for this subnet, the host's own. Raises KernelError."""
+        device = ""
+        if self._forwarder is not None:
+            device = self._forwarder.device
+            self._forwarder.start(subnet)
+        elif self._tunnel is not None:
+            device = self._tunnel.name
+        self._here = Attachment(
+            self._interface.name,
+            self._address,
+            self._public_ip,
+            self._config.network,
+            subnet,
+            device,
+        )
+        await self._set_up(self._here)
+
+    async def apply(self, leases: Iterable[Lease], *, keep_inherited: bool = False) -> None:
+        """Bring the kernel's state in line with all leases.
+
+        With `keep_inherited`, entries of an earlier daemon stay: it may have known more leases.
+        """
+        here = self._here
+        assert here is not None
+        if self._config.backend.kind == ALLOC:
+            return
+        want = wanted(self._config.backend, here, leases)
+        if self._forwarder is not None:
+            self._forwarder.learn(want.peers)
+        problems = {
+            f"{lease.subnet} is not reachable: {why}" for lease, why in want.skipped.items()
+        }
+        try:
+            if self._tunnel is not None:
+                await self._ensure_tunnel(self._tunnel, None)
+            await self._set_up(here)
+            present = await self._kernel.entries(here)
+            if self._inherited is None:
+                self._inherited = frozenset(present)
+            todo = difference(want.entries, present)
+        except KernelError as error:
+            self._problems.update(str(error))
+            return
+        kept = self._inherited if keep_inherited else frozenset()
+        extra = [entry for entry in todo.remove if entry not in kept]
+        for entries, change, done in (
+            (extra, self._kernel.remove, "removed"),
+            (todo.put, self._kernel.put, "added"),
+        ):
+            for entry in entries:
+                try:
+                    await change(entry)
+                    level = logging.INFO if isinstance(entry, Route) else logging.DEBUG
+                    _log.log(level, "%s %s", done, entry)
+                except KernelError as error:
+                    problems.add(str(error))
+        self._problems.update(*sorted(problems))
+
+    def close(self) -> None:
+        """End, but leave the kernel's state as it is, so that a restart interrupts nothing."""
+        if self._forwarder is not None:
+            self._forwarder.close()
+
+    async def _ensure_tunnel(self, want: Tunnel, rng: random.Random | None) -> Tunnel:
+        """Make the tunnel's device unless it exists; without `rng` its MAC is known already."""
+        present = await self._kernel.tunnel(want.name)
+        if present is not None:
+            conflict = want.conflict(present)
+            if not conflict:
+                return present
+            _log.warning(
+                '"%s" already exists with incompatable configuration: %s; recreating device',
+                want.name,
+                conflict,
+            )
+            await self._kernel.remove_device(want.name)
+        if rng is not None:
+            # Set by us, as service managers replace random ones that the kernel has set.
+            mac = bytes([rng.randrange(256) & 0xFC | _PRIVATE_MAC]) + rng.randbytes(5)
+            want = replace(want, mac=mac.hex(":"))
+        await self._kernel.make_tunnel(want)
+        return want
+
+    async def _set_up(self, here: Attachment) -> None:
+        if here.tunnel:
+            length = here.network.prefixlen if self._forwarder is not None else 32
+            address = IPv4Interface((here.subnet.network_address, length))
+            await self._kernel.set_up(here.tunnel, address, self.mtu)

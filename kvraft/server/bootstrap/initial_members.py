@@ -1,0 +1,87 @@
+"""Finds the first members by a discovery URL or by DNS.
+
+Only a process without data asks. What it learns takes the place of `--initial-cluster`.
+Users read of it in docs/discovery.md.
+"""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+from typing import TYPE_CHECKING
+
+from kvraft.core import ids
+from kvraft.lib.net.urls import UrlError
+from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.server.bootstrap.discovery_errors import ClusterFull, DiscoveryError
+from kvraft.server.bootstrap.settings import parse_cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from kvraft.server.bootstrap.settings import ServerSettings
+
+
+async def with_initial_members(settings: ServerSettings) -> ServerSettings:
+    """The settings with `initial_cluster` filled. Raises StartRefused, or ClusterFull.
+
+    With discovery, registers this member and waits until all are there, which may take for ever.
+    """
+    urls = settings.initial_advertise_peer_urls
+    if settings.discovery:
+        from kvraft.server.bootstrap.discovery import join_cluster  # loads an HTTP client
+
+        # The whole URL serves as the cluster's token.
+        own_id = ids.member_id(urls, settings.discovery)
+        try:
+            text = await join_cluster(
+                settings.discovery,
+                settings.discovery_proxy,
+                settings.name,
+                own_id,
+                urls,
+                data_dir=settings.data_dir,
+            )
+        except ClusterFull:
+            raise
+        except DiscoveryError as error:
+            raise StartRefused(*error.lines) from error
+        return _with(settings, parse_cluster(text), settings.discovery)
+    if settings.discovery_srv:
+        cluster = await _from_dns(settings, proxy=False)
+        return _with(settings, cluster, settings.initial_cluster_token)
+    return settings
+
+
+async def initial_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
+    """The peer URLs at which a proxy looks for the members first. Raises StartRefused."""
+    cluster: Mapping[str, tuple[str, ...]] = settings.initial_cluster
+    if settings.discovery:
+        from kvraft.server.bootstrap.discovery import get_cluster
+
+        try:
+            cluster = parse_cluster(await get_cluster(settings.discovery, settings.discovery_proxy))
+        except DiscoveryError as error:
+            raise StartRefused(*error.lines) from error
+    elif settings.discovery_srv:
+        cluster = await _from_dns(settings, proxy=True)
+    return tuple(sorted(url for urls in cluster.values() for url in urls))
+
+
+async def _from_dns(settings: ServerSettings, *, proxy: bool) -> dict[str, tuple[str, ...]]:
+    from kvraft.server.bootstrap.srv import srv_cluster
+
+    urls = settings.initial_advertise_peer_urls
+    try:
+        return parse_cluster(
+            await srv_cluster(settings.discovery_srv, settings.name, urls, proxy=proxy)
+        )
+    except DiscoveryError as error:
+        raise StartRefused(*error.lines) from error
+    except UrlError as error:  # a name in DNS may hold anything
+        raise refused(f"error setting up initial cluster: {error}") from error
+
+
+def _with(
+    settings: ServerSettings, cluster: dict[str, tuple[str, ...]], token: str
+) -> ServerSettings:
+    return settings._replace(initial_cluster=MappingProxyType(cluster), initial_cluster_token=token)

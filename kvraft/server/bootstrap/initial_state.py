@@ -1,0 +1,340 @@
+"""Makes the state that a member begins with, out of settings and a data directory.
+
+Whether there is a log decides: a member with one goes on where it ends, whatever the flags about
+creating a cluster say; one without creates a cluster or joins one. Nothing is created before all
+that can be checked has been: docs/server.md, "The data directory", promises that order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import posixpath
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.core import ids
+from kvraft.core.ids import format_id
+from kvraft.core.raft.entry import NO_STATE
+from kvraft.core.replica import membership
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.core.storage import PosixFiles, Recovered, Storage
+from kvraft.core.storage.startcounter import next_start
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.store import Store
+from kvraft.errors import DiskFull, Locked, StorageError
+from kvraft.lib.program import logs
+from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.server.bootstrap import limits
+from kvraft.server.bootstrap import process_kind as datadirkind
+from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.initial_members import with_initial_members
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from kvraft.core.raft.entry import Entry, HardState
+    from kvraft.core.storage import Files, Identity
+    from kvraft.server.api.service import Service
+    from kvraft.server.bootstrap.settings import ServerSettings
+    from kvraft.server.transport.tls import ContextSource
+
+    FollowUp = Callable[[Service], Coroutine[None, None, None]]
+
+START_RETRY_S: Final = 5  # a start without space for its copy reads the log anew each time
+
+_NOTHING_TO_FORCE = (
+    "--force-new-cluster needs the data of a member, and %s holds none; give the --data-dir of the"
+    " member that is to go on alone, or make a new one out of a backup: kvraft restore --help"
+)
+
+_log = logs.logger("etcdserver")
+
+
+class OpenedMember(NamedTuple):
+    """The state that a member begins with.
+
+    `founders` are named if this start creates the cluster, `known_members` if it joins one.
+    `follow_up` is the part of the start that has to wait until the member runs.
+    """
+
+    storage: Storage
+    recovered: Recovered
+    store: Store
+    start: int
+    founders: tuple[int, ...]
+    known_members: tuple[MemberInfo, ...]
+    follow_up: FollowUp | None = None
+
+
+class _OpenedStorage(NamedTuple):
+    """The state of a member before its snapshot has been read."""
+
+    storage: Storage
+    recovered: Recovered
+    founders: tuple[int, ...] = ()
+    known_members: tuple[MemberInfo, ...] = ()
+    follow_up: FollowUp | None = None
+
+
+async def open_member(
+    settings: ServerSettings, context: ContextSource, files: Files | None = None
+) -> OpenedMember:
+    """Open or create the data directory; `context` is for asking other members.
+
+    Raises StartRefused, or ClusterFull where the flags lead to a cluster that others have filled.
+    """
+    try:
+        return await _open(PosixFiles() if files is None else files, settings, context)
+    except Locked as error:
+        raise datadirkind.in_use(str(error)) from error
+    except StorageError as error:
+        raise refused(str(error), "etcdserver") from error
+
+
+async def _open(files: Files, settings: ServerSettings, context: ContextSource) -> OpenedMember:
+    exists = Storage.exists(files, settings.data_dir, settings.wal_dir)
+    for given in (settings.data_dir, settings.wal_dir or ""):
+        if reason := datadirkind.name_warning(given):
+            _log.warning("%s", reason)
+    datadirkind.make_data_dir(files, settings.data_dir)
+    if settings.wal_dir and not exists:
+        datadirkind.make_wal_dir(files, settings.wal_dir)
+    if exists:
+        found = await _reopen(files, settings)
+    elif settings.force_new_cluster:
+        raise refused(_NOTHING_TO_FORCE % settings.data_dir, "etcdserver")
+    elif settings.initial_cluster_state == "new" and not settings.join:
+        found = await _create_cluster(files, settings, context)
+    else:
+        found = await _join(files, settings, context)
+    storage, recovered, founders, known_members, follow_up = found
+    for remark in storage.remarks:
+        _log.warning("%s", remark)
+    try:
+        store = restore(storage, recovered)
+        if settings.force_new_cluster:
+            recovered = await _force(settings, storage, recovered, store, context)
+        elif exists and recovered.snapshot is None and not recovered.entries:
+            from kvraft.server.bootstrap import admission
+            from kvraft.server.bootstrap import running_cluster as runningcluster
+
+            cluster = (
+                await admission.peer_urls(settings, context)
+                if settings.join
+                else settings.initial_cluster
+            )
+            known_members = await runningcluster.members_to_dial(
+                cluster, settings.name, recovered.identity.cluster_id, context
+            )
+        if exists and await _has_moved(settings, recovered, store, known_members, context):
+            from kvraft.server.bootstrap.relocation import update_record
+
+            urls = settings.initial_advertise_peer_urls
+            # The member announces the URLs that it knows for itself to all that it connects to.
+            known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
+            if settings.join:
+                follow_up = partial(update_record, recovered.identity, urls, context)
+        if exists and (ignored := cluster_mismatch_warning(settings, recovered, store)):
+            _log.warning("%s; these flags are ignored, as the cluster has been founded", ignored)
+        start = next_start(files, settings.data_dir, int(time.time()))
+    except BaseException:
+        storage.close()
+        raise
+    return OpenedMember(storage, recovered, store, start, founders, known_members, follow_up)
+
+
+# --- a member that has been here before -----------------------------------------------------
+
+
+async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
+    datadirkind.check_writable(files, settings.data_dir, settings.wal_dir)
+    wal_dir = settings.wal_dir or posixpath.join(settings.data_dir, "member", "wal")
+    ignored = "ignored since a cluster has already been initialized. Valid log found at"
+    if settings.discovery:
+        _log.warning('discovery token %s "%s"', ignored, wal_dir)
+    if settings.discovery_srv:
+        _log.warning('DNS SRV discovery %s "%s"', ignored, wal_dir)
+    logs.emit(server_settings.describe(settings, bootstrapping=False))
+    storage, recovered = await _open_when_there_is_space(files, settings)
+    for note in recovered.repaired:
+        _log.warning("%s", note)
+    if settings.force_new_cluster:
+        return _OpenedStorage(storage, recovered)
+    own, cluster = (format_id(i) for i in recovered.identity)
+    commit = recovered.hard_state.commit
+    _log.info("restarting member %s in cluster %s at commit index %d", own, cluster, commit)
+    return _OpenedStorage(storage, recovered)
+
+
+async def _open_when_there_is_space(
+    files: Files, settings: ServerSettings
+) -> tuple[Storage, Recovered]:
+    """Wait while the disk is full: a start first copies the end of the log."""
+    waiting = False
+    while True:
+        try:
+            return Storage.open(files, settings.data_dir, settings.wal_dir)
+        except DiskFull as error:
+            if not waiting:
+                _log.error("%s; the member goes on starting once there is space", error)
+            waiting = True
+        await asyncio.sleep(START_RETRY_S)
+
+
+async def _has_moved(
+    settings: ServerSettings,
+    recovered: Recovered,
+    store: Store,
+    known_members: tuple[MemberInfo, ...],
+    context: ContextSource,
+) -> bool:
+    """See `relocation.has_moved`. The default of the flag says nothing about the address."""
+    if not settings.given & {"initial-advertise-peer-urls", "peer-addr"}:
+        return False
+    listed = {member.id: member.peer_urls for member in known_members}
+    recorded = listed.get(recovered.identity.member_id) or bootstrap.stored_peer_urls(
+        recovered, store
+    )
+    if not recorded or recorded == settings.initial_advertise_peer_urls:
+        return False
+    from kvraft.server.bootstrap import relocation  # rarely needed
+
+    return await relocation.has_moved(settings, recovered.identity, recorded, context)
+
+
+def restore(storage: Storage, recovered: Recovered) -> Store:
+    """The store out of the newest snapshot. Raises Corrupt."""
+    meta = recovered.snapshot
+    if meta is None:
+        return Store()
+    try:
+        return bootstrap.restore_store(storage.read_snapshot(meta))
+    except CorruptSnapshot as error:
+        raise storage.unreadable(meta, str(error)) from error
+
+
+async def _force(
+    settings: ServerSettings,
+    storage: Storage,
+    recovered: Recovered,
+    store: Store,
+    context: ContextSource,
+) -> Recovered:
+    """Make this member the only one of its cluster, unless the others are still one."""
+    from kvraft.server.bootstrap import force_new_cluster as forcenewcluster  # for emergencies
+
+    probe = partial(forcenewcluster.probe_members, context=context)
+    urls = settings.initial_advertise_peer_urls
+    try:
+        return await forcenewcluster.force_new_cluster(storage, recovered, store, urls, probe)
+    except forcenewcluster.ClusterNotLost as error:
+        raise refused(str(error), "etcdserver") from error
+
+
+def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
+    """A warning if the flags describe another cluster than the data, or an empty text.
+
+    They may have changed since, or others may have founded it: a discovery service, DNS. A member
+    that was added or moved while the cluster ran cannot be judged by them: its id does not follow
+    from addresses.
+    """
+    named = {"initial-cluster", "initial-cluster-token"} & settings.given
+    if not named or settings.initial_cluster_state != "new" or not settings.initial_cluster:
+        return ""
+    own_id = recovered.identity.member_id
+    if membership.was_changed(bootstrap.stored_records(recovered, store), own_id):
+        return ""
+    flag_urls = settings.initial_cluster.get(settings.name, ())
+    for urls in (flag_urls, bootstrap.stored_peer_urls(recovered, store)):
+        if ids.member_id(urls, settings.initial_cluster_token) == own_id:
+            return ""
+    member, cluster = (format_id(i) for i in recovered.identity)
+    return (
+        f"the data directory {settings.data_dir} belongs to member {member} of cluster {cluster}, "
+        "which is not the one that --initial-cluster and --initial-cluster-token describe"
+    )
+
+
+# --- a new member ---------------------------------------------------------------------------
+
+
+async def _create_cluster(
+    files: Files, settings: ServerSettings, context: ContextSource
+) -> _OpenedStorage:
+    """A member of a new cluster, unless its peers have seen it before."""
+    settings = await with_initial_members(settings)
+    rejection = await asyncio.to_thread(server_settings.check_new_cluster, settings)
+    if rejection is not None:
+        raise StartRefused(*rejection.lines)
+    founding = bootstrap.new_cluster(
+        settings.initial_cluster, settings.initial_cluster_token, settings.name
+    )
+    own_id = founding.identity.member_id
+    others = [url for one in founding.members if one.id != own_id for url in one.peer_urls]
+    if settings.discovery:
+        others = []  # the service knows who has registered before, and they do not serve yet
+    probe_s = limits.BOOTSTRAP_PROBE_S
+    if others:
+        from kvraft.server.bootstrap import (
+            running_cluster as runningcluster,  # not needed by a lone member
+        )
+
+        if seen := await runningcluster.already_bootstrapped(own_id, others, probe_s, context):
+            raise refused(str(seen.data_lost(own_id)))
+    entries, hard_state = bootstrap.initial_entries(founding.members)
+    storage = _create(files, settings, founding.identity, entries, hard_state)
+    recovered = Recovered(founding.identity, hard_state, None, entries, [])
+    return _OpenedStorage(storage, recovered, tuple(member.id for member in founding.members))
+
+
+async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _OpenedStorage:
+    """A member of a running cluster: its log is empty, the leader fills it."""
+    from kvraft.server.bootstrap import running_cluster as runningcluster
+
+    follow_up = None
+    try:
+        if settings.join:
+            from kvraft.server.bootstrap.admission import admit, release_name  # loads a client
+
+            joined = await admit(settings, context)
+            follow_up = partial(release_name, settings, joined.identity.member_id)
+        else:
+            settings = await _with_members(settings)
+            joined = await runningcluster.join(settings.initial_cluster, settings.name, context)
+    except runningcluster.RemovedError as error:
+        runningcluster.log_removal()
+        raise StartRefused(code=0) from error
+    except runningcluster.JoinError as error:
+        raise refused(str(error)) from error
+    storage = _create(files, settings, joined.identity, [], NO_STATE)
+    recovered = Recovered(joined.identity, NO_STATE, None, [], [])
+    return _OpenedStorage(storage, recovered, known_members=joined.members, follow_up=follow_up)
+
+
+async def _with_members(settings: ServerSettings) -> ServerSettings:
+    """The settings of a member that was added before it was started, checked."""
+    if settings.discovery:
+        raise refused("discovery URL should not be set when joining existing initial cluster")
+    settings = await with_initial_members(settings)
+    rejection = server_settings.check_joining(settings)
+    if rejection is not None:
+        raise StartRefused(*rejection.lines)
+    return settings
+
+
+def _create(
+    files: Files,
+    settings: ServerSettings,
+    identity: Identity,
+    entries: list[Entry],
+    hard_state: HardState,
+) -> Storage:
+    logs.emit(server_settings.describe(settings, bootstrapping=True))
+    storage = Storage.create(
+        files, settings.data_dir, identity, entries, hard_state, settings.wal_dir
+    )
+    own, cluster = (format_id(i) for i in identity)
+    _log.info("starting member %s in cluster %s", own, cluster)
+    return storage

@@ -1,0 +1,102 @@
+"""Fetches the documents that members serve to each other, and reads their list of members.
+
+The peer may be anything that listens at a mistyped address, so all is bounded and checked.
+It uses no HTTP client: to load one takes as long as to load all else of a member.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.lib.http.answer import ResponseParser
+from kvraft.lib.http.fields import value_of
+from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.sockets import connect_streams
+from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.server.bootstrap import limits
+from kvraft.server.transport.peer import context_for
+
+if TYPE_CHECKING:
+    from kvraft.server.transport.tls import ContextSource
+
+MAX_HEAD_BYTES: Final = 1 << 16  # what stands before a document; ours have 200 bytes there
+
+CALLERS_PATH: Final = "/raft/callers"
+"""Who has called a member since it was started; kvraft's own document."""
+LEADER_PATH: Final = "/raft/leader"
+"""The leader that a member follows."""
+
+
+class NotServed(ValueError):
+    """The peer has no such document."""
+
+
+class PeerDocument(NamedTuple):
+    """The answer of a peer; `cluster_id` as it stands there, empty if it does not."""
+
+    cluster_id: str
+    body: bytes
+
+
+async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: int) -> PeerDocument:
+    """Ask a peer for a document; the caller limits the time.
+
+    Raises OSError, HandshakeError if there is no `context` for an https URL, NotServed for any
+    status but 200, and ValueError for what is no answer or too long.
+    """
+    address = server_address(url)
+    reader, writer = await connect_streams(
+        address, limits.JOIN_TIMEOUT_S, context_for(url, context)
+    )
+    response = ResponseParser()
+    try:
+        head = f"GET {path} HTTP/1.1\r\nHost: {address.header}\r\nConnection: close\r\n\r\n"
+        writer.write(head.encode("ascii"))
+        left = max_bytes + MAX_HEAD_BYTES
+        while not response.complete:
+            data = await reader.read(left)
+            left -= len(data)
+            if data:
+                response.feed(data)
+            elif not (left and response.end()):
+                raise ValueError("the answer breaks off, or is too long")
+        if response.status != 200:
+            raise NotServed(f"status {response.status}")
+        cluster_id = value_of(response.fields, b"x-etcd-cluster-id") or b""
+        return PeerDocument(cluster_id.decode("latin-1"), response.take_body())
+    finally:
+        response.close()
+        writer.close()
+
+
+def read_members(body: bytes) -> tuple[MemberInfo, ...]:
+    """The members in the document of the peer port, by id. Raises ValueError."""
+    try:
+        document = json.loads(body)
+    except RecursionError:
+        raise ValueError("no JSON") from None
+    if not isinstance(document, list):
+        raise ValueError("no list of members")
+    members = []
+    for item in document:
+        if not isinstance(item, dict) or type(item.get("id")) is not int:
+            raise ValueError("a member without an id")
+        name = item.get("name", "")
+        if not 0 < item["id"] < 1 << 64 or not isinstance(name, str):
+            raise ValueError("a member with an impossible id or name")
+        peer_urls = _urls(item.get("peerURLs"))
+        members.append(MemberInfo(item["id"], name, peer_urls, _urls(item.get("clientURLs"))))
+    return tuple(sorted(members))
+
+
+def _urls(value: object) -> tuple[str, ...]:
+    if value in (None, []):
+        return ()
+    if not isinstance(value, list) or not all(isinstance(url, str) for url in value):
+        raise ValueError("URLs are no list of texts")
+    try:
+        return parse_urls(value)
+    except UrlError as error:
+        raise ValueError(str(error)) from error

@@ -1,0 +1,344 @@
+"""Asking the members of a running cluster who they are, before this one takes part.
+
+A member that joins takes its id and the cluster's from the others: they agreed on them when it was
+added. A member that founds a cluster asks whether it has done so before, and lost its data since.
+Both read the documents of the peer port, `/members` and `/version`, and ask members of kvraft who
+has called them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.core.ids import format_id, parse_id
+from kvraft.core.storage import Identity
+from kvraft.errors import KvraftError
+from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.sockets import connect_streams
+from kvraft.lib.net.urls import resolve_host, same_urls
+from kvraft.lib.program.logs import logger
+from kvraft.lib.versions import SERVER_VERSION, release
+from kvraft.server.bootstrap import limits
+from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, NotServed, fetch, read_members
+from kvraft.server.transport.handshake import (
+    REMOVED,
+    STREAM_PATH,
+    HandshakeError,
+    HandshakeParser,
+    Hello,
+    upgrade_request,
+)
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.outcomes import MemberInfo
+    from kvraft.server.transport.tls import ContextSource
+
+MEMBERS_RESPONSE_S: Final = 5  # for one that was reached to list the members: it may be busy
+
+_log = logger("etcdserver")
+
+OLDEST_VERSION = "2.2.0"
+"""What a cluster has to have agreed on at least for this version to take part."""
+
+
+class JoinError(KvraftError):
+    """This member cannot take part; the text is for the operator."""
+
+
+class RemovedError(JoinError):
+    """The cluster has removed this member for good."""
+
+
+class RemoteCluster(NamedTuple):
+    """The answer of a member about its cluster; `version` is None while it is not decided.
+
+    `callers`: the ids of the members that have called it since it was started; None if it is a
+    member of etcd, which does not tell.
+    """
+
+    cluster_id: int
+    members: tuple[MemberInfo, ...]
+    version: str | None
+    callers: frozenset[int] | None = frozenset()
+
+    def has_seen(self, member_id: int) -> bool:
+        """Whether this member has taken part: its record says so, or it has called."""
+        own = next((one for one in self.members if one.id == member_id), None)
+        return own is not None and (bool(own.client_urls) or member_id in (self.callers or ()))
+
+    def client_urls(self, without: int = 0) -> list[str]:
+        """The client URLs of all members, except the one with this id."""
+        return [url for one in self.members if one.id != without for url in one.client_urls]
+
+    def data_lost(self, member_id: int) -> JoinError:
+        """The error of a member that has taken part before, but has no data."""
+        own, urls = format_id(member_id), ",".join(self.client_urls(member_id)) or "CLIENT-URL"
+        return JoinError(
+            f"member {own} has already been bootstrapped, but its data directory is empty; correct"
+            f" --data-dir or, if the data is lost, replace the member: start it with"
+            f" `--join {urls}` instead of --initial-cluster or --discovery-srv"
+        )
+
+
+async def fetch_members(
+    urls: Iterable[str], timeout_s: float, context: ContextSource | None
+) -> RemoteCluster:
+    """Ask one peer URL after the other, in their order as text; the first answer counts.
+
+    `timeout_s` is for each of them, to be reached. Raises JoinError if none has answered.
+    """
+    for url in sorted(urls):
+        found = await describe(url, timeout_s, context)
+        if found is not None:
+            return found
+    raise JoinError("could not retrieve cluster information from the given urls")
+
+
+async def already_bootstrapped(
+    own_id: int, urls: Iterable[str], timeout_s: float, context: ContextSource | None
+) -> RemoteCluster | None:
+    """The response of a peer that has seen a member of this id take part, if there is one.
+
+    Each of them may lag behind, so what one of them knows counts. All are asked
+    at once: a peer that is down refuses at once, and only silence takes its time.
+    """
+    responses = await asyncio.gather(
+        *(describe(url, timeout_s, context) for url in sorted(set(urls)))
+    )
+    return next((found for found in responses if found and found.has_seen(own_id)), None)
+
+
+class JoinedCluster(NamedTuple):
+    """The ids of this member, and the others that it knows before it has read the log."""
+
+    identity: Identity
+    members: tuple[MemberInfo, ...]
+
+
+async def join(
+    initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
+) -> JoinedCluster:
+    """Find out who this member is to the cluster that it was added to. Raises JoinError."""
+    others = [url for name, urls in initial_cluster.items() if name != own_name for url in urls]
+    remote, own = await _find_own(initial_cluster, own_name, others, context)
+    if own.client_urls:
+        # It has taken part before: votes and entries that others count on went with its disk.
+        raise remote.data_lost(own.id)
+    require_compatible(remote)
+    await _require_not_removed(remote, own.id, context)
+    return JoinedCluster(Identity(own.id, remote.cluster_id), remote.members)
+
+
+def require_compatible(remote: RemoteCluster) -> None:
+    """Raise JoinError if members of this version cannot be in that cluster."""
+    if remote.version is None or not (
+        release(OLDEST_VERSION) <= release(remote.version) <= release(SERVER_VERSION)
+    ):
+        raise JoinError("incomptible with current running cluster")
+    if remote.callers is None:
+        raise JoinError(
+            "kvraft cannot be added to a cluster of etcd members; start a cluster of its own and "
+            "copy the keys"
+        )
+
+
+async def _find_own(
+    initial_cluster: Mapping[str, Sequence[str]],
+    own_name: str,
+    others: Iterable[str],
+    context: ContextSource | None,
+) -> tuple[RemoteCluster, MemberInfo]:
+    """The cluster as a peer knows it that knows of this member, too. Raises JoinError.
+
+    A peer that has just been restarted, or is slow, may not have heard of it yet: if what one says
+    does not fit, the next one is asked.
+    """
+    rejection: JoinError | None = None
+    for url in sorted(others):
+        remote = await describe(url, limits.JOIN_TIMEOUT_S, context)
+        if remote is None:
+            continue
+        try:
+            # Host names may have to be looked up, which takes as long as it likes.
+            own = await asyncio.to_thread(_match, initial_cluster, own_name, remote, resolve_host)
+        except JoinError as error:
+            rejection = rejection or error
+        else:
+            return remote, own
+    raise rejection or JoinError(
+        "cannot fetch cluster info from peer urls: "
+        "could not retrieve cluster information from the given urls"
+    )
+
+
+async def members_to_dial(
+    initial_cluster: Mapping[str, Sequence[str]],
+    own_name: str,
+    cluster_id: int,
+    context: ContextSource | None,
+) -> tuple[MemberInfo, ...]:
+    """The members to dial for one that was stopped before it had any part of the log.
+
+    The others call a member that they know. One that has been removed meanwhile has to call them
+    to learn it. Empty if none of them answers for this cluster.
+    """
+    others = [url for name, urls in initial_cluster.items() if name != own_name for url in urls]
+    try:
+        remote = await fetch_members(others, limits.BOOTSTRAP_PROBE_S, context)
+    except JoinError:
+        return ()
+    return remote.members if remote.cluster_id == cluster_id else ()
+
+
+def _match(
+    initial_cluster: Mapping[str, Sequence[str]],
+    own_name: str,
+    remote: RemoteCluster,
+    resolve: Callable[[str], str],
+) -> MemberInfo:
+    """The own place among the members; each of them must have the URLs that the flags name."""
+
+    def rejection(why: str) -> JoinError:
+        return JoinError(f"error validating peerURLs {_in_go_syntax(remote)}: {why}")
+
+    if len(initial_cluster) != len(remote.members):
+        raise rejection("member count is unequal")
+    own: MemberInfo | None = None
+    left = list(remote.members)
+    for name, urls in initial_cluster.items():
+        found = next((one for one in left if same_urls(urls, one.peer_urls, resolve)), None)
+        if found is None:
+            raise rejection("unmatched member while checking PeerURLs")
+        left.remove(found)
+        if name == own_name:
+            own = found
+    assert own is not None, "the own name was looked for before"
+    return own
+
+
+def _in_go_syntax(remote: RemoteCluster) -> str:
+    members = " ".join(
+        f"&{{ID:{format_id(one.id)} RaftAttributes:{{PeerURLs:[{' '.join(one.peer_urls)}]}} "
+        f"Attributes:{{Name:{one.name} ClientURLs:[{' '.join(one.client_urls)}]}}}}"
+        for one in remote.members
+    )
+    return f"{{ClusterID:{format_id(remote.cluster_id)} Members:[{members}] RemovedMemberIDs:[]}}"
+
+
+# --- asking one peer ---------------------------------------------------------------------
+
+
+async def describe(
+    url: str, timeout_s: float, context: ContextSource | None
+) -> RemoteCluster | None:
+    """The answer of this peer; None if it cannot be reached or makes no sense."""
+    try:
+        if not await _listens(url, timeout_s):
+            return None
+        # A peer is there. Its answer may keep a member that has lost its data from voting
+        # again, so a slow answer is worth waiting for.
+        async with asyncio.timeout(max(timeout_s, MEMBERS_RESPONSE_S)):
+            return await _documents(url, context)
+    except (OSError, HandshakeError, ValueError, RecursionError):
+        return None
+
+
+async def _listens(url: str, timeout_s: float) -> bool:
+    try:
+        _, writer = await connect_streams(server_address(url), timeout_s)
+    except OSError:
+        return False
+    writer.close()
+    return True
+
+
+async def _documents(url: str, context: ContextSource | None) -> RemoteCluster:
+    """Raises what `fetch` does, and ValueError for documents that make no sense."""
+    listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
+    version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
+    try:
+        called = await fetch(url, CALLERS_PATH, context, limits.MAX_MEMBERS_BYTES)
+        callers = read_callers(called.body)
+    except NotServed:
+        callers = None
+    members = read_members(listed.body)
+    return RemoteCluster(parse_id(listed.cluster_id), members, read_version(version.body), callers)
+
+
+def read_callers(body: bytes) -> frozenset[int]:
+    """The members in that document. Raises ValueError or IdError."""
+    document = json.loads(body)
+    callers = document.get("callers") if isinstance(document, dict) else None
+    if not isinstance(callers, list) or not all(isinstance(one, str) for one in callers):
+        raise ValueError("no list of callers")
+    return frozenset(parse_id(one) for one in callers)
+
+
+def read_version(body: bytes) -> str | None:
+    """The cluster's version in the document of `/version`. Raises ValueError."""
+    document = json.loads(body)
+    if not isinstance(document, dict):
+        raise ValueError("no version")
+    version = document.get("etcdcluster")
+    return version if isinstance(version, str) and version[:1].isdigit() else None
+
+
+# --- whether the others talk to us --------------------------------------------------------
+
+
+async def _require_not_removed(
+    remote: RemoteCluster, own_id: int, context: ContextSource | None
+) -> None:
+    """Raise RemovedError if a member says so. If none answers, the first contact decides."""
+    for member in remote.members:
+        if member.id == own_id:
+            continue
+        for url in member.peer_urls:
+            hello = Hello(remote.cluster_id, own_id, member.id)
+            try:
+                await _try_stream(url, hello, context)
+            except HandshakeError as error:
+                if error.status == REMOVED:
+                    raise RemovedError("the member has been permanently removed") from None
+            except (OSError, TimeoutError):
+                continue
+            else:
+                return
+
+
+async def serves_at(identity: Identity, urls: Iterable[str], context: ContextSource) -> bool:
+    """Whether a member with exactly this identity accepts connections at one of the peer URLs."""
+    hello = Hello(identity.cluster_id, identity.member_id, identity.member_id)
+    for url in urls:
+        with suppress(OSError, HandshakeError):
+            if await _listens(url, limits.BOOTSTRAP_PROBE_S):
+                await _try_stream(url, hello, context)
+                return True
+    return False
+
+
+async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> None:
+    """Open a stream and close it again. Raises HandshakeError if it is refused."""
+    address = server_address(url)
+    ssl_context = context() if context is not None and url.startswith("https:") else None
+    reader, writer = await connect_streams(address, limits.JOIN_TIMEOUT_S, ssl_context)
+    try:
+        writer.write(upgrade_request(STREAM_PATH, address.header, hello))
+        response = HandshakeParser()
+        async with asyncio.timeout(limits.JOIN_TIMEOUT_S):
+            while data := await reader.read(1 << 16):
+                if response.feed(data) is not None:
+                    return
+        raise HandshakeError("connection closed")
+    finally:
+        writer.close()
+
+
+def log_removal() -> None:
+    """The lines of a member that has been removed for good."""
+    _log.error("the member has been permanently removed from the cluster")
+    _log.info("the data-dir used by this member must be removed.")

@@ -1,0 +1,126 @@
+"""Creates a new cluster from a backup, for `kvraft restore`: same keys and indices, other ids.
+
+Every founder restores the same file with the same flags, each under its own name. Their ids follow
+from the flags and from what the file holds, so that all come to the same cluster without talking
+to each other, and to another one than the backup was taken from: a member of that one that still
+runs somewhere is refused as a stranger.
+
+Keys, their indices and TTLs, the history of events, users and roles are kept; who the members were
+is not. All founders begin with the same snapshot and an empty log.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
+from kvraft.core.replica import membership
+from kvraft.core.storage import Storage
+from kvraft.core.storage.backups import BackupInfo, SavedState, open_state
+from kvraft.core.store.codec import Restorer, with_records
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.errors import Corrupt
+from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap.replay import StoreSummary, summarize
+
+if TYPE_CHECKING:
+    from kvraft.core.storage import Files
+    from kvraft.server.bootstrap.replica_builder import NewCluster
+
+
+class VerifiedBackup(NamedTuple):
+    """A saved state that was read to its end and found right."""
+
+    info: BackupInfo
+    summarize: StoreSummary
+    etcd_index: int
+
+
+def verify_backup(files: Files, path: str) -> VerifiedBackup:
+    """Read a backup or a snapshot file, and build the store that it describes.
+
+    Raises Corrupt or ForeignData.
+    """
+    state = open_state(files, path)
+    restorer = Restorer()
+    try:
+        found = summarize(_fed(state.chunks(), restorer))
+        store = restorer.finish()
+    except CorruptSnapshot as error:
+        advice = "this file cannot be used: take an older backup"
+        raise Corrupt(path, 0, str(error), advice) from error
+    finally:
+        state.close()
+    info = state.info
+    if info.etcd_index not in (None, store.index):
+        raise Corrupt(path, 0, "the head tells another etcd index than the keys", "take another")
+    if not (info.meta.index and info.meta.term):
+        raise Corrupt(path, 0, "nothing had been written yet", "start a new cluster instead")
+    return VerifiedBackup(info, found, store.index)
+
+
+def restored_cluster(
+    verified: VerifiedBackup, initial_cluster: Mapping[str, Sequence[str]], token: str, name: str
+) -> NewCluster:
+    info = verified.info
+    origin = f"{info.cluster_id:x} {info.meta.index} {verified.summarize.digest.hex()}"
+    return bootstrap.new_cluster(initial_cluster, f"{token}\n{origin}", name)
+
+
+def restore(
+    files: Files,
+    path: str,
+    verified: VerifiedBackup,
+    founding: NewCluster,
+    data_dir: str,
+    wal_dir: str | None = None,
+) -> list[str]:
+    """Make the data directory of one founder; durable on return. Returns remarks about the place.
+
+    Raises Corrupt if there is a member already, and what the disk raises; leaves nothing then.
+    """
+    voters = tuple(member.id for member in founding.members)
+    meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
+    state = open_state(files, path)
+    try:
+        storage = Storage.create(
+            files,
+            data_dir,
+            founding.identity,
+            [],
+            HardState(meta.term, 0, meta.index),
+            wal_dir,
+            snapshot=meta,
+            chunks=_rewritten(state, founding),
+            restoring=True,
+        )
+    finally:
+        state.close()
+    storage.close()
+    return storage.remarks
+
+
+def _rewritten(state: SavedState, founding: NewCluster) -> Iterator[bytes]:
+    def edit(records: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
+        return {**kept, **_records(founding)}
+
+    return with_records(state.chunks(), edit)
+
+
+def _records(founding: NewCluster) -> dict[bytes, bytes]:
+    """The founders as records; marked, since their ids do not follow from the flags alone."""
+    return {
+        membership.base_record(member.id): json.dumps(
+            {"peerURLs": list(member.peer_urls), "name": member.name, "changed": True}
+        ).encode()
+        for member in founding.members
+    }
+
+
+def _fed(chunks: Iterable[bytes], restorer: Restorer) -> Iterator[bytes]:
+    for chunk in chunks:
+        restorer.feed(chunk)
+        yield chunk

@@ -1,0 +1,120 @@
+"""JSON in templates, and Go's errors for wrong JSON."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+from hypothesis import assume, given
+from hypothesis import strategies as st
+
+from kvraft.layers.confd.functions.json_text import FUNCTIONS, MAX_JSON_DEPTH
+from kvraft.lib.go.template.signatures import FunctionError
+from kvraft.lib.go.template.values import ANYTHING
+from kvraft.lib.go.template.verbs import text_of
+
+VALUE = "looking for beginning of value"
+KEY = "looking for beginning of object key string"
+
+
+def read(text):
+    """Read any document, as the only item of a list."""
+    found = FUNCTIONS["jsonArray"].call(f"[{text}]")
+    return found[0]
+
+
+def refusal(name, text):
+    with pytest.raises(FunctionError) as caught:
+        FUNCTIONS[name].call(text)
+    return str(caught.value)
+
+
+def test_documents_become_values():
+    found = FUNCTIONS["json"].call(' {"a": [1, "x", null, true], "b": {"c": 2.5}, "a": [3]} ')
+    assert found == {"a": [3.0], "b": {"c": 2.5}}
+    assert found["a"].type_name == ANYTHING
+    assert type(found["a"][0]) is float
+    assert FUNCTIONS["json"].call("null") == {}
+    assert text_of(FUNCTIONS["jsonArray"].call("null")) == "[]"
+
+
+def test_what_is_no_character_is_replaced():
+    assert read(r'"\ud800a\ud83d\ude00"') == "\ufffda\U0001f600"
+    assert read('{"\udcff": "\udcc3"}') == {"\ufffd": "\ufffd"}
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "found"),
+    [
+        ("json", "1", "number into Go value of type map[string]interface {}"),
+        ("json", '"a"', "string into Go value of type map[string]interface {}"),
+        ("jsonArray", "true", "bool into Go value of type []interface {}"),
+        ("jsonArray", "[1e999]", "number 1e999 into Go value of type float64"),
+    ],
+)
+def test_other_documents(name, text, found):
+    assert refusal(name, text) == f"json: cannot unmarshal {found}"
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("{b", f"'b' {KEY}"),
+        ('{"a":1,}', f"'}}' {KEY}"),
+        ('{"a" 1}', "'1' after object key"),
+        ('{"a":1 "b"', "'\"' after object key:value pair"),
+        ('{"a":1]', "']' after object key:value pair"),
+        ('{"a":}', f"'}}' {VALUE}"),
+        ("[1,]", f"']' {VALUE}"),
+        ("[1 2]", "'2' after array element"),
+        ("[}", f"'}}' {VALUE}"),
+        ("[true x]", "'x' after array element"),
+        ("[1}", "'}' after array element"),
+        ("01", "'1' after top-level value"),
+        ("[1.5.2]", "'.' after array element"),
+        ("-x", "'x' in numeric literal"),
+        ("[1.]", "']' after decimal point in numeric literal"),
+        ("[1e+]", "']' in exponent of numeric literal"),
+        ("[1.5ex]", "'x' in exponent of numeric literal"),
+        ("trux", "'x' in literal true (expecting 'e')"),
+        ("[nil]", "'i' in literal null (expecting 'u')"),
+        ("NaN", f"'N' {VALUE}"),
+        ("[-Infinity]", "'I' in numeric literal"),
+        ("'a'", f"'\\'' {VALUE}"),
+        ("[\\]", f"'\\\\' {VALUE}"),
+        ('"a\x01"', r"'\x01' in string literal"),
+        ('["\n"]', r"'\n' in string literal"),
+        (r'"\x"', "'x' in string escape code"),
+        (r'"\u12x4"', r"'x' in \u hexadecimal character escape"),
+        ("\ufeff{}", f"'ï' {VALUE}"),
+        ("é", f"'Ã' {VALUE}"),
+    ],
+)
+def test_what_is_no_json(text, found):
+    assert refusal("json", text) == f"invalid character {found}"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", " ", "{", "[1", "[1,", '{"a"', '{"a":', '"abc', '"\\', '"\\u12', "tr", "-", "1.", "1e"],
+)
+def test_json_that_is_cut_off(text):
+    assert refusal("json", text) == "unexpected end of JSON input"
+
+
+def test_depth_has_a_bound():
+    assert read("[" * (MAX_JSON_DEPTH - 1) + "]" * (MAX_JSON_DEPTH - 1)) is not None
+    for depth in (MAX_JSON_DEPTH + 1, 100_000):
+        assert refusal("jsonArray", "[" * depth + "]" * depth) == "exceeded max depth"
+
+
+@given(st.text(alphabet='[]{}:,"\\ truefalsn0123.-+eu\n'))
+def test_any_text_is_read_or_refused_as_python_does(text):
+    assume(re.search("e[+]?[0-9]{3}", text) is None)  # infinite to Python
+    try:
+        expected = json.loads(f"[{text}]", parse_int=float)
+    except ValueError:
+        assert refusal("jsonArray", f"[{text}]").startswith(("invalid character", "unexpected end"))
+    else:
+        assert FUNCTIONS["jsonArray"].call(f"[{text}]") == expected

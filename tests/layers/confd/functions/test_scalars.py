@@ -1,0 +1,101 @@
+"""Functions over strings, paths and lists."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.layers.confd.functions import lists
+from kvraft.layers.confd.functions import scalars as strings
+from kvraft.layers.confd.functions.keys import PAIRS, Pair
+from kvraft.lib.go.template.signatures import FunctionError
+from kvraft.lib.go.template.values import ANYTHING, STRINGS, Slice
+
+FUNCTIONS = {**strings.FUNCTIONS, **lists.FUNCTIONS}
+
+
+def call(name, *arguments):
+    return FUNCTIONS[name].call(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "answer"),
+    [
+        ("dir", ["//a"], "/"),
+        ("split", ["aé", ""], ["a", "é"]),
+        ("split", ["", ""], []),
+        ("join", [["c", "b"], "-"], "c-b"),
+        ("toUpper", ["value é ß ŉ ᾳ ǆ"], "VALUE É ß ŉ ᾼ Ǆ"),
+        ("toLower", ["VALUE É İ ΣΣ"], "value é i σσ"),
+        ("toUpper", ["é\udcff"], "É\ufffd"),
+        ("replace", ["a-b-c", "-", "_", -7], "a_b_c"),
+        ("trimSuffix", ["abab", "ab"], "ab"),
+        ("base64Encode", ["é\udcff"], "w6n/"),
+        ("base64Decode", ["w6n/"], "é\udcff"),
+        ("base64Decode", ["VmFs\r\ndWU=\n"], "Value"),
+        ("base64Decode", [""], ""),
+        ("map", ["z", 1, "a", None, "z", 2], {"z": 2, "a": None}),
+    ],
+)
+def test_answers(name, arguments, answer):
+    assert call(name, *arguments) == answer
+
+
+@pytest.mark.parametrize(
+    ("text", "place"),
+    [
+        ("VmFsdQ=", 7),
+        ("VmFsdQ=x", 6),
+        ("VmFsdQ==x", 8),
+        ("VmFsdWU=\nx", 9),
+        ("VmFsdWU==", 8),
+        ("=", 0),
+        ("Vm\nF", 1),
+        ("V===", 1),
+        ("VmF_", 3),
+        ("é", 0),
+    ],
+)
+def test_what_is_no_base64(text, place):
+    with pytest.raises(FunctionError) as caught:
+        call("base64Decode", text)
+    assert str(caught.value) == f"illegal base64 data at input byte {place}"
+
+
+@given(st.binary(), st.integers(0, 20))
+def test_a_damaged_text_is_refused_at_some_place_in_it(data, at):
+    text = b64encode(data).decode()
+    assert call("base64Encode", call("base64Decode", text)) == text
+    with pytest.raises(FunctionError) as caught:
+        call("base64Decode", text[:at] + "!" + text[at:])
+    assert 0 <= int(str(caught.value).rpartition(" ")[2]) <= len(text) + 1
+
+
+def test_lists_are_turned_round_where_they_are():
+    words = Slice(STRINGS, ["a", "b", "c"])
+    assert call("reverse", words) is words
+    assert words == ["c", "b", "a"]
+    pairs = [Pair("/long", "1"), Pair("/s", "2")]
+    assert call("reverse", Slice("memkv.KVPairs", pairs, PAIRS)) == pairs
+    sorted_pairs = call("sortKVByLength", Slice("memkv.KVPairs", pairs, PAIRS))
+    assert sorted_pairs == pairs[::-1]
+    assert call("reverse", sorted_pairs) == pairs
+    assert call("reverse", Slice(ANYTHING, [1, 2])) == [1, 2]
+    assert call("reverse", "ab") == "ab"
+
+
+def test_sorting_by_length_counts_bytes_and_is_stable():
+    assert call("sortByLength", Slice(STRINGS, "ccc a é bb dddd x".split())) == (
+        "a x é bb ccc dddd".split()
+    )
+
+
+@pytest.mark.parametrize(
+    ("items", "text"), [(["a"], "invalid map call"), ([1, 2], "map keys must be strings")]
+)
+def test_what_is_no_map(items, text):
+    with pytest.raises(FunctionError, match=f"^{text}$"):
+        call("map", *items)

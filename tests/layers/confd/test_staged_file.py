@@ -1,0 +1,178 @@
+"""Files are replaced whole or not at all, and nothing stays beside them."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from kvraft.layers.confd.staged_file import ReloadMarker, StagedFile
+from kvraft.lib.atomic_file import AtomicFile, FileError
+
+
+def put(dest, data, mode=None, keep=False):
+    with StagedFile(str(dest), keep) as stage:
+        stage.fill(data, mode, None, None)
+        differences = stage.differences()
+        if differences and not keep:
+            stage.replace()
+    return differences
+
+
+def test_a_new_file(tmp_path):
+    dest = tmp_path / "out"
+    assert put(dest, b"new") == [f"{dest} does not exist"]
+    assert dest.read_bytes() == b"new"
+    assert dest.stat().st_mode & 0o777 == 0o644
+    assert os.listdir(tmp_path) == ["out"]
+    assert put(dest, b"new") == []
+
+
+def test_differences_are_reported_as_in_confd(tmp_path):
+    dest = tmp_path / "out"
+    dest.write_bytes(b"a")
+    dest.chmod(0o640)
+    sums = "0cc175b9c0f1b6a831c399e269772661 should be 92eb5ffee6ae2fec3ad71c777531578f"
+    assert put(dest, b"b") == [f"{dest} has md5sum {sums}"]
+    assert dest.stat().st_mode & 0o777 == 0o640
+    assert put(dest, b"b", 0o600) == [f"{dest} has mode -rw-r----- should be -rw-------"]
+    assert dest.stat().st_mode & 0o777 == 0o600
+
+
+def test_an_error_leaves_the_old_file_alone(tmp_path):
+    dest = tmp_path / "out"
+    dest.write_bytes(b"old")
+
+    def fail():
+        with StagedFile(str(dest), keep=True) as stage:
+            stage.fill(b"new", None, None, None)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        fail()
+    assert os.listdir(tmp_path) == ["out"]
+    assert dest.read_bytes() == b"old"
+
+
+def test_a_stage_file_is_kept_when_asked_for(tmp_path):
+    dest = tmp_path / "out"
+    put(dest, b"new", keep=True)
+    (name,) = os.listdir(tmp_path)
+    assert name.removeprefix(".out").isdecimal()
+    assert (tmp_path / name).read_bytes() == b"new"
+
+
+def test_what_a_killed_process_has_left_is_removed(tmp_path):
+    dest = tmp_path / "out"
+    with StagedFile(str(dest)) as running:
+        names = [".out0123", ".out01", ".out123", ".out0x", "out0123", Path(running.path).name]
+        for name in names:
+            (tmp_path / name).touch()
+            if name != ".out01":  # which is new
+                os.utime(tmp_path / name, (1, 1))
+        put(dest, b"new")
+        assert sorted(os.listdir(tmp_path)) == sorted(["out", *names[1:]])
+
+
+def test_a_guard_protects_closed_files_from_other_processes(tmp_path):
+    pattern, dest = str(tmp_path / "pattern"), tmp_path / "out"
+    with AtomicFile(pattern) as guard, StagedFile(str(dest), guard=guard) as stage:
+        stage.fill(b"new", None, None, None)
+        stage.close()
+        (tmp_path / ".pattern01-2").touch()  # its guard is gone
+        for path in tmp_path.iterdir():
+            os.utime(path, (1, 1))
+        with AtomicFile(pattern):
+            stage.replace()
+    assert (os.listdir(tmp_path), dest.read_bytes()) == (["out"], b"new")
+
+
+def test_a_link_is_replaced_and_not_what_it_leads_to(tmp_path):
+    dest, other = tmp_path / "out", tmp_path / "other"
+    other.write_bytes(b"other")
+    dest.symlink_to(other)
+    put(dest, b"new")
+    assert not dest.is_symlink()
+    assert other.read_bytes() == b"other"
+
+
+def test_a_pipe_in_the_place_is_not_waited_for(tmp_path):
+    dest = tmp_path / "out"
+    os.mkfifo(dest)
+    assert put(dest, b"new")
+    assert dest.read_bytes() == b"new"
+
+
+def test_a_mounted_file_is_written_into(tmp_path, monkeypatch):
+    dest = tmp_path / "out"
+    dest.write_bytes(b"a longer one")
+    inode = dest.stat().st_ino
+
+    def busy(_old, _new):
+        raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
+
+    monkeypatch.setattr(os, "rename", busy)
+    put(dest, b"new", 0o600)
+    assert dest.read_bytes() == b"new"
+    assert (dest.stat().st_ino, dest.stat().st_mode & 0o777) == (inode, 0o600)
+    assert os.listdir(tmp_path) == ["out"]
+
+
+def test_what_cannot_be_written_is_named(tmp_path):
+    with pytest.raises(FileError, match=r"^open .*/none/\.out\d+: no such file or directory$"):
+        put(tmp_path / "none" / "out", b"")
+    (tmp_path / "folder").mkdir()
+    with pytest.raises(FileError, match="folder: is a directory"):
+        put(tmp_path / "folder", b"")
+    assert os.listdir(tmp_path) == ["folder"]
+
+
+def test_a_stage_file_that_was_refused_is_kept_when_asked_for(tmp_path):
+    """That is when its content is interesting."""
+
+    def refuse(keep):
+        with StagedFile(str(tmp_path / "out"), keep) as stage:
+            stage.fill(b"new", None, None, None)
+            raise LookupError
+
+    for keep in (False, True):
+        with pytest.raises(LookupError):
+            refuse(keep)
+        assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"new"] * keep
+
+
+def test_a_reminder_is_made_behind_no_link(tmp_path):
+    """In a shared folder another user could choose where root makes a file."""
+    dest, elsewhere = str(tmp_path / "out"), tmp_path / "elsewhere"
+    path = tmp_path / ".out.reload"
+    path.symlink_to(elsewhere)
+    with pytest.raises(FileError, match=r"^open .*/\.out\.reload: "):
+        ReloadMarker(dest).set()
+    assert not elsewhere.exists()
+    elsewhere.touch()
+    assert not ReloadMarker(dest).is_set()
+    path.unlink()
+    os.mkfifo(path)
+    with pytest.raises(FileError, match=r"^open .*/\.out\.reload: "):
+        ReloadMarker(dest).set()
+    assert not ReloadMarker(dest).is_set()
+
+
+def test_a_reminder_of_another_user_does_not_count(tmp_path, monkeypatch):
+    dest = str(tmp_path / "out")
+    ReloadMarker(dest).set()
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    assert not ReloadMarker(dest).is_set()
+    with pytest.raises(FileError, match="belongs to somebody else; remove it"):
+        ReloadMarker(dest).set()
+
+
+def test_a_reminder_outlives_its_process(tmp_path):
+    dest = str(tmp_path / "out")
+    ReloadMarker(dest).set()
+    assert ReloadMarker(dest).is_set()
+    ReloadMarker(dest).clear()
+    ReloadMarker(dest).clear()
+    assert not ReloadMarker(dest).is_set()

@@ -1,0 +1,141 @@
+"""Network configurations: what they mean, and the texts for wrong ones."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv4Network
+
+import pytest
+
+from kvraft.layers.flannel.network_config import Backend, BackendError, ConfigError, parse
+
+
+def beside_network(fields):
+    return parse(f'{{"Network": "10.5.0.0/16", {fields}}}')
+
+
+@pytest.mark.parametrize(
+    ("text", "network", "subnet_len", "subnet_min", "subnet_max"),
+    [
+        ('{"Network": "10.5.0.0/16"}', "10.5.0.0/16", 24, "10.5.1.0", "10.5.255.0"),
+        ('\ufeff\r\n{"network": " 10.5.7.9/16 "} \n', "10.5.0.0/16", 24, "10.5.1.0", "10.5.255.0"),
+        ('{"Network": "10.5.1.0/24"}', "10.5.1.0/24", 26, "10.5.1.64", "10.5.1.192"),
+        ('{"Network": "10.5.1.0/28"}', "10.5.1.0/28", 30, "10.5.1.4", "10.5.1.12"),
+        ('{"Network": "10.0.0.0/22"}', "10.0.0.0/22", 24, "10.0.1.0", "10.0.3.0"),
+        ('{"Network": "0.0.0.0/0", "SubnetLen": 2}', "0.0.0.0/0", 2, "64.0.0.0", "192.0.0.0"),
+        ('{"Network": "10.5.0.0/22", "SubnetLen": 0}', "10.5.0.0/22", 24, "10.5.1.0", "10.5.3.0"),
+    ],
+)
+def test_subnets_follow_from_the_network(text, network, subnet_len, subnet_min, subnet_max):
+    config = parse(text)
+    assert (config.network, config.subnet_len) == (IPv4Network(network), subnet_len)
+    assert [config.subnet_min, config.subnet_max] == [
+        IPv4Address(subnet_min),
+        IPv4Address(subnet_max),
+    ]
+
+
+def test_the_range_of_subnets_may_be_narrower():
+    config = beside_network('"SubnetLen": 28, "SubnetMin": "10.5.9.16", "SubnetMax": "10.5.10.0"')
+    assert config.subnet_len == 28
+    assert (str(config.subnet_min), str(config.subnet_max)) == ("10.5.9.16", "10.5.10.0")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("not json", "invalid character 'o' in literal null (expecting 'u')"),
+        ("", "unexpected end of JSON input"),
+        ("tru", "unexpected end of JSON input"),
+        ('{"Network": 10.5.0.0/16}', "invalid character '.' after object key:value pair"),
+        ("[" * 30_000 + "]" * 30_000, "it is nested too deeply, or has too long a number"),
+        (" " * 70_000, "it has more than 65536 characters"),
+        ("[1]", "json: cannot unmarshal array into Go value of type subnet.Config"),
+        ("{}", 'Network is missing: write for example {"Network": "10.5.0.0/16"}'),
+    ],
+)
+def test_wrong_documents_are_refused_in_known_words(text, message):
+    with pytest.raises(ConfigError) as refusal:
+        parse(text)
+    assert str(refusal.value) == message
+
+
+STRING = "json: cannot unmarshal string into Go"
+
+
+# Of two fields with one name the last one counts.
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ('"Network": "10.5.0.0/33"', "invalid CIDR address: 10.5.0.0/33"),
+        ('"Network": "10.5.0.0"', "invalid CIDR address: 10.5.0.0"),
+        ('"Network": "10.5.0/16"', "invalid CIDR address: 10.5.0/16"),
+        ('"Network": 5', "invalid CIDR address: 5"),
+        ('"Network": "fd00::/48"', "Network fd00::/48 is IPv6; this network has IPv4 subnets only"),
+        ('"Network": "10.5.0.0/29"', "Network is too small. Minimum useful network prefix is /28"),
+        ('"SubnetLen": 31', "SubnetLen must be less than /31"),
+        ('"SubnetLen": 17', "Network must be able to accommodate at least four subnets"),
+        ('"SubnetLen": "24"', f"{STRING} struct field Config.SubnetLen of type uint"),
+        (
+            '"SubnetLen": -1',
+            "json: cannot unmarshal number -1 into Go struct field Config.SubnetLen of type uint",
+        ),
+        ('"SubnetMin": "10.6.0.0"', "SubnetMin is not in the range of the Network"),
+        ('"SubnetMax": "10.6.0.0"', "SubnetMax is not in the range of the Network"),
+        ('"SubnetMin": "10.5.0.1"', "SubnetMin is not on a SubnetLen boundary: 10.5.0.1"),
+        ('"SubnetMax": "10.5.9.7"', "SubnetMax is not on a SubnetLen boundary: 10.5.9.7"),
+        ('"SubnetMin": "banana"', "Invalid IP address format"),
+        (
+            '"SubnetMin": "10.5.9.0", "SubnetMax": "10.5.1.0"',
+            "SubnetMin 10.5.9.0 is above SubnetMax 10.5.1.0: no subnet is left",
+        ),
+        (
+            '"Backend": "udp"',
+            (
+                "error decoding Backend property of config: "
+                f"{STRING} value of type struct {{ Type string }}"
+            ),
+        ),
+    ],
+)
+def test_wrong_fields_are_refused_in_known_words(fields, message):
+    with pytest.raises(ConfigError) as refusal:
+        beside_network(fields)
+    assert str(refusal.value) == message
+    assert not isinstance(refusal.value, BackendError)
+
+
+@pytest.mark.parametrize(
+    ("text", "backend"),
+    [
+        ("null", Backend("udp", port=8285)),
+        ('{"Type": "udp", "Port": 9000}', Backend("udp", port=9000)),
+        ('{"type": "ALLOC"}', Backend("alloc")),
+        ('{"Type": "host-gw"}', Backend("host-gw")),
+        ('{"Type": "vxlan"}', Backend("vxlan", port=0, vni=1)),
+        (
+            '{"Type": "vxlan", "VNI": 160, "Port": 8472, "GBP": true, "DirectRouting": true}',
+            Backend("vxlan", port=8472, vni=160, gbp=True, direct_routing=True),
+        ),
+    ],
+)
+def test_backends_have_options(text, backend):
+    assert beside_network(f'"Backend": {text}').backend == backend
+
+
+DECODING = "Error registering network: error decoding"
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("{}", "Error fetching backend: unknown backend type:  (there are"),
+        ('{"Type": "nope"}', "Error fetching backend: unknown backend type: nope (there are"),
+        ('{"Type": "udp", "Port": "x"}', f"{DECODING} UDP backend config: Port must be"),
+        ('{"Type": "vxlan", "VNI": 16777216}', f"{DECODING} VXLAN backend config: VNI must be"),
+        ('{"Type": "vxlan", "GBP": 1}', f"{DECODING} VXLAN backend config: GBP must be"),
+    ],
+)
+def test_a_wrong_backend_is_told_apart(text, message):
+    with pytest.raises(BackendError) as refusal:
+        beside_network(f'"Backend": {text}')
+    assert str(refusal.value).startswith(message)

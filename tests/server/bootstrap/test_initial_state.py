@@ -1,0 +1,168 @@
+"""initialstate.py: from settings and a data directory to what a member begins with."""
+
+import asyncio
+import logging
+import signal
+
+import pytest
+
+from kvraft.core.storage import PosixFiles
+from kvraft.lib.program import process
+from kvraft.lib.program.daemon import Shutdown
+from kvraft.lib.program.refusal import StartRefused
+from kvraft.server.bootstrap import settings
+from kvraft.server.bootstrap.initial_state import open_member
+from kvraft.server.bootstrap.settings import ServerSettings
+from tests.server.inprocess import FaultyFiles
+from tests.support.loops import until
+
+pytestmark = pytest.mark.asyncio
+
+PEER = "http://127.0.0.1:1"
+
+
+def _settings(directory, *more):
+    words = ["--data-dir", str(directory / "data"), "--initial-advertise-peer-urls", PEER]
+    if not {"--discovery", "--discovery-srv"} & {*more}:
+        words += ["--initial-cluster", f"default={PEER}"]
+    outcome = settings.parse([*words, *more], {})
+    assert isinstance(outcome, ServerSettings), outcome
+    return outcome
+
+
+def _no_context():
+    raise AssertionError("nobody is asked")
+
+
+async def _open(given):
+    opened = await open_member(given, _no_context)
+    opened.storage.close()
+    return opened
+
+
+async def _refusal(given):
+    with pytest.raises(StartRefused) as caught:
+        await _open(given)
+    return [line.text for line in caught.value.lines]
+
+
+def _texts(records):
+    return [record.getMessage() for record in records]
+
+
+async def test_a_founder_and_its_restart(tmp_path, caplog):
+    caplog.set_level(logging.INFO)
+    first = await _open(_settings(tmp_path))
+    assert first.founders == (first.recovered.identity.member_id,)
+    assert any(text.startswith("starting member") for text in _texts(caplog.records))
+    caplog.clear()
+    again = await _open(_settings(tmp_path))
+    assert again.founders == ()
+    assert again.recovered.identity == first.recovered.identity
+    assert again.start > first.start
+    texts = _texts(caplog.records)
+    assert any(text.startswith("restarting member") for text in texts)
+    assert not any(text.startswith("initial cluster =") for text in texts)
+
+
+async def test_a_directory_that_lets_others_in_is_warned_of(tmp_path, caplog):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data").chmod(0o755)
+    await _open(_settings(tmp_path))
+    (warning,) = [text for text in _texts(caplog.records) if "lets other users in" in text]
+    assert "mode 0755" in warning
+
+
+async def test_discovery_is_over_once_there_is_a_log(tmp_path, caplog):
+    await _open(_settings(tmp_path))
+    await _open(_settings(tmp_path, "--discovery", "http://127.0.0.1:1/token"))
+    wal = f"{tmp_path}/data/member/wal"
+    assert (
+        "discovery token ignored since a cluster has already been initialized. "
+        f'Valid log found at "{wal}"'
+    ) in _texts(caplog.records)
+
+
+async def test_mistakes_are_told_before_anything_is_created(tmp_path):
+    given = _settings(tmp_path, "--name", "x")
+    (text,) = await _refusal(given)
+    assert text == 'couldn\'t find local name "x" in the initial cluster configuration'
+    joining = _settings(tmp_path, "--initial-cluster-state", "existing", "--name", "x")
+    assert await _refusal(joining) == [text]
+    words = ("--discovery", "http://127.0.0.1:1/token", "--initial-cluster-state", "existing")
+    (text,) = await _refusal(_settings(tmp_path, *words))
+    assert text == "discovery URL should not be set when joining existing initial cluster"
+    assert list((tmp_path / "data").iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("--initial-cluster-token", "other"),
+        ("--initial-cluster", "default=http://127.0.0.1:1", "--initial-cluster-token", "x"),
+        ("--initial-cluster", "default=http://127.0.0.1:2"),
+        ("--initial-cluster-state", "existing"),
+        ("--discovery", "http://127.0.0.1:1/token"),
+        ("--discovery-srv", "example.invalid"),
+    ],
+    ids=" ".join,
+)
+async def test_a_member_that_exists_starts_with_any_flags_about_founding(tmp_path, words):
+    first = await _open(_settings(tmp_path))
+    again = await _open(_settings(tmp_path, *words))
+    assert again.recovered.identity == first.recovered.identity
+
+
+async def test_flags_that_describe_another_cluster_are_warned_of(tmp_path, caplog):
+    """A discovery service, say, has founded this one, so that its ids follow from a URL."""
+    await _open(_settings(tmp_path, "--initial-cluster-token", "http://127.0.0.1:1/token"))
+    await _open(_settings(tmp_path, "--initial-cluster-token", "other"))
+    (text,) = [text for text in _texts(caplog.records) if "which is not the one" in text]
+    assert text.endswith("these flags are ignored, as the cluster has been founded")
+
+
+async def test_a_start_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("kvraft.server.bootstrap.initial_state.START_RETRY_S", 0.01)
+    first = await _open(_settings(tmp_path))
+    files = FaultyFiles()
+    files.full = ".wal"
+    starting = asyncio.ensure_future(open_member(_settings(tmp_path), _no_context, files))
+    await until(lambda: "once there is space" in caplog.text)
+    assert not starting.done()
+    files.full = ""
+    opened = await starting
+    opened.storage.close()
+    assert opened.recovered.identity == first.recovered.identity
+    assert len([text for text in _texts(caplog.records) if "once there is space" in text]) == 1
+
+
+async def test_data_in_use(tmp_path):
+    await _open(_settings(tmp_path))
+    files = PosixFiles()
+    lock = files.lock(f"{tmp_path}/data/member/lock")
+    first, second = await _refusal(_settings(tmp_path))
+    files.close(lock)
+    assert first == "open wal error: file already locked"
+    assert f"{tmp_path}/data/member/lock" in second
+
+
+async def test_a_refused_start_lets_the_data_go(tmp_path):
+    await _open(_settings(tmp_path))
+    starts = tmp_path / "data" / "member" / "starts"
+    starts.write_text("many")
+    (text,) = await _refusal(_settings(tmp_path))
+    assert "not a number" in text
+    starts.unlink()
+    await _open(_settings(tmp_path))
+
+
+async def test_a_second_signal_does_not_wait_for_the_first(monkeypatch):
+    killed = []
+    monkeypatch.setattr(process, "die_by", killed.append)
+    shutdown = Shutdown()
+    shutdown.begin(signal.SIGTERM)
+    shutdown.begin(1)
+    assert killed == []
+    shutdown.begin(signal.SIGINT)
+    assert killed == [signal.SIGINT]
+    assert await shutdown.future == signal.SIGTERM

@@ -1,0 +1,109 @@
+"""The file that a proxy keeps."""
+
+import os
+
+import pytest
+
+from kvraft.errors import Corrupt, DiskFailed
+from kvraft.lib.files import PosixFiles
+from kvraft.server.bootstrap import proxy_state as proxystate
+
+URLS = ("http://127.0.0.1:2380", "http://127.0.0.1:7001")
+
+
+def test_saved_urls_are_loaded(tmp_path):
+    data_dir = str(tmp_path / "deep" / "p.etcd")
+    proxystate.prepare(data_dir)
+    assert proxystate.load(data_dir) is None
+    proxystate.save(data_dir, URLS)
+    assert proxystate.load(data_dir) == URLS
+    proxystate.save(data_dir, URLS[:1])
+    assert proxystate.load(data_dir) == URLS[:1]
+
+
+def test_the_file_is_that_of_etcd(tmp_path):
+    proxystate.prepare(str(tmp_path))
+    proxystate.save(str(tmp_path), URLS)
+    file = tmp_path / "proxy" / "cluster"
+    assert file.read_bytes() == (b'{"PeerURLs":["http://127.0.0.1:2380","http://127.0.0.1:7001"]}')
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert file.parent.stat().st_mode & 0o777 == 0o700
+    assert os.listdir(file.parent) == ["cluster"]
+
+
+def test_a_relative_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    proxystate.prepare("p.etcd")
+    proxystate.save("p.etcd", URLS)
+    assert (tmp_path / "p.etcd" / "proxy" / "cluster").exists()
+
+
+def test_an_existing_directory_is_left_alone(tmp_path):
+    proxystate.prepare(str(tmp_path))
+    proxystate.save(str(tmp_path), URLS)
+    proxystate.prepare(str(tmp_path))
+    assert proxystate.load(str(tmp_path)) == URLS
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "{", "[]", "{}", '{"PeerURLs":[]}', '{"PeerURLs":"x"}', '{"PeerURLs":[1]}', "null",
+     '{"PeerURLs":["ftp://x:1"]}', '{"PeerURLs":null}', "[" * 100_000],
+)  # fmt: skip
+def test_a_damaged_file_is_refused_with_advice(tmp_path, text):
+    proxystate.prepare(str(tmp_path))
+    (tmp_path / "proxy" / "cluster").write_text(text)
+    with pytest.raises(Corrupt, match="remove it"):
+        proxystate.load(str(tmp_path))
+
+
+class RecordingFiles(PosixFiles):
+    """Notes the calls whose order decides what a crash leaves; fails at one of them on demand."""
+
+    def __init__(self, fails_at=""):
+        self.calls = []
+        self._fails_at = fails_at
+        self.sync = self._sync
+
+    def _note(self, call):
+        self.calls.append(call)
+        if call == self._fails_at:
+            raise OSError(5, "Input/output error")
+
+    def create(self, path):
+        self._note("create " + os.path.basename(path))
+        return super().create(path)
+
+    def _sync(self, handle):
+        self._note("sync")
+        os.fsync(handle)
+
+    def rename(self, old, new):
+        self._note("rename")
+        super().rename(old, new)
+
+    def sync_dir(self, path):
+        self._note("sync_dir")
+        super().sync_dir(path)
+
+
+def test_the_new_file_is_durable_before_it_replaces_the_old_one(tmp_path):
+    proxystate.prepare(str(tmp_path))
+    files = RecordingFiles()
+    proxystate.save(str(tmp_path), URLS, files)
+    assert files.calls == ["create cluster.tmp", "sync", "rename", "sync_dir"]
+
+
+@pytest.mark.parametrize("call", ["create cluster.tmp", "sync", "rename"])
+def test_a_failed_save_leaves_the_old_file(tmp_path, call):
+    proxystate.prepare(str(tmp_path))
+    proxystate.save(str(tmp_path), URLS)
+    with pytest.raises(DiskFailed):
+        proxystate.save(str(tmp_path), URLS[:1], RecordingFiles(call))
+    assert proxystate.load(str(tmp_path)) == URLS
+
+
+def test_a_directory_that_cannot_be_made(tmp_path):
+    (tmp_path / "file").write_text("")
+    with pytest.raises(DiskFailed):
+        proxystate.prepare(str(tmp_path / "file" / "p.etcd"))

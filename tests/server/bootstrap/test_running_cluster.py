@@ -1,0 +1,249 @@
+"""The questions of a member before it takes part, with good and bad answers over real sockets."""
+
+import asyncio
+import contextlib
+import json
+import time
+
+import pytest
+
+from jepsen_like.cluster.members import free_ports
+from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.server.bootstrap import running_cluster as runningcluster
+from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
+from kvraft.server.bootstrap.running_cluster import JoinError, RemoteCluster, RemovedError
+from kvraft.server.transport.handshake import ACCEPTANCE
+from tests.support.scripted import Scripted, answer, sends
+
+CLUSTER = 0xC1
+OWN_URL = "http://127.0.0.1:1"
+
+
+class FakePeer(Scripted):
+    """A peer port that says what it is told to say."""
+
+    def __init__(self):
+        super().__init__(sends(self.answer))
+        self.members = []
+        self.version = "2.3.0"
+        self.stream = ACCEPTANCE
+        self.callers = []
+        self.silent = False
+        self.is_kvraft = True
+        self.raw = None
+
+    def answer(self, seen):
+        if self.silent:
+            return b""
+        if seen.target == CALLERS_PATH and not self.is_kvraft:
+            return answer(404)
+        if seen.target == "/raft/stream":
+            return self.stream
+        document = {"etcdserver": "2.3.8", "etcdcluster": self.version}
+        if seen.target == "/members":
+            document = self.members
+        elif seen.target == CALLERS_PATH:
+            document = {"callers": self.callers}
+        return answer(200, document if self.raw is None else self.raw, X_Etcd_Cluster_Id="c1")
+
+
+@contextlib.asynccontextmanager
+async def listening(peer):
+    async with peer:
+        peer.members = [
+            {"id": 5, "peerURLs": [peer.url], "name": "a", "clientURLs": ["http://a:2"]},
+            {"id": 2**63, "peerURLs": [OWN_URL]},
+        ]
+        yield peer.url
+
+
+def with_peer(work):
+    async def main():
+        peer = FakePeer()
+        async with listening(peer) as url:
+            await work(peer, url)
+
+    asyncio.run(main())
+
+
+def flags(url):
+    return {"a": (url,), "own": (OWN_URL,)}
+
+
+def test_a_member_takes_its_id_from_the_others():
+    async def work(peer, url):
+        (down,) = free_ports(1)
+        peer.members.append({"id": 7, "peerURLs": [f"http://127.0.0.1:{down}"]})
+        cluster = {**flags(url), "b": (f"http://127.0.0.1:{down}",)}
+        joined = await runningcluster.join(cluster, "own", None)
+        assert joined.identity == (2**63, CLUSTER)
+        assert [member.id for member in joined.members] == [5, 7, 2**63]
+
+    with_peer(work)
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        (lambda peer: peer.members.pop(), "member count is unequal"),
+        (
+            lambda peer: peer.members[1].update(peerURLs=["http://127.0.0.1:2"]),
+            "unmatched member while checking PeerURLs",
+        ),
+        (
+            lambda peer: peer.members[1].update(clientURLs=["http://x:1"]),
+            "member 8000000000000000 has already been bootstrapped",
+        ),
+        (
+            lambda peer: setattr(peer, "version", "2.4.0"),
+            "incomptible with current running cluster",
+        ),
+        (lambda peer: setattr(peer, "version", "2.1.0"), "incomptible"),
+        (lambda peer: setattr(peer, "version", "not_decided"), "incomptible"),
+        (
+            lambda peer: setattr(peer, "is_kvraft", False),
+            "cannot be added to a cluster of etcd members",
+        ),
+        (lambda peer: setattr(peer, "raw", b"{}"), "could not retrieve cluster information"),
+        (lambda peer: setattr(peer, "raw", b"no JSON"), "could not retrieve cluster information"),
+        (lambda peer: setattr(peer, "raw", b"[" * 10_000), "could not retrieve cluster"),
+    ],
+)
+def test_why_not(change, text):
+    async def work(peer, url):
+        change(peer)
+        with pytest.raises(JoinError, match=text):
+            await runningcluster.join(flags(url), "own", None)
+
+    with_peer(work)
+
+
+def test_a_removed_member_is_told_so():
+    async def work(peer, url):
+        peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
+        with pytest.raises(RemovedError):
+            await runningcluster.join(flags(url), "own", None)
+
+    with_peer(work)
+
+
+def test_of_two_peers_the_one_that_knows_of_it_counts():
+    async def main():
+        peers = FakePeer(), FakePeer()
+        async with listening(peers[0]) as one, listening(peers[1]) as two:
+            known = [{"id": 5, "peerURLs": [one]}, {"id": 6, "peerURLs": [two]}]
+            cluster = {"a": (one,), "b": (two,), "own": (OWN_URL,)}
+            for behind, ahead in (peers, peers[::-1]):
+                behind.members = [*known]
+                ahead.members = [*known, {"id": 7, "peerURLs": [OWN_URL]}]
+                assert (await runningcluster.join(cluster, "own", None)).identity == (7, CLUSTER)
+
+    asyncio.run(main())
+
+
+def test_a_member_without_a_log_asks_for_the_others_again():
+    async def work(peer, url):
+        del peer.members[1]  # it has been removed, and can only be told if it calls
+        found = await runningcluster.members_to_dial(flags(url), "own", CLUSTER, None)
+        assert found == (MemberInfo(5, "a", (url,), ("http://a:2",)),)
+        assert await runningcluster.members_to_dial(flags(url), "own", CLUSTER + 1, None) == ()
+        assert await runningcluster.members_to_dial({"own": (OWN_URL,)}, "own", CLUSTER, None) == ()
+
+    with_peer(work)
+
+
+def test_the_refusal_shows_what_the_cluster_looks_like():
+    members = (
+        MemberInfo(0xAB, "a", ("http://a:1", "http://a:3"), ("http://a:2",)),
+        MemberInfo(0xCD, "", ("http://b:1",), ()),
+    )
+    remote = RemoteCluster(CLUSTER, members, None)
+    with pytest.raises(JoinError) as raised:
+        runningcluster._match({"x": ("http://x:1",)}, "x", remote, str)
+    assert str(raised.value) == (
+        "error validating peerURLs {ClusterID:c1 Members:[&{ID:ab RaftAttributes:{PeerURLs:"
+        "[http://a:1 http://a:3]} Attributes:{Name:a ClientURLs:[http://a:2]}} &{ID:cd "
+        "RaftAttributes:{PeerURLs:[http://b:1]} Attributes:{Name: ClientURLs:[]}}] "
+        "RemovedMemberIDs:[]}: member count is unequal"
+    )
+
+
+def test_the_probe_of_a_founder():
+    async def work(peer, url):
+        (down,) = free_ports(1)
+        urls = [f"http://127.0.0.1:{down}", url]
+        assert await runningcluster.already_bootstrapped(5, urls, 5, None)
+        assert not await runningcluster.already_bootstrapped(2**63, urls, 5, None), "never started"
+        assert not await runningcluster.already_bootstrapped(99, urls, 5, None)
+
+    with_peer(work)
+
+
+def test_one_peer_that_has_seen_the_founder_is_enough():
+    """Its record may not say so yet, and another peer may not have heard of it."""
+
+    async def work(peer, url):
+        behind = FakePeer()
+        async with listening(behind) as other:
+            peer.callers = [f"{2**63:x}"]
+            assert await runningcluster.already_bootstrapped(2**63, [url, other], 5, None)
+            peer.callers = ["63"]  # 99 in figures of 16, who is no member
+            assert not await runningcluster.already_bootstrapped(99, [url, other], 5, None)
+
+    with_peer(work)
+
+
+def test_peers_that_are_down_cost_nothing():
+    async def main():
+        urls = [f"http://127.0.0.1:{port}" for port in free_ports(4)]
+        began = time.monotonic()
+        assert not await runningcluster.already_bootstrapped(5, urls, 60, None)
+        assert time.monotonic() - began < 5
+
+    asyncio.run(main())
+
+
+def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
+    monkeypatch.setattr("kvraft.server.bootstrap.running_cluster.MEMBERS_RESPONSE_S", 0.05)
+
+    async def work(peer, url):
+        peer.silent = True
+        assert not await runningcluster.already_bootstrapped(5, [url], 0.05, None)
+        with pytest.raises(JoinError):
+            await runningcluster.fetch_members([url], 0.05, None)
+
+    with_peer(work)
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        {},
+        [1],
+        [{}],
+        [{"id": 0}],
+        [{"id": 2**64}],
+        [{"id": True}],
+        [{"id": "5"}],
+        [{"id": 5, "name": 1}],
+        [{"id": 5, "peerURLs": "http://a:1"}],
+        [{"id": 5, "peerURLs": ["nonsense"]}],
+        [{"id": 5, "clientURLs": [1]}],
+    ],
+)
+def test_lists_that_are_none(document):
+    with pytest.raises(ValueError, match=r"."):
+        runningcluster.read_members(json.dumps(document).encode())
+
+
+@pytest.mark.parametrize(
+    ("document", "version"),
+    [
+        ({"etcdcluster": "2.3.0"}, "2.3.0"),
+        ({"etcdcluster": "not_decided"}, None),
+        ({"etcdcluster": 1}, None),
+        ({}, None),
+    ],
+)
+def test_versions(document, version):
+    assert runningcluster.read_version(json.dumps(document).encode()) == version
