@@ -50,7 +50,8 @@ def main(argv: list[str] | None = None) -> None:
 def _serve(words: list[str]) -> NoReturn:
     """Run a server, or check its settings; ends the process."""
     gc.disable()  # loaded modules stay: a search for garbage in them takes a tenth of a start
-    from kvraft.lib.program import descriptors, logs, process
+    from kvraft.lib.program import logs, process
+    from kvraft.lib.program import process as descriptors
     from kvraft.server.bootstrap import settings as server_settings
 
     outcome = server_settings.parse(words, os.environ)

@@ -30,7 +30,7 @@ from kvraft.lib.clock import SystemClock
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.net.urls import address, url_of
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses

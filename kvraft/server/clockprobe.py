@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 from kvraft.core.ids import format_id
 from kvraft.core.replica import limits as replica_limits
 from kvraft.lib.go.durations import go_duration
-from kvraft.lib.program.descriptors import count_descriptors
 from kvraft.lib.program.logs import logger
+from kvraft.lib.program.process import count_descriptors
 from kvraft.server import limits
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap.peer_documents import fetch

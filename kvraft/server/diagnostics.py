@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.metrics import Metrics
     from kvraft.server.peerstats import PeerStats
-    from kvraft.server.transport.links import PeerLinks
+    from kvraft.server.transport.hub import PeerLinks
 
 _ROLES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
 _PROGRESS = {

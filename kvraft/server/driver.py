@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from kvraft.server.metrics import Metrics
     from kvraft.server.observer.feeds import Feeds
     from kvraft.server.peerstats import PeerStats
-    from kvraft.server.transport.links import PeerLinks
+    from kvraft.server.transport.hub import PeerLinks
 
 P = ParamSpec("P")
 

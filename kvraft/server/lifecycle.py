@@ -21,10 +21,10 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import address
-from kvraft.lib.program import daemon, descriptors, logs
+from kvraft.lib.program import daemon, logs
+from kvraft.lib.program import process as descriptors
 from kvraft.lib.program.daemon import Server, Shutdown
-from kvraft.lib.program.process import ExitStatus
-from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.lib.program.process import ExitStatus, StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses

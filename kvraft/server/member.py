@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from kvraft.server.backup import OnlineBackup
     from kvraft.server.bootstrap.addresses import Bound
     from kvraft.server.transport.handshake import Hello
-    from kvraft.server.transport.links import PeerLinks
+    from kvraft.server.transport.hub import PeerLinks
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.transport.tls import Tls
 

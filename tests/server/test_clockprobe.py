@@ -13,8 +13,8 @@ import pytest_asyncio
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.lib.clock import SystemClock
-from kvraft.lib.program import descriptors
-from kvraft.lib.program.descriptors import count_descriptors
+from kvraft.lib.program import process as descriptors
+from kvraft.lib.program.process import count_descriptors
 from kvraft.server import limits
 from kvraft.server.clockprobe import ClockProbe, ahead_s
 from kvraft.server.metrics import Metrics

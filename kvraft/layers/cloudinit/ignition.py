@@ -14,8 +14,18 @@ from urllib.parse import unquote_to_bytes
 
 from kvraft.layers.cloudinit import document
 from kvraft.layers.cloudinit.document import EMPTY, INT, TEXT, Item
-from kvraft.layers.cloudinit.files import DEFAULT_MODE, MAX_CONTENT_BYTES, BadContent, gunzip
-from kvraft.layers.cloudinit.plan import DropIn, NotApplied, Step, Unit, Write, unit_steps
+from kvraft.layers.cloudinit.plan import (
+    DEFAULT_MODE,
+    MAX_CONTENT_BYTES,
+    BadContent,
+    DropIn,
+    NotApplied,
+    Step,
+    Unit,
+    Write,
+    gunzip,
+    unit_steps,
+)
 from kvraft.lib.quoting import quote
 
 VERSION: Final = "2.0.0"

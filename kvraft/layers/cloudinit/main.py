@@ -10,29 +10,79 @@ import re
 import secrets
 import socket
 import sys
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
 
+from kvraft import __version__
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit import cloud_config as cloudconfig
-from kvraft.layers.cloudinit import (
-    document,
-    executor,
-    ignition,
-    schema,
-    settings,
-    validator,
-    variables,
-)
+from kvraft.layers.cloudinit import cloud_config as variables
+from kvraft.layers.cloudinit import document, executor, ignition, schema, validator
+from kvraft.layers.cloudinit import main as settings
 from kvraft.layers.cloudinit.cloud_config import Host
 from kvraft.layers.cloudinit.executor import RootDirectory
-from kvraft.layers.cloudinit.files import BadContent, encode, gunzip
-from kvraft.layers.cloudinit.plan import Call, NotApplied, Step, Write
-from kvraft.layers.cloudinit.settings import CloudinitSettings
+from kvraft.layers.cloudinit.plan import BadContent, Call, NotApplied, Step, Write, encode, gunzip
 from kvraft.layers.cloudinit.validator import Finding
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
-from kvraft.lib.program.flags import Exit
+from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpWanted, flags_of
 from kvraft.lib.quoting import visible
+
+_WRONG_USE: Final = 2
+
+USAGE: Final = """\
+Usage: kvraft-cloudinit --from-file FILE [OPTION]...
+Makes a host what a cloud-config says: its files, its units, and what is to be started.
+
+  kvraft-cloudinit --from-file cloud-config.yml --validate      what is wrong with it?
+  kvraft-cloudinit --from-file cloud-config.yml --dry-run       what would be done?
+  kvraft-cloudinit --from-file cloud-config.yml --root image/   files only, below a directory
+  sudo kvraft-cloudinit --from-file cloud-config.yml            this host
+
+  --from-file FILE     the cloud-config, a script, or the files and units of an Ignition 2.0.0
+                       configuration; - is the standard input
+  --validate           check it, and do nothing; status 1 if there is anything to say
+  --root DIR           write below this directory, and run no command
+  --dry-run            print each step in order, and take none
+  --workspace DIR      where a script is kept (default /var/lib/coreos-cloudinit)
+  --ignore-failure     status 0 also for a document that cannot be used
+  --version, --help
+$private_ipv4 and $public_ipv4 are COREOS_PRIVATE_IPV4 and COREOS_PUBLIC_IPV4 of the environment.
+"""
+
+
+class CloudinitSettings(NamedTuple):
+    """The flags, by their names."""
+
+    from_file: str = ""
+    root: str = "/"
+    workspace: str = "/var/lib/coreos-cloudinit"
+    validate: bool = False
+    dry_run: bool = False
+    ignore_failure: bool = False
+    version: bool = False
+    ssh_key_name: str = ""
+    """Has no effect, nor has `oem`; scripts for coreos-cloudinit give them."""
+    oem: str = ""
+
+
+def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
+    """Read the command line."""
+    flags = FlagSet(flags_of(CloudinitSettings._field_defaults))
+    try:
+        left = flags.parse(argv)
+    except HelpWanted:
+        return Exit(0, USAGE, on_stdout=True)
+    except FlagSyntaxError as error:
+        return Exit(_WRONG_USE, f"{error}\n{USAGE}")
+    given = CloudinitSettings(**flags.fields(CloudinitSettings._fields))
+    if given.version:
+        return Exit(0, f"kvraft-cloudinit {__version__}\n", on_stdout=True)
+    if left:
+        return Exit(_WRONG_USE, f"unexpected argument: {left[0]}\n{USAGE}")
+    if not given.from_file:
+        return Exit(_WRONG_USE, "Provide a document: --from-file FILE\n", on_stdout=True)
+    return given._replace(root=given.root or "/")
+
 
 MAX_DOCUMENT_BYTES: Final = 16 << 20  # clouds pass 16 KiB at most, and people write less
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from kvraft.layers.cloudinit import schema
 from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, LIST, MAP, NULL, TEXT, Item
-from kvraft.layers.cloudinit.files import MAX_CONTENT_BYTES, BadContent, content_of, mode_of
+from kvraft.layers.cloudinit.plan import MAX_CONTENT_BYTES, BadContent, content_of, mode_of
 from kvraft.layers.cloudinit.schema import Field, ListOf, Schema
 from kvraft.lib.quoting import quote
 

@@ -14,12 +14,18 @@ from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd.backends.listing import Listing, without_prefix
-from kvraft.layers.confd.each import NAME_FIELD, file_of, matching, variables_of
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError, retry_delay_s
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.renderer import render
-from kvraft.layers.confd.resource import Group, Resource
+from kvraft.layers.confd.resource import (
+    NAME_FIELD,
+    Group,
+    Resource,
+    file_of,
+    matching,
+    variables_of,
+)
 from kvraft.layers.confd.staged_file import Manifest, StagedFile
 from kvraft.lib.atomic_file import AtomicFile
 from kvraft.lib.quoting import quote

@@ -11,10 +11,9 @@ from typing import Final
 from kvraft.client.errors import KeyNotFound
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Backend, without_prefix
-from kvraft.layers.confd.each import file_of, matching, variables_of
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.renderer import render
-from kvraft.layers.confd.resource import Resource
+from kvraft.layers.confd.resource import Resource, file_of, matching, variables_of
 from kvraft.lib.quoting import visible
 
 _MISSING_KEY: Final = re.compile(r"key does not exist: (.*)")

@@ -22,17 +22,18 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.confd.functions import arithmetic, keys, lists
 from kvraft.layers.confd.functions import host as surroundings
 from kvraft.layers.confd.functions import json_text as jsontext
+from kvraft.layers.confd.functions import keys
+from kvraft.layers.confd.functions import keys as lists
+from kvraft.layers.confd.functions import scalars as arithmetic
 from kvraft.layers.confd.functions import scalars as strings
-from kvraft.layers.confd.functions.host import Host, Service
+from kvraft.layers.confd.functions.host import Host, Service, Time
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.functions.times import Time
 from kvraft.layers.confd.logger import log
 from kvraft.lib.go.template import Template, TemplateError
 from kvraft.lib.go.template.signatures import Function
-from kvraft.lib.go.template.strings import to_bytes, to_text
+from kvraft.lib.go.template.values import to_bytes, to_text
 from kvraft.lib.program.optional_deps import need
 
 _JINJA_ENDING: Final = ".j2"

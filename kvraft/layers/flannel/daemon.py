@@ -48,8 +48,7 @@ from kvraft.layers.flannel.leases import (
 from kvraft.layers.flannel.network_config import BackendError, ConfigError, NetworkConfig
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import SubnetFile
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as flanneld
 SETTLE_S: Final = 0.05  # after a change: when a hundred hosts join, few passes do for all of them

@@ -16,8 +16,7 @@ from ipaddress import IPv4Network
 from typing import Final, NamedTuple
 
 from kvraft.errors import KvraftError
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 IPTABLES_TIMEOUT_S: Final = 30.0  # it waits while other programs change rules, which takes seconds
 RULES_INTERVAL_S: Final = 5.0  # the same for rules of iptables

@@ -28,8 +28,7 @@ from kvraft.layers.flannel.network_config import (
 )
 from kvraft.layers.flannel.routes import Attachment, Entry, Route, Tunnel, difference, wanted
 from kvraft.layers.flannel.udp import Forwarder
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("flannel")
 _PRIVATE_MAC: Final = 0x02  # in the first byte: no manufacturer's; its lowest bit, 0: for one host

@@ -27,8 +27,7 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import limits
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("fleet")
 

@@ -22,8 +22,7 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.limits import RETRY_S, SILENCE_S
 from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registryview import RegistryView
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("fleet")
 

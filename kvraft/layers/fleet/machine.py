@@ -26,8 +26,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet import limits
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import write_machine
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
 ID_FILE: Final = "/etc/machine-id"

@@ -30,7 +30,7 @@ from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
-from kvraft.lib.program.refusal import refused
+from kvraft.lib.program.process import refused
 
 _log = logs.logger("fleet")
 

@@ -24,8 +24,7 @@ from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
 from kvraft.layers.fleet.livefleet import LiveFleet
 from kvraft.layers.fleet.model import UnitState, Wanted
 from kvraft.layers.fleet.records import Keys
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("fleet")
 _FAILED: Final = "failed"

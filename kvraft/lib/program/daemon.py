@@ -21,10 +21,8 @@ from typing import Any, Final
 from kvraft.errors import StorageError
 from kvraft.lib.files import has_terminal
 from kvraft.lib.program import logs, process
-from kvraft.lib.program.descriptors import count_descriptors
 from kvraft.lib.program.notify import Notifier
-from kvraft.lib.program.process import ExitStatus
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 
 HANGUP_S: Final = 2  # after SIGHUP, for the terminal or the shell to go: they end just after it
 HANGUP_POLL_S: Final = 0.05  # how often that is checked

@@ -5,16 +5,20 @@ Used by the `main.py` of each server and daemon, before `daemon.run` and after i
 
 from __future__ import annotations
 
+import contextlib
 import faulthandler
 import logging
 import os
+import resource
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
-from kvraft.lib.files import descriptor_identity, fill_standard_streams
-from kvraft.lib.program.logs import LineFormatter, formatter_for
+from kvraft.lib import limits
+from kvraft.lib.files import PosixFiles, descriptor_identity, fill_standard_streams
+from kvraft.lib.program.logs import LineFormatter, LogLine, formatter_for
+from kvraft.lib.program.process import refused
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -81,3 +85,55 @@ def die_by(number: signal.Signals) -> None:
 def _dump(_number: int, _frame: FrameType | None) -> None:
     faulthandler.dump_traceback(all_threads=True)
     os._exit(_SIGQUIT_EXIT_CODE)
+
+
+class StartRefused(Exception):
+    """The process has to end with the exit code `code`, after logging the reason in `lines`."""
+
+    def __init__(self, *lines: LogLine, code: int = 1) -> None:
+        super().__init__(lines)
+        self.lines = lines
+        self.code = code
+
+
+def refused(text: str, package: str = "etcdmain") -> StartRefused:
+    return StartRefused(LogLine(logging.CRITICAL, package, text))
+
+
+OPEN_DESCRIPTORS = ("/proc/self/fd", "/dev/fd")
+"""Where the system lists them: Linux, others."""
+
+
+def count_descriptors() -> int:
+    """The number of open descriptors of this process; 0 where the system does not tell."""
+    files = PosixFiles()
+    for directory in OPEN_DESCRIPTORS:
+        with contextlib.suppress(OSError):
+            return len(files.list_dir(directory)) - 1  # listing opens one, too
+    return 0
+
+
+def raise_descriptor_limit() -> None:
+    """Allow as many descriptors as all clients need, as far as the system lets this process.
+
+    The soft limit is low only for programs that cannot handle numbers above 1023. Go raises it too.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = limits.MAX_CLIENT_CONNECTIONS + limits.ACCEPT_SLACK + limits.RESERVED_DESCRIPTORS
+    if hard != resource.RLIM_INFINITY:
+        wanted = min(wanted, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except (OSError, ValueError):
+            pass  # the present limit may be sufficient
+
+
+def check_descriptor_limit() -> None:
+    """Raise StartRefused if a member could not even reach its peers and its log."""
+    soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and soft <= limits.RESERVED_DESCRIPTORS:
+        raise refused(
+            f"file descriptor limit[{soft}] of etcd process is too low, and should be set higher "
+            f"than {limits.RESERVED_DESCRIPTORS} to ensure internal usage"
+        )

@@ -11,8 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvraft.core import ids
 from kvraft.lib.net.urls import UrlError
-from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, refused
 from kvraft.server.bootstrap.discovery_errors import ClusterFull, DiscoveryError
 from kvraft.server.bootstrap.settings import parse_cluster
 

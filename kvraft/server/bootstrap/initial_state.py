@@ -24,7 +24,7 @@ from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, Locked, StorageError
 from kvraft.lib.program import logs
-from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, refused
 from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap import process_kind as datadirkind
 from kvraft.server.bootstrap import replica_builder as bootstrap
@@ -129,7 +129,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
                 cluster, settings.name, recovered.identity.cluster_id, context
             )
         if exists and await _has_moved(settings, recovered, store, known_members, context):
-            from kvraft.server.bootstrap.relocation import update_record
+            from kvraft.server.bootstrap.running_cluster import update_record
 
             urls = settings.initial_advertise_peer_urls
             # The member announces the URLs that it knows for itself to all that it connects to.
@@ -199,7 +199,7 @@ async def _has_moved(
     )
     if not recorded or recorded == settings.initial_advertise_peer_urls:
         return False
-    from kvraft.server.bootstrap import relocation  # rarely needed
+    from kvraft.server.bootstrap import running_cluster as relocation  # rarely needed
 
     return await relocation.has_moved(settings, recovered.identity, recorded, context)
 

@@ -16,7 +16,7 @@ from kvraft.core.storage.datadir import INCOMPLETE, Paths
 from kvraft.errors import DiskFull
 from kvraft.lib.files import disk_error, make_dirs
 from kvraft.lib.program.logs import NOTICE, LogLine
-from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, refused
 
 if TYPE_CHECKING:
     from kvraft.core.storage import Files

@@ -15,12 +15,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.ids import format_id, parse_id
+from kvraft.core.replica.outcomes import ChangeKind, ChangeOutcome, MemberChange, MemberChangeError
 from kvraft.core.storage import Identity
 from kvraft.errors import KvraftError
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.net.urls import resolve_host, same_urls
-from kvraft.lib.program.logs import logger
+from kvraft.lib.program.logs import DedupLogger, logger
+from kvraft.lib.program.process import refused
 from kvraft.lib.versions import SERVER_VERSION, release
 from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, NotServed, fetch, read_members
@@ -34,7 +36,12 @@ from kvraft.server.transport.handshake import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from kvraft.core.replica.outcomes import MemberInfo
+    from kvraft.core.storage import Identity
+    from kvraft.server.api.service import Service
+    from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource
 
 MEMBERS_RESPONSE_S: Final = 5  # for one that was reached to list the members: it may be busy
@@ -342,3 +349,56 @@ def log_removal() -> None:
     """The lines of a member that has been removed for good."""
     _log.error("the member has been permanently removed from the cluster")
     _log.info("the data-dir used by this member must be removed.")
+
+
+_log = logger("etcdserver")
+
+
+async def has_moved(
+    settings: ServerSettings, identity: Identity, recorded: Sequence[str], context: ContextSource
+) -> bool:
+    """Whether the advertised peer URLs are not the `recorded` ones; logs what to do if so.
+
+    Raises StartRefused if the member still runs at the recorded URLs.
+    """
+    urls = settings.initial_advertise_peer_urls
+    if await asyncio.to_thread(same_urls, urls, recorded, resolve_host):
+        return False
+    own, old, new = format_id(identity.member_id), ",".join(recorded), ",".join(urls)
+    if await serves_at(identity, recorded, context):
+        raise refused(
+            f"member {own} already runs at {old}, and {settings.data_dir} is a copy of its data;"
+            " stop that member, or start this one with an empty data directory"
+        )
+    remedy = (
+        "updating the record"
+        if settings.join
+        else "unless the flag is out of date, update the record: "
+        f"`kvraftctl --endpoints {settings.advertise_client_urls[0]} member update {own} {new}`"
+    )
+    _log.warning(
+        "member %s is recorded with peer URLs %s, but --initial-advertise-peer-urls is %s; %s",
+        *(own, old, new, remedy),
+    )
+    return True
+
+
+async def update_record(
+    identity: Identity, urls: tuple[str, ...], context: ContextSource, member: Service
+) -> None:
+    """Record these peer URLs for the running member; retries until that succeeds."""
+    change = MemberChange(ChangeKind.UPDATE, identity.member_id, urls)
+    problems = DedupLogger(_log)
+    cannot = f"cannot change the peer URLs to {','.join(urls)}"
+    while not any(m.id == identity.member_id and m.peer_urls == urls for m in member.members()):
+        await asyncio.sleep(limits.ADMISSION_PAUSE_S)
+        if member.leader() is None:
+            continue
+        # An outdated flag must not undo a `member update`.
+        if not await serves_at(identity, urls, context):
+            problems.update(f"{cannot}: they do not lead to this member; correct the flag")
+            continue
+        outcome: asyncio.Future[ChangeOutcome] = asyncio.get_running_loop().create_future()
+        member.change_membership(change, outcome.set_result)
+        if isinstance(await asyncio.shield(outcome), MemberChangeError):
+            problems.update(f"{cannot}: another member has them; see kvraftctl member list")

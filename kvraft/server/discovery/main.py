@@ -14,10 +14,11 @@ from functools import partial
 from typing import Final
 
 from kvraft.lib.net.urls import Address, join_host_port, url_of
-from kvraft.lib.program import daemon, descriptors, logs, process
+from kvraft.lib.program import daemon, logs, process
+from kvraft.lib.program import process as descriptors
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
-from kvraft.lib.program.refusal import refused
+from kvraft.lib.program.process import refused
 from kvraft.server import lifecycle
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings

@@ -29,7 +29,7 @@ from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import address
 from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
-from kvraft.lib.program.refusal import refused
+from kvraft.lib.program.process import refused
 from kvraft.lib.quoting import quote
 from kvraft.server.api.client_port import Port
 from kvraft.server.bootstrap import addresses

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 from urllib.parse import urlsplit
 
 from kvraft.server.transport.handshake import Hello
@@ -12,6 +12,8 @@ from kvraft.server.transport.peer import Peer
 from kvraft.server.transport.snapshot import send_snapshot
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+
     from kvraft.core.raft.message import InstallSnapshot
     from kvraft.server.transport.codec import Frame, FrameEncoder
     from kvraft.server.transport.tls import ContextSource
@@ -112,3 +114,28 @@ class PeerHub:
         task = asyncio.create_task(peer.close())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
+
+
+class PeerLinks(Protocol):
+    """The ways from one member to the others."""
+
+    def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
+        """Reach these members from now on, and no others; the own one is named, too."""
+
+    def send(self, frames: Iterable[Frame]) -> None:
+        """Send each frame to the member in its first field."""
+
+    async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> bool:
+        """Transfer a snapshot; False if it is not known where to.
+
+        Raises OSError, TimeoutError or HandshakeError if it failed.
+        """
+
+    def connected(self) -> set[int]:
+        """The members that frames can be sent to now."""
+
+    def sent_bytes(self, member_id: int) -> int:
+        """The bytes sent to this member."""
+
+    async def close(self) -> None:
+        """Hang up everywhere."""

@@ -22,7 +22,7 @@ from typing import Final, TextIO
 from kvraft.errors import KvraftError
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import SHUTDOWN_SIGNALS, Server, Shutdown
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev.console import status
 from kvraft.tools.dev.fronts import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend

@@ -8,8 +8,7 @@ import copy
 from kvraft.client.errors import KeyNotFound, LockLost
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Change, Closed, Listing, MergedChanges
-from kvraft.layers.confd.functions.host import Service
-from kvraft.layers.confd.functions.times import Time
+from kvraft.layers.confd.functions.host import Service, Time
 from kvraft.layers.confd.resource import Resource
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd.commands import Commands
-from kvraft.layers.confd.each import MAX_EACH, file_of, matching
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError
+from kvraft.layers.confd.resource import MAX_EACH, file_of, matching
 from kvraft.layers.confd.staged_file import StagedFile
 from kvraft.layers.confd.update import RunSettings, Updater, read
 from kvraft.lib.atomic_file import AtomicFile

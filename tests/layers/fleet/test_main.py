@@ -13,7 +13,7 @@ from kvraft.layers.fleet.main import Parts
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.registry import Registry
 from kvraft.lib.program.daemon import Shutdown
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.testing.fakekeys import FakeKeys
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])

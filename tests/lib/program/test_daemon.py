@@ -8,10 +8,11 @@ import pytest
 
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
-from kvraft.lib.program import daemon, descriptors, logs
+from kvraft.lib.program import daemon, logs
+from kvraft.lib.program import process as descriptors
 from kvraft.lib.program.daemon import StatusReporter
 from kvraft.lib.program.notify import Notifier
-from kvraft.lib.program.refusal import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, refused
 
 
 class Manager(Notifier):

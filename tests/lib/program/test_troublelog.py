@@ -2,8 +2,7 @@
 
 import logging
 
-from kvraft.lib.program.logs import logger
-from kvraft.lib.program.troublelog import DedupLogger
+from kvraft.lib.program.logs import DedupLogger, logger
 
 
 def test_a_trouble_is_logged_when_it_begins(caplog):

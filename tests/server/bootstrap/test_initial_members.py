@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core import ids
 from kvraft.lib.program.logs import LogLine
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import discovery as client
 from kvraft.server.bootstrap import settings, srv
 from kvraft.server.bootstrap.discovery_errors import ClusterFull, DiscoveryFailed, SrvFailed

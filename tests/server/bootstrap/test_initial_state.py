@@ -9,7 +9,7 @@ import pytest
 from kvraft.core.storage import PosixFiles
 from kvraft.lib.program import process
 from kvraft.lib.program.daemon import Shutdown
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.settings import ServerSettings

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.core.storage import PosixFiles
 from kvraft.lib.program.logs import NOTICE, LogLine
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import process_kind as datadirkind
 from kvraft.server.bootstrap.process_kind import ProcessKind
 

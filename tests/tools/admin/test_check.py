@@ -23,8 +23,10 @@ from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.server.bootstrap.settings import ServerSettings
-from kvraft.tools.admin import check, checkdisk, findings
-from kvraft.tools.admin.findings import Severity
+from kvraft.tools.admin import check
+from kvraft.tools.admin import check as checkdisk
+from kvraft.tools.admin import check as findings
+from kvraft.tools.admin.check import Severity
 from tests.cli.conftest import closed_url
 from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
 

@@ -24,7 +24,7 @@ from kvraft.core.store.codec import Restorer
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.errors import Corrupt
-from kvraft.lib.program.refusal import StartRefused
+from kvraft.lib.program.process import StartRefused
 from kvraft.server import backup
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings

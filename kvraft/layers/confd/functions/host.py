@@ -5,12 +5,129 @@ They ask `Host`; `confd.renderer.Machine` is the real one.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Final, Protocol
 
-from kvraft.layers.confd.functions.times import Time
 from kvraft.lib.go.template.signatures import Function, function
 from kvraft.lib.go.template.values import STRINGS, Integer, Slice, Struct
+
+_SECOND_NS: Final = 1_000_000_000
+_EPOCH: Final = datetime(1970, 1, 1)
+_MONTHS: Final = (
+    "January February March April May June July August September October November December".split()
+)
+_WEEKDAYS: Final = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split()
+_PARTS: Final = re.compile(
+    r"January|Jan(?![a-z])|Monday|Mon(?![a-z])|MST|PM|pm"
+    r"|002|0[1-6]|15|2006|__2|_2(?!006)|[1-5]"
+    r"|[-Z]07(?:00(?:00)?|:00(?::00)?)?|[.,](?:0+|9+)(?![0-9])"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Time(Struct):
+    """A time.Time: nanoseconds since 1970, and the time zone in which it is shown.
+
+    As in Go, the reading of a clock that never jumps is shown as well.
+    """
+
+    type_name = "time.Time"
+    time_ns: int
+    offset_s: int = 0
+    zone: str = "UTC"
+    monotonic_ns: int | None = None
+
+    def fields(self) -> dict[str, object]:
+        return {}
+
+    def methods(self) -> dict[str, Function]:
+        here = self._here()
+        weekday = here.isoweekday() % 7
+        seconds, nanosecond = divmod(self.time_ns, _SECOND_NS)
+        return {
+            "Day": _getter("int", here.day),
+            "Format": function("(string) string")(self.format),
+            "Hour": _getter("int", here.hour),
+            "Minute": _getter("int", here.minute),
+            "Month": _getter("time.Month", here.month, _MONTHS[here.month - 1]),
+            "Nanosecond": _getter("int", nanosecond),
+            "Second": _getter("int", here.second),
+            "String": function("() string")(self.text),
+            "UTC": function("() time.Time")(lambda: Time(self.time_ns)),
+            "Unix": _getter("int64", seconds),
+            "UnixMicro": _getter("int64", self.time_ns // 1000),
+            "UnixMilli": _getter("int64", self.time_ns // 1_000_000),
+            "UnixNano": _getter("int64", self.time_ns),
+            "Weekday": _getter("time.Weekday", weekday, _WEEKDAYS[weekday]),
+            "Year": _getter("int", here.year),
+            "YearDay": _getter("int", here.timetuple().tm_yday),
+        }
+
+    def text(self) -> str:
+        text = self.format("2006-01-02 15:04:05.999999999 -0700 MST")
+        if self.monotonic_ns is None:
+            return text
+        seconds, nanoseconds = divmod(self.monotonic_ns, _SECOND_NS)
+        return f"{text} m=+{seconds}.{nanoseconds:09d}"
+
+    def format(self, layout: str) -> str:
+        """`layout` with this moment instead of Go's."""
+        here = self._here()
+        month, weekday = _MONTHS[here.month - 1], _WEEKDAYS[here.isoweekday() % 7]
+        hour12 = here.hour % 12 or 12
+        year_day = here.timetuple().tm_yday
+        half = "PM" if here.hour >= 12 else "AM"
+        parts = {
+            "January": month,
+            "Jan": month[:3],
+            "1": f"{here.month}",
+            "01": f"{here.month:02}",
+            "Monday": weekday,
+            "Mon": weekday[:3],
+            "MST": self.zone,
+            "2": f"{here.day}",
+            "_2": f"{here.day:2}",
+            "02": f"{here.day:02}",
+            "__2": f"{year_day:3}",
+            "002": f"{year_day:03}",
+            "15": f"{here.hour:02}",
+            "3": f"{hour12}",
+            "03": f"{hour12:02}",
+            "4": f"{here.minute}",
+            "04": f"{here.minute:02}",
+            "5": f"{here.second}",
+            "05": f"{here.second:02}",
+            "2006": f"{here.year:04}",
+            "06": f"{here.year % 100:02}",
+            "PM": half,
+            "pm": half.lower(),
+        }
+        return _PARTS.sub(lambda match: parts.get(match[0]) or self._part(match[0]), layout)
+
+    def _here(self) -> datetime:
+        return _EPOCH + timedelta(seconds=self.time_ns // _SECOND_NS + self.offset_s)
+
+    def _part(self, part: str) -> str:
+        """The fraction of a second, or the difference from UTC."""
+        if part[0] in ".,":
+            digits = f"{self.time_ns % _SECOND_NS:09}"[: len(part) - 1]
+            if part[1] == "9":
+                digits = digits.rstrip("0")
+            return part[0] + digits if digits else ""
+        if part[0] == "Z" and not self.offset_s:
+            return "Z"
+        minutes, seconds = divmod(abs(self.offset_s), 60)
+        numbers = [f"{number:02}" for number in (*divmod(minutes, 60), seconds)]
+        shown = numbers[: len(part.replace(":", "")) // 2]
+        return ("-" if self.offset_s < 0 else "+") + (":" if ":" in part else "").join(shown)
+
+
+def _getter(type_name: str, number: int, name: str = "") -> Function:
+    value = number if type_name == "int" else Integer(number, type_name, name)
+    return function(f"() {type_name}")(lambda: value)
+
 
 _SERVICE: Final = "*net.SRV"
 

@@ -14,8 +14,7 @@ from typing import Final
 
 from kvraft.lib.go.gojson import syntax_error
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
-from kvraft.lib.go.template.strings import to_bytes, well_formed
-from kvraft.lib.go.template.values import ANYTHING, MAP, Slice
+from kvraft.lib.go.template.values import ANYTHING, MAP, Slice, to_bytes, well_formed
 
 MAX_JSON_DEPTH: Final = (
     100  # lists and objects in each other: people use 10; printing recurses, too

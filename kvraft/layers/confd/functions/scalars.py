@@ -7,9 +7,9 @@ import re
 from base64 import b64decode, b64encode
 from typing import Final
 
+from kvraft.lib.go.template.numbers import parse_bool, parse_integer, wrap
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
-from kvraft.lib.go.template.strings import to_bytes, to_text, well_formed
-from kvraft.lib.go.template.values import STRINGS, Slice
+from kvraft.lib.go.template.values import INTEGERS, STRINGS, Slice, to_bytes, to_text, well_formed
 
 _LINE_ENDS: Final = b"\r\n"
 _BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
@@ -126,4 +126,63 @@ FUNCTIONS: Final[dict[str, Function]] = {
     "toLower": _to_lower,
     "toUpper": _to_upper,
     "trimSuffix": _trim_suffix,
+}
+
+
+MAX_SEQUENCE: Final = (
+    1_000_000  # numbers of one `seq`: 40 MB; a key with a wrong count asks for more
+)
+
+
+@function("(int, int) int")
+def _add(first: int, second: int) -> int:
+    return wrap(first + second)
+
+
+@function("(int, int) int")
+def _subtract(first: int, second: int) -> int:
+    return wrap(first - second)
+
+
+@function("(int, int) int")
+def _multiply(first: int, second: int) -> int:
+    return wrap(first * second)
+
+
+@function("(int, int) int")
+def _divide(first: int, second: int) -> int:
+    return wrap(_quotient(first, second))
+
+
+@function("(int, int) int")
+def _remainder(first: int, second: int) -> int:
+    return first - second * _quotient(first, second)
+
+
+def _quotient(first: int, second: int) -> int:
+    """Rounded towards zero, where Python rounds down."""
+    if not second:
+        raise FunctionError("runtime error: integer divide by zero")
+    size = abs(first) // abs(second)
+    return size if (first < 0) == (second < 0) else -size
+
+
+@function("(int, int) []int")
+def _sequence(first: int, last: int) -> Slice:
+    if last - first >= MAX_SEQUENCE:
+        raise FunctionError(
+            f"{first} to {last} are more than {MAX_SEQUENCE} numbers, the most that seq makes"
+        )
+    return Slice(INTEGERS, range(first, last + 1))
+
+
+ARITHMETIC: Final[dict[str, Function]] = {
+    "add": _add,
+    "atoi": function("(string) (int, error)")(parse_integer),
+    "div": _divide,
+    "mod": _remainder,
+    "mul": _multiply,
+    "parseBool": function("(string) (bool, error)")(parse_bool),
+    "seq": _sequence,
+    "sub": _subtract,
 }

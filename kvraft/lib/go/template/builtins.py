@@ -12,8 +12,15 @@ from urllib.parse import quote_plus
 
 from kvraft.lib.go.template.printf import fill, join, join_line
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
-from kvraft.lib.go.template.strings import to_bytes, to_text
-from kvraft.lib.go.template.values import MISSING, Integer, Slice, is_true, type_name
+from kvraft.lib.go.template.values import (
+    MISSING,
+    Integer,
+    Slice,
+    is_true,
+    to_bytes,
+    to_text,
+    type_name,
+)
 
 _HTML: Final = str.maketrans(
     {'"': "&#34;", "'": "&#39;", "&": "&amp;", "<": "&lt;", ">": "&gt;", "\0": "\ufffd"}

@@ -9,7 +9,7 @@ import re
 from math import isinf
 from typing import Final, NamedTuple
 
-from kvraft.lib.go.template.strings import to_bytes, to_text
+from kvraft.lib.go.template.values import to_bytes, to_text
 from kvraft.lib.quoting import quote
 
 _ESCAPE: Final = re.compile(

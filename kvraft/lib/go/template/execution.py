@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from kvraft.lib.go.template.errors import ExecutionError
-from kvraft.lib.go.template.evaluation import Evaluation
+from kvraft.lib.go.template.evaluation import Evaluation, Scope
 from kvraft.lib.go.template.nodes import (
     Action,
     Body,
@@ -25,10 +25,8 @@ from kvraft.lib.go.template.nodes import (
     Text,
     With,
 )
-from kvraft.lib.go.template.scope import Scope
 from kvraft.lib.go.template.signatures import Function
-from kvraft.lib.go.template.strings import to_bytes
-from kvraft.lib.go.template.values import MISSING, is_true
+from kvraft.lib.go.template.values import MISSING, is_true, to_bytes
 from kvraft.lib.go.template.verbs import text_of
 from kvraft.lib.quoting import quote
 

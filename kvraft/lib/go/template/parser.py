@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Container
 from dataclasses import dataclass, field
 
-from kvraft.lib.go.template.cursor import Cursor
-from kvraft.lib.go.template.lexer import Kind, Token
+from kvraft.lib.go.template.lexer import Cursor, Kind, Token
 from kvraft.lib.go.template.nodes import (
     Action,
     Body,

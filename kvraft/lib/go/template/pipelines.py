@@ -10,8 +10,7 @@ from collections.abc import Callable, Container
 from typing import Final, TypeVar
 
 from kvraft.lib.go.template import constants
-from kvraft.lib.go.template.cursor import Cursor
-from kvraft.lib.go.template.lexer import Kind, Token
+from kvraft.lib.go.template.lexer import Cursor, Kind, Token
 from kvraft.lib.go.template.nodes import (
     Chain,
     Command,

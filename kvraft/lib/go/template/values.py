@@ -16,6 +16,7 @@ No I/O. Invariant: a value that a template can name is of one of these types.
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from enum import Enum
@@ -113,3 +114,34 @@ def is_true(value: object) -> bool:
     if value is None or value is MISSING:
         return False
     return True if isinstance(value, Struct) else bool(value)
+
+
+REPLACEMENT: Final = "\ufffd"
+_SURROGATES: Final = re.compile("[\ud800-\udfff]")
+# Characters that cannot stand between backquotes.
+_NOT_RAW: Final = re.compile("[\x00-\x08\x0a-\x1f`\x7f\ufeff\ud800-\udfff]")
+_CODE_END: Final = 0x110000
+
+
+def to_bytes(text: str) -> bytes:
+    """The bytes of a string; strings are ordered and compared by them."""
+    return text.encode(errors="surrogateescape")
+
+
+def to_text(data: bytes) -> str:
+    return data.decode(errors="surrogateescape")
+
+
+def well_formed(text: str) -> str:
+    """`text` with a U+FFFD for each byte or half of a character that stands alone."""
+    return _SURROGATES.sub(REPLACEMENT, text)
+
+
+def character(code: int) -> str:
+    """The character with this number, U+FFFD where there is none."""
+    return well_formed(chr(code)) if 0 <= code < _CODE_END else REPLACEMENT
+
+
+def is_raw(text: str) -> bool:
+    """Whether `text` can stand between backquotes as it is."""
+    return _NOT_RAW.search(text) is None

@@ -15,8 +15,15 @@ from typing import Final
 
 from kvraft.lib.go.template.numbers import float_text
 from kvraft.lib.go.template.signatures import Function
-from kvraft.lib.go.template.strings import character, is_raw, to_bytes
-from kvraft.lib.go.template.values import MISSING, Integer, Struct, type_name
+from kvraft.lib.go.template.values import (
+    MISSING,
+    Integer,
+    Struct,
+    character,
+    is_raw,
+    to_bytes,
+    type_name,
+)
 from kvraft.lib.quoting import quote
 
 _NIL: Final = "<nil>"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.layers.confd.functions.arithmetic import ARITHMETIC, MAX_SEQUENCE
+from kvraft.layers.confd.functions.scalars import ARITHMETIC, MAX_SEQUENCE
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.verbs import text_of
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.layers.confd.functions import lists
+from kvraft.layers.confd.functions import keys as lists
 from kvraft.layers.confd.functions import scalars as strings
 from kvraft.layers.confd.functions.keys import PAIRS, Pair
 from kvraft.lib.go.template.signatures import FunctionError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.layers.cloudinit.variables import substitute, updated, with_value
+from kvraft.layers.cloudinit.cloud_config import substitute, updated, with_value
 
 ENVIRON = {
     "COREOS_PRIVATE_IPV4": "192.168.50.14",

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from kvraft.layers.flannel.packets import Switch, hop, unreachable
+from kvraft.layers.flannel.udp import Switch, hop, unreachable
 
 SOURCE, DESTINATION = IPv4Address("10.5.1.2"), IPv4Address("10.5.2.9")
 TUN = IPv4Address("10.5.1.0")

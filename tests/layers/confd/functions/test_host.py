@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.layers.confd.functions.host import functions
-from kvraft.layers.confd.functions.times import Time
+from kvraft.layers.confd.functions.host import Time, functions
 from kvraft.lib.go.template.printf import fill
 from kvraft.lib.go.template.verbs import text_of
 from tests.layers.confd.fakes import FakeSurroundings

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.go.template.strings import character, is_raw, to_bytes, to_text, well_formed
+from kvraft.lib.go.template.values import character, is_raw, to_bytes, to_text, well_formed
 from kvraft.lib.quoting import quote
 
 

@@ -9,12 +9,13 @@ import pytest
 
 from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import diagnostics, networkstatus
+from kvraft.layers.flannel import diagnostics
+from kvraft.layers.flannel import diagnostics as networkstatus
 from kvraft.layers.flannel import network_config as networkconfig
 from kvraft.layers.flannel import subnet_file as subnetfile
+from kvraft.layers.flannel.diagnostics import NetworkState
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
-from kvraft.layers.flannel.networkstatus import NetworkState
 from kvraft.layers.flannel.routes import Attachment, Route, wanted
 from kvraft.layers.flannel.subnet_file import SubnetFile
 from tests.layers.flannel.hosts import SUBNETS, given
