@@ -91,10 +91,10 @@ def _known_term_vote_before_sync() -> list[Patch]:
             log.durable == log.last
             and core._durable_term == core.term
             and core._outstanding is None
-            and not core.after
+            and not core.messages_after_persist
             and not core.install_pending
         )
-        (core.messages if durable else core.after).append(message)
+        (core.messages if durable else core.messages_after_persist).append(message)
 
     return [(RaftCore, "send_after_persist", send_after_persist)]
 
@@ -103,10 +103,10 @@ def _snapshot_accepted_early() -> list[Patch]:
     original = replication.handle_install_snapshot
 
     def handle_install_snapshot(core: RaftCore, message: InstallSnapshot) -> None:
-        waiting = len(core.after)
+        waiting = len(core.messages_after_persist)
         original(core, message)
-        core.messages += core.after[waiting:]
-        del core.after[waiting:]
+        core.messages += core.messages_after_persist[waiting:]
+        del core.messages_after_persist[waiting:]
 
     return _handling(InstallSnapshot, handle_install_snapshot)
 

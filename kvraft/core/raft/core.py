@@ -124,7 +124,7 @@ class RaftCore:
         "_outstanding",
         "_seen",
         "_sync_commit",
-        "after",
+        "messages_after_persist",
         "acknowledged_round",
         "applied",
         "commit",
@@ -211,7 +211,7 @@ class RaftCore:
         self.acknowledged_round = 0
 
         self.messages: list[Message] = []
-        self.after: list[Message] = []
+        self.messages_after_persist: list[Message] = []
         self.reads: list[ReadState] = []
         self.reads_failed: list[int] = []
         self._outstanding: Persist | None = None
@@ -470,19 +470,19 @@ class RaftCore:
             and self._durable_term == self.term
             and self._durable_vote == self.vote
             and self._outstanding is None
-            and not self.after
+            and not self.messages_after_persist
             and not self.install_pending
         ):
             self.messages.append(message)
         else:
-            self.after.append(message)
+            self.messages_after_persist.append(message)
 
     def reply(self, message: Message) -> None:
         """Send this at once, unless the term it shows is not durable yet."""
         if self._durable_term == self.term and self._durable_vote == self.vote:
             self.messages.append(message)
         else:
-            self.after.append(message)
+            self.messages_after_persist.append(message)
 
     def reads_may_start(self) -> bool:
         """On a leader: whether reads wait and the leader is entitled to answer."""
@@ -496,7 +496,7 @@ class RaftCore:
             return True
         if self._outstanding is None and (
             log.last > log.persisting_index
-            or self.after
+            or self.messages_after_persist
             or self._flush_commit
             or self._sync_commit
             or self.term != self._persisting_term
@@ -556,7 +556,7 @@ class RaftCore:
         state_changed = term != self._persisting_term or vote != self._persisting_vote
         snapshot = self.installing if self.install_pending else None
         sync = state_changed or bool(entries) or snapshot is not None or self._sync_commit
-        if not sync and not self.after and not self._flush_commit:
+        if not sync and not self.messages_after_persist and not self._flush_commit:
             return None
         hard_state = None
         if state_changed or commit != self._persisting_commit or self._sync_commit:
@@ -565,7 +565,7 @@ class RaftCore:
         self._flush_commit = self._sync_commit = False
         self.install_pending = False
         log.persisting_index = log.last
-        after, self.after = self.after, []
+        after, self.messages_after_persist = self.messages_after_persist, []
         self._outstanding = persist = Persist(hard_state, entries, snapshot, after, sync)
         return persist
 

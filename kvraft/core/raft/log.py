@@ -1,13 +1,13 @@
-"""The replicated log as this member holds it in memory.
+"""The in-memory part of the replicated log.
 
-Knows entries, their sizes and how far they are durable; does not know roles, peers or commit
-rules, and reads no disk: its owner tells it which entries are durable.
+Tracks entries, their sizes and how far they are durable. It knows nothing of roles, peers or commit
+rules, and does no I/O: its owner reports which entries are durable.
 
 Invariants:
 - entries are contiguous: `entries[i].index == first + i`, `last == first + len(entries) - 1`,
   and their terms never decrease;
-- `durable <= handed <= last`: entries up to `durable` are on disk, those up to `persisting_index` are
-  there or on their way;
+- `durable <= persisting_index <= last`: entries up to `durable` are on disk, those up to
+  `persisting_index` are on disk or being written;
 - `sizes[i]` is the running total of bytes before `entries[i]`, with one more item than
   entries, so that the size of any slice is one subtraction;
 - `configs` holds the indexes of the CONFIG entries not yet applied, ascending.

@@ -44,7 +44,7 @@ NO_AUTHORIZATION: Final = Authorization(0, 0)
 
 
 class AuthorizedChange:
-    """A change that waits to be written, and its judgement; `NO_AUTHORIZATION` and no judge at first."""
+    """The last entry that the member had applied."""
 
     __slots__ = ("authorizer", "auth_index", "auth_records")
 

@@ -136,7 +136,7 @@ class ProposalTable:
         self._now_ns = now_ns
         self.batching.expect(len(self._pending))
 
-    def answer(self, request_id: int, outcome: Outcome, entry: bytes | None = None) -> None:
+    def complete(self, request_id: int, outcome: Outcome, entry: bytes | None = None) -> None:
         """Answer a write if it is one of ours that still waits.
 
         `entry` is what was applied under this id, if anything was. If it differs from our request,
@@ -165,7 +165,7 @@ class ProposalTable:
         """A snapshot replaced entries unseen: writes that a leader was given may be among them."""
         uncertain = [i for i, p in self._pending.items() if NOT_SENT < p.term <= snapshot_term]
         for request_id in uncertain:
-            self.answer(request_id, outcome)
+            self.complete(request_id, outcome)
 
     def overdue(self, created_before_ns: int) -> Iterator[tuple[int, PendingWrite]]:
         """Writes older than this."""
@@ -176,9 +176,9 @@ class ProposalTable:
     def give_up(self, cause: str) -> None:
         """Answer all waiting writes. Those that no leader was given have certainly no effect."""
         for request_id, pending in list(self._pending.items()):
-            self.answer(request_id, Unavailable(cause, definite=pending.term == NOT_SENT))
+            self.complete(request_id, Unavailable(cause, definite=pending.term == NOT_SENT))
 
     def fail_all(self, outcome: Unavailable) -> None:
         """Answer everything that still waits, as the member stops."""
         for request_id in list(self._pending):
-            self.answer(request_id, outcome)
+            self.complete(request_id, outcome)

@@ -218,7 +218,7 @@ class Replica:
         limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
         for request_id, pending in self.proposals.overdue(limit_ns):
             definite = pending.term == 0
-            self.proposals.answer(request_id, self._timed_out(pending.created_ns, definite))
+            self.proposals.complete(request_id, self._timed_out(pending.created_ns, definite))
         self._reads.tick(limit_ns, self._timed_out(limit_ns, definite=True))
         self._tick_changes(limit_ns)
         if not self._published and self.core.leader:
@@ -241,7 +241,7 @@ class Replica:
         if isinstance(frame, Forward):
             self._send.append(self._take_forwarded(frame))
         elif isinstance(frame, ForwardReply):
-            lost = self._outbox.answer(frame)
+            lost = self._outbox.handle_reply(frame)
             if frame.verdict == ForwardVerdict.OUTDATED:
                 self._have_judged_again(lost, frame.changed_at)
             else:
@@ -280,10 +280,10 @@ class Replica:
             log_time.follow(frame.context, core.log.last_term())
 
     def propose(self, request: Request, done: Done, authorizer: Authorizer | None = None) -> None:
-        """Write `request` to the log; `done` is called exactly once with the outcome.
+        """Propose a write; `done` is called exactly once with the outcome.
 
-        `authorizer` has allowed it by what is applied now. If users or roles turn out to have changed
-        before it could be appended, the judge is asked again, and may answer in place of `done`.
+        `authorizer` has permitted it under the applied state. If users or roles change before the
+        write is appended, it is reauthorized, and the authorizer may respond instead of `done`.
         """
         self._propose(request, done, authorizer)
 
@@ -460,7 +460,7 @@ class Replica:
     def apply(self, committed: list[Entry]) -> None:
         """Apply entries to the store, answer their writers, wake the watchers."""
         store_apply = self.store.apply
-        answer = self.proposals.answer
+        complete = self.proposals.complete
         self.proposals.begin_completing(self.clock.monotonic_ns())
         for entry in committed:
             assert entry.index == self.applied_index + 1, "hole in the applied entries"
@@ -487,10 +487,10 @@ class Replica:
             try:
                 outcome = store_apply(request)
             except StoreError as error:
-                answer(request_id, error, entry.data)
+                complete(request_id, error, entry.data)
             else:
                 assert outcome is not None
-                answer(request_id, outcome, entry.data)
+                complete(request_id, outcome, entry.data)
         self.core.applied_to(self.applied_index)
         self._reads.release(self.applied_index)
         if self._outdated:
@@ -751,7 +751,7 @@ class Replica:
             self._send.append(frame)
 
     def _handle_change_reply(self, reply: ChangeReply) -> None:
-        outdated = self._own_changes.answer(reply)
+        outdated = self._own_changes.handle_reply(reply)
         if outdated is not None:
             self._once_applied(int(reply.text), partial(self._judge_change_again, outdated))
 
@@ -783,7 +783,7 @@ class Replica:
             return
         if request.op == Op.COMMAND:
             applied = self.store.command(request.value, self.applied_index)
-            self.proposals.answer(request_id, applied, entry)
+            self.proposals.complete(request_id, applied, entry)
             return
         if request.op == Op.CHECK:
             if self.checks is not None:
@@ -792,14 +792,14 @@ class Replica:
         try:
             outcome = self.store.apply(request)
         except StoreError as error:
-            self.proposals.answer(request_id, error, entry)
+            self.proposals.complete(request_id, error, entry)
             return
         if request.path.startswith(membership.SERVER_RECORDS):
             self.members = membership.members_from_records(self.store.records())
             if request.path == membership.removal_record(self.core.member_id):
                 self._undo_removal()
         assert outcome is not None
-        self.proposals.answer(request_id, outcome, entry)
+        self.proposals.complete(request_id, outcome, entry)
 
     def _apply_conf_change(self, entry: Entry) -> None:
         """Make a committed change, unless it makes no sense when its turn comes."""

@@ -1,21 +1,20 @@
-"""The order of a member's work, written once: send, persist, apply, answer.
+"""The Ready loop: the order of a member's work, defined once: send, persist, apply, respond.
 
-`ReadyLoop` drives one replica and has neither loop nor clock nor thread. The server gives it an event
-loop and a disk, the simulator virtual time. A driver that has called one of its methods, or a
-callback that it has handed out, calls `work` afterwards: everything that arrived in one turn then
-shares one write to the log, one frame per peer and one sync. While a sync runs, the next batch
-forms.
+`ReadyLoop` drives one replica and has no event loop, clock or thread of its own. The server gives
+it an event loop and a disk, the simulator virtual time. After calling one of its methods or
+callbacks, the driver calls `work`: everything that arrived in one event loop iteration then shares
+one log write, one frame per peer and one sync. The next batch forms while a sync runs.
 
-An exception ends the member: it is a broken invariant, or a disk that cannot be trusted. A full
-disk is neither. Then the write is repeated until there is space, the replica refuses new ones, and
-a leader hands over; snapshots and removals are put off. So are snapshots while a program's state
-machine gives none that could be read again.
+An exception stops the member: it means a broken invariant or an untrustworthy disk. A full disk is
+neither. The write is retried until there is space, the replica rejects new writes, and a leader
+transfers leadership; snapshots and purges are deferred. Snapshots are also deferred while an
+application's state machine cannot produce a restorable one.
 
 Invariants:
-  - A frame that promises durability leaves after the disk has confirmed it.
-  - An entry is applied, and its client answered, only if it is committed and durable here.
-  - At most one batch is on its way to the log.
-  - Log and snapshots are older than what they replace until the new one is durable.
+  - A frame that promises durability is sent only after the disk has confirmed it.
+  - An entry is applied, and its client gets a response, only if it is committed and durable here.
+  - At most one batch is being written to the log.
+  - Old log segments and snapshots are kept until what replaces them is durable.
 """
 
 from __future__ import annotations

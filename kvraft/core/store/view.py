@@ -1,13 +1,12 @@
-"""Frozen pictures of the tree, read in slices while the store goes on changing.
+"""Copy-on-write views of the tree, read in slices while the store keeps changing.
 
-Opening a picture copies nothing. The first change of a directory after that saves the list of its
-nodes for every picture that shows it; files never change, and directories only after the same step,
-so that list is all there was at that moment. Reading takes the live children of a directory as long
-as nothing was saved for it, and goes on at the same place in the saved list afterwards.
+Opening a view copies nothing. The first later change of a directory saves the list of its nodes for
+every view that shows it. Files are immutable and subdirectories are saved the same way, so that
+list is the complete state of that moment. A reader iterates over the live children of a directory
+until a list is saved for it, then continues at the same position in that list.
 
-Invariants: `OpenViews.preserve` comes before every change of a directory; directories that a picture
-may show are not taken apart before it is closed; no call visits more nodes than it was asked to,
-and none descends by recursion.
+Invariants: `OpenViews.preserve` precedes every change of a directory; a directory that an open view
+may show is not freed; no call visits more nodes than its budget, and none recurses.
 """
 
 from __future__ import annotations

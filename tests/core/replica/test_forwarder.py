@@ -49,7 +49,7 @@ def test_batches_are_tagged_numbered_and_accepted_in_order() -> None:
     for frame in (first, second):
         reply = take(inbox, frame)
         assert (reply.verdict, reply.number) == (ForwardVerdict.ACCEPTED, frame.number)
-        assert outbox.answer(reply) == []
+        assert outbox.handle_reply(reply) == []
     assert outbox.tick() == []
 
 
@@ -70,7 +70,7 @@ def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -
     assert take(inbox, first).verdict == ForwardVerdict.REJECTED, (
         "it comes late, and is on its way again"
     )
-    assert outbox.answer(reply) == proposals
+    assert outbox.handle_reply(reply) == proposals
     again = outbox.send(proposals, False)
     assert again.session > first.session
     assert take(inbox, again).verdict == ForwardVerdict.ACCEPTED
@@ -84,7 +84,7 @@ def test_only_what_is_behind_the_accepted_comes_back() -> None:
     frames = [outbox.send([proposal], False) for proposal in proposals]
     take(inbox, frames[0])
     assert inbox.expects(frames[1])
-    assert outbox.answer(inbox.reject(frames[1])) == proposals[1:]
+    assert outbox.handle_reply(inbox.reject(frames[1])) == proposals[1:]
 
 
 def test_a_leader_that_has_forgotten_the_session_gives_no_certainty() -> None:
@@ -93,7 +93,7 @@ def test_a_leader_that_has_forgotten_the_session_gives_no_certainty() -> None:
     take(inbox, frame)
     reply = ForwardInbox(LEADER).reject(frame)
     assert reply.verdict == ForwardVerdict.UNKNOWN_SESSION
-    assert outbox.answer(reply) == []
+    assert outbox.handle_reply(reply) == []
     assert outbox.tick() == [], "the log decides now"
 
 
@@ -109,16 +109,16 @@ def test_a_write_that_the_log_has_given_back_does_not_come_back_again() -> None:
     table.requeue_lost(TERM + 1)
     first, _ = table.take_batch(1, 1000)
     first[0].term = TERM + 1
-    assert outbox.answer(reply) == []
+    assert outbox.handle_reply(reply) == []
 
 
 def test_answers_from_elsewhere_change_nothing() -> None:
     outbox = aimed()
     frame = outbox.send([pending(b"a")], False)
     reply = ForwardReply(FOLLOWER, LEADER, TERM, frame.session, 0, ForwardVerdict.REJECTED)
-    assert outbox.answer(reply._replace(sender=2)) == []
-    assert outbox.answer(reply._replace(session=frame.session - 1)) == []
-    assert len(outbox.answer(reply)) == 1
+    assert outbox.handle_reply(reply._replace(sender=2)) == []
+    assert outbox.handle_reply(reply._replace(session=frame.session - 1)) == []
+    assert len(outbox.handle_reply(reply)) == 1
 
 
 def test_unanswered_batches_are_repeated_after_a_few_ticks() -> None:
@@ -153,7 +153,7 @@ def test_the_window_is_bounded() -> None:
     while outbox.has_room():
         frames.append(outbox.send([pending(b"a")], False))
     assert len(frames) == limits.FORWARD_WINDOW_BATCHES
-    outbox.answer(take(inbox, frames[0]))
+    outbox.handle_reply(take(inbox, frames[0]))
     assert outbox.has_room()
 
 
@@ -228,7 +228,7 @@ class World:
         if not self.replies:
             return
         reply = self.pick(self.replies)
-        lost = self.outbox.answer(reply)
+        lost = self.outbox.handle_reply(reply)
         for proposal in lost:
             assert (proposal.term, proposal.payload) not in self.appended, "lost, yet appended"
         self.came_back += len(lost)
@@ -242,7 +242,7 @@ class World:
                 self.view = (0, term)  # it has got this entry from that term's leader
             self.table.requeue_lost(term)
             if payload:
-                self.table.answer(int(payload), DONE)
+                self.table.handle_reply(int(payload), DONE)
 
     # --- the leaders --------------------------------------------------------------------
 

@@ -51,17 +51,17 @@ def test_a_batch_is_timed_if_one_write_is(writers: Writers) -> None:
 
 def test_an_entry_of_another_member_with_the_same_id_answers_no_writer(writers: Writers) -> None:
     pending = writers.add(1)
-    writers.table.answer(1, LOST, b"what another member asked for")
+    writers.table.complete(1, LOST, b"what another member asked for")
     assert writers.told == {1: []}
-    writers.table.answer(1, LOST, pending.payload)
+    writers.table.complete(1, LOST, pending.payload)
     assert writers.told == {1: [LOST]}
 
 
 def test_each_writer_is_answered_once(writers: Writers) -> None:
     writers.add(1)
     for _ in range(2):
-        writers.table.answer(1, LOST)
-    writers.table.answer(99, LOST)
+        writers.table.complete(1, LOST)
+    writers.table.complete(99, LOST)
     writers.table.fail_all(LOST)
     assert writers.told == {1: [LOST]}
     assert len(writers.table) == 0
@@ -70,7 +70,7 @@ def test_each_writer_is_answered_once(writers: Writers) -> None:
 def test_the_answered_are_not_proposed(writers: Writers) -> None:
     writers.add(1)
     second = writers.add(2)
-    writers.table.answer(1, LOST)
+    writers.table.complete(1, LOST)
     assert writers.table.take_batch(10, 1000)[0] == [second]
 
 
@@ -79,7 +79,7 @@ def test_put_back_keeps_the_order_and_forgets_the_answered(writers: Writers) -> 
     batch, _ = writers.table.take_batch(3, 1000)
     for pending in batch:
         pending.term = 7
-    writers.table.answer(2, LOST)
+    writers.table.complete(2, LOST)
     writers.table.put_back(batch)
     assert [pending.term for pending in (added[0], added[2])] == [NOT_SENT, NOT_SENT]
     assert writers.table.take_batch(10, 1000)[0] == [added[0], added[2], added[3]]
@@ -111,7 +111,7 @@ def test_the_overdue_come_oldest_first(writers: Writers) -> None:
     overdue = []
     for request_id, _ in writers.table.overdue(300):
         overdue.append(request_id)
-        writers.table.answer(request_id, LOST)
+        writers.table.complete(request_id, LOST)
     assert overdue == [1, 2, 3]
     assert list(writers.table.overdue(300)) == []
 
@@ -122,7 +122,7 @@ def test_there_is_a_limit(writers: Writers, monkeypatch: pytest.MonkeyPatch) -> 
     assert not writers.table.is_full()
     writers.add(2)
     assert writers.table.is_full()
-    writers.table.answer(1, LOST)
+    writers.table.complete(1, LOST)
     assert not writers.table.is_full()
 
 
@@ -133,5 +133,5 @@ def test_the_table_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
         assert not table.is_full()
         table.add(number, PendingWrite(b"x" * 60, False, lambda _: None, 0))
     assert table.is_full()
-    table.answer(0, Unavailable("gone"))
+    table.complete(0, Unavailable("gone"))
     assert not table.is_full()
