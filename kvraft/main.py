@@ -51,7 +51,6 @@ def _serve(words: list[str]) -> NoReturn:
     """Run a server, or check its settings; ends the process."""
     gc.disable()  # loaded modules stay: a search for garbage in them takes a tenth of a start
     from kvraft.lib.program import logs, process
-    from kvraft.lib.program import process as descriptors
     from kvraft.server.bootstrap import settings as server_settings
 
     outcome = server_settings.parse(words, os.environ)
@@ -81,7 +80,7 @@ def _serve(words: list[str]) -> NoReturn:
 
     gc.freeze()
     gc.enable()
-    descriptors.raise_descriptor_limit()
+    process.raise_descriptor_limit()
     process.run_to_end(lifecycle.run(outcome))
 
 

@@ -13,8 +13,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.server.observer import feeds as feeding
 from kvraft.server.observer import replica as observing
 from kvraft.server.observer.feeds import Feed, Feeds, Position
-from kvraft.server.observer.limits import MAX_DISTANCE
-from kvraft.server.observer.replica import ObserverState
+from kvraft.server.observer.replica import MAX_DISTANCE, ObserverState
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica

@@ -182,7 +182,7 @@ class _Reply:
                 )
             )
 
-    on_write_no_value = wrote
+    on_write_no_value = on_write
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         if self.result.done():
@@ -195,7 +195,7 @@ class _Reply:
     def on_read(self, *_answer: object) -> None:
         raise AssertionError("a change has no such answer")
 
-    on_listing = watching = document
+    on_listing = watching = on_read
 
 
 def _store_error(error: StoreError) -> EtcdError:

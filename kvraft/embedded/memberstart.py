@@ -15,7 +15,7 @@ from kvraft.core.storage import Identity, Recovered, Storage
 from kvraft.core.storage.startcounter import next_start
 from kvraft.lib.files import make_dirs
 from kvraft.lib.program.logs import logger
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.initial_state import OpenedMember, restore
 
 if TYPE_CHECKING:
@@ -38,8 +38,8 @@ class InitialData(NamedTuple):
 
 def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> InitialData:
     """For one of the members that create a cluster: the same arguments make the same log."""
-    founding = bootstrap.new_cluster(urls, token, name)
-    entries, hard_state = bootstrap.initial_entries(founding.members)
+    founding = replica_builder.new_cluster(urls, token, name)
+    entries, hard_state = replica_builder.initial_entries(founding.members)
     founders = tuple(member.id for member in founding.members)
     return InitialData(founding.identity, entries, hard_state, founders)
 

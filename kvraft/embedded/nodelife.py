@@ -17,7 +17,6 @@ from kvraft.core.storage import PosixFiles
 from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.embedded.errors import StartFailed
-from kvraft.embedded.limits import MEMORY_SEGMENT_BYTES
 from kvraft.embedded.memberstart import InitialData, bootstrap_data, open_storage, reopen_storage
 from kvraft.embedded.settings import (
     ANY_PORT,
@@ -53,6 +52,8 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.replica import Replica
     from kvraft.core.store.machine import Machine
+
+MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
 
 DRAIN_S: Final = 0.5
 """How long requests may take to finish when a node stops."""

@@ -11,7 +11,8 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any, Final
 
-from kvraft.embedded.limits import PIPE_HIGH_WATER_BYTES
+PIPE_HIGH_WATER_BYTES: Final = 64 << 10  # unread bytes until a writer pauses; as sockets in asyncio
+
 
 _NO_PROTOCOL: Final = asyncio.Protocol()
 

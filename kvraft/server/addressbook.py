@@ -8,15 +8,16 @@ no harm, since each connection begins with the id of the member that it is for.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.net.urls import UrlError, parse_urls
-from kvraft.server import limits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from kvraft.core.replica.outcomes import MemberInfo
+
+MAX_ADDRESS_HINTS: Final = 64  # members that reported their URLs before the log did
 
 
 class AddressBook:
@@ -37,7 +38,7 @@ class AddressBook:
         known = self._hints.get(member, self._records.get(member))
         if known == checked:
             return False
-        if member not in self._hints and len(self._hints) >= limits.MAX_ADDRESS_HINTS:
+        if member not in self._hints and len(self._hints) >= MAX_ADDRESS_HINTS:
             return False
         self._hints[member] = checked
         return True

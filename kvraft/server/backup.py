@@ -26,7 +26,7 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 
 if TYPE_CHECKING:
@@ -186,7 +186,7 @@ def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDir
         chunks = datadirstatus.read_snapshot(
             files, data_dir, recovered.identity, recovered.snapshot
         )
-        store = bootstrap.restore_store(chunks)
+        store = replica_builder.restore_store(chunks)
     commit = committed_index(recovered, store)
     replica = replay(recovered, store, commit)
     return DataDirState(recovered, replica, last_index(recovered) - commit)

@@ -13,14 +13,13 @@ import asyncio
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.replica import limits as replica_limits
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import count_descriptors
-from kvraft.server import limits
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap.peer_documents import fetch
 from kvraft.server.metrics import Probe
@@ -29,6 +28,11 @@ from kvraft.server.transport.handshake import HandshakeError
 if TYPE_CHECKING:
     from kvraft.server.metrics import Metrics
     from kvraft.server.transport.hub import PeerHub
+
+DESCRIPTORS_REFRESH_S: Final = 5  # between counts of open descriptors, as in etcd 2.3
+PROBE_INTERVAL_S: Final = 30  # between probes of the other members' clocks, as in etcd 2.3
+PROBE_TIMEOUT_S: Final = 5  # a later response says nothing about the member's clock
+MAX_PROBE_ROUND_TRIP_S: Final = 0.5  # a slower response cannot reveal a difference of 1 s
 
 _log = logger("rafthttp")
 
@@ -45,7 +49,7 @@ def ahead_s(there: datetime, began: datetime, ended: datetime, took_s: float) ->
     """
     first = min(began, ended)
     last = max(began + timedelta(seconds=took_s), ended)
-    if (last - first).total_seconds() > limits.MAX_PROBE_ROUND_TRIP_S:
+    if (last - first).total_seconds() > MAX_PROBE_ROUND_TRIP_S:
         return None
     return (there - first - (last - first) / 2).total_seconds()
 
@@ -79,11 +83,11 @@ class ClockProbe:
     async def _count_descriptors(self) -> None:
         while True:
             self._metrics.descriptors = await asyncio.to_thread(count_descriptors)
-            await asyncio.sleep(limits.DESCRIPTORS_REFRESH_S)
+            await asyncio.sleep(DESCRIPTORS_REFRESH_S)
 
     async def _probe_members(self) -> None:
         while True:
-            await asyncio.sleep(limits.PROBE_INTERVAL_S)
+            await asyncio.sleep(PROBE_INTERVAL_S)
             await self.probe_round()
 
     async def probe_round(self) -> None:
@@ -111,7 +115,7 @@ class ClockProbe:
         try:
             began = self._wall_clock()
             began_s = self._metrics.now_s()
-            async with asyncio.timeout(limits.PROBE_TIMEOUT_S):
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
                 found = await fetch(
                     url, "/raft/probing", self._hub.context, start_limits.PROBE_BODY_BYTES
                 )

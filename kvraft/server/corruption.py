@@ -15,7 +15,7 @@ import contextlib
 import random
 from collections.abc import Callable
 from hashlib import sha256
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
@@ -23,7 +23,7 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestCompari
 from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
 from kvraft.lib.program.logs import logger
-from kvraft.server import limits
+from kvraft.server.frames import CHECK_DIGEST_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Set
@@ -33,6 +33,11 @@ if TYPE_CHECKING:
     from kvraft.core.store.codec import SnapshotView
     from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics
+
+CHECK_PAUSE_S: Final = 0.004  # between 1 ms slices of a digest: a fifth of the loop's time
+CHECK_INLINE_BYTES: Final = 64 << 10  # hashed on the loop in 0.1 ms; larger slices go to a thread
+CHECK_TIMEOUT_S: Final = 120  # for the digests of all members: a million keys take about 10 s
+CHECK_GRACE_S: Final = 10  # for the other members, in addition to the time that the first took
 
 _log = logger("etcdserver")
 _LOGGED_DIGITS = 16
@@ -44,7 +49,8 @@ class Diverged(StorageError):
     def __init__(self, at: int, own: bytes, majority: bytes) -> None:
         super().__init__(
             f"the data of this member differs from that of the majority after log entry {at} "
-            f"(digest {_abbreviate(own)}, theirs {_abbreviate(majority)}): it stops rather than serve it; "
+            f"(digest {_abbreviate(own)}, theirs {_abbreviate(majority)}): "
+            "it stops rather than serve it; "
             "remove this member from the cluster, put its data directory aside, and add it again; "
             "check memory and disk of this machine"
         )
@@ -77,12 +83,12 @@ class _Comparison:
         """Wait until all have reported, but not for long if a member has ended meanwhile."""
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
-        ends_s = began_s + limits.CHECK_TIMEOUT_S
+        ends_s = began_s + CHECK_TIMEOUT_S
         with contextlib.suppress(TimeoutError):  # late members are not compared
             async with asyncio.timeout_at(ends_s) as timeout:
                 await self._begun.wait()
                 first_s = now_s()
-                grace_s = limits.CHECK_GRACE_S + first_s - began_s
+                grace_s = CHECK_GRACE_S + first_s - began_s
                 timeout.reschedule(min(ends_s, first_s + grace_s))
                 await self._complete.wait()
 
@@ -103,7 +109,7 @@ class CorruptionCheck:
         """`connected`: the other members that can be reached; `wake`: the replica has work."""
         self._replica = replica
         self._metrics = metrics
-        self._version = version.encode()[: limits.CHECK_DIGEST_BYTES]
+        self._version = version.encode()[:CHECK_DIGEST_BYTES]
         self._connected = connected
         self._wake = wake
         self._on_fatal = on_fatal
@@ -241,11 +247,11 @@ class CorruptionCheck:
     async def _digest(self, number: int, at: int, view: SnapshotView) -> None:
         total = sha256()
         for chunk in view.chunks(store_limits.SNAPSHOT_CHUNK_NODES):
-            if len(chunk) > limits.CHECK_INLINE_BYTES:
+            if len(chunk) > CHECK_INLINE_BYTES:
                 await asyncio.to_thread(total.update, chunk)
             else:
                 total.update(chunk)
-            await asyncio.sleep(limits.CHECK_PAUSE_S)
+            await asyncio.sleep(CHECK_PAUSE_S)
         core = self._replica.core
         digest = total.digest()
         report = CheckReport(

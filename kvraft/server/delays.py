@@ -15,7 +15,9 @@ from collections import deque
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvraft.server.limits import DELAYS_KEPT, MIN_DELAY_S
+DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk
+MIN_DELAY_S: Final = 0.02  # a shorter delay does not explain a slow request
+
 
 _MIN_SHARE: Final = 0.3  # of a request's time, to be called its reason
 

@@ -11,14 +11,15 @@ from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
 from time import monotonic
-from typing import TYPE_CHECKING, Any
-
-from kvraft.server.limits import FAST_SYNC_S, THREAD_JOBS_PER_SLOW_S
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     import asyncio
 
     from kvraft.core.replica.rounds import DiskJob, JobDone
+
+FAST_SYNC_S: Final = 0.0005  # a sync on the loop: as long as the work for a few hundred requests
+THREAD_JOBS_PER_SLOW_S: Final = 16_000  # after a slow sync: a disk of 4 ms gets 1.5% of the loop
 
 
 class DiskQueue:

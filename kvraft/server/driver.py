@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial, wraps
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
@@ -21,7 +21,6 @@ from kvraft.core.replica.rounds import ReadyLoop
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
-from kvraft.server import limits
 from kvraft.server.diskqueue import MakeQueue, ThreadQueue
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.transport.handshake import HandshakeError
@@ -36,6 +35,9 @@ if TYPE_CHECKING:
     from kvraft.server.observer.feeds import Feeds
     from kvraft.server.peerstats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
+
+PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the writes until then
+PAUSED_BATCHES: Final = 4096  # of frames kept for a paused member: minutes of heartbeats
 
 P = ParamSpec("P")
 
@@ -192,7 +194,7 @@ class Driver:
     @_fatal_on_error
     def receive_frames(self, frames: list[Frame]) -> None:
         if self._halted:
-            if not self._stopped and len(self._deferred) < limits.PAUSED_BATCHES:
+            if not self._stopped and len(self._deferred) < PAUSED_BATCHES:
                 self._deferred.append(partial(self.receive_frames, frames))
             return
         self._stats.received(frames)
@@ -359,7 +361,7 @@ class Driver:
         server or mount that does not answer would hold up the writes."""
         try:
             while True:
-                await asyncio.sleep(limits.PATHS_CHECK_S)
+                await asyncio.sleep(PATHS_CHECK_S)
                 await self._snapshot_queue.run(self._storage.check_paths)
         except StorageError as error:
             self.fail(error)

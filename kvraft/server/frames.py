@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Any, Final
 
 from kvraft.core.raft.entry import ConfChangeKind
 from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
 from kvraft.core.replica.changes import CHANGE_VERDICTS, ChangeReply, ChangeRequest, ChangeVerdict
 from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
-from kvraft.server import limits
 from kvraft.server.api import limits as api_limits
 from kvraft.server.transport.codec import Frame, MalformedFrame
+
+CHECK_DIGEST_BYTES: Final = 64  # of a digest or version in a frame; ours have 32 or fewer
 
 _FORWARD = 64
 _FORWARD_REPLY = 65
@@ -130,7 +131,7 @@ def _check_verdict(fields: tuple[Any, ...]) -> CheckVerdict:
 
 
 def _check_digest(field: Any) -> None:
-    if type(field) is not bytes or len(field) > limits.CHECK_DIGEST_BYTES:
+    if type(field) is not bytes or len(field) > CHECK_DIGEST_BYTES:
         raise MalformedFrame("a digest or version that is too long or no bytes")
 
 

@@ -21,15 +21,12 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import address
-from kvraft.lib.program import daemon, logs
-from kvraft.lib.program import process as descriptors
+from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus, StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.bootstrap import addresses
-from kvraft.server.bootstrap import process_kind as datadirkind
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import addresses, process_kind, replica_builder
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
@@ -58,11 +55,11 @@ async def run(settings: ServerSettings) -> ExitStatus:
 
 async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
     """Start in the mode of the data directory, or else of the flags. Raises StartRefused."""
-    mode, lines = datadirkind.detect_kind(PosixFiles(), settings.data_dir)
+    mode, lines = process_kind.detect_kind(PosixFiles(), settings.data_dir)
     logs.emit(lines)
     if mode is ProcessKind.PROXY or (mode is ProcessKind.EMPTY and settings.proxy != "off"):
         return await _start_proxy(settings, shutdown)
-    descriptors.check_descriptor_limit()
+    process.check_descriptor_limit()
     try:
         return await start_member(settings, shutdown.fatal, on_removed=lambda: shutdown.begin(0))
     except ClusterFull as full:
@@ -172,9 +169,9 @@ async def start_member(
         certificates = Certificates(settings)
     except TlsError as error:
         raise refused(str(error)) from error
-    lock = datadirkind.lock_held(PosixFiles(), settings.data_dir, settings.wal_dir)
+    lock = process_kind.lock_held(PosixFiles(), settings.data_dir, settings.wal_dir)
     if lock:  # otherwise the refusal would name its addresses
-        raise datadirkind.in_use(f"{lock}: another process uses this data directory")
+        raise process_kind.in_use(f"{lock}: another process uses this data directory")
     bound = await _take_addresses(settings)
     try:
         opened = await open_member(settings, certificates.peer.client_context)
@@ -222,9 +219,9 @@ def _member(
 ) -> Member:
     identity = opened.recovered.identity
     clock = SystemClock()
-    replica = bootstrap.build_replica(
-        bootstrap.replica_settings(settings),
-        bootstrap.raft_settings(identity.member_id, settings.election_ticks),
+    replica = replica_builder.build_replica(
+        replica_builder.replica_settings(settings),
+        replica_builder.raft_settings(identity.member_id, settings.election_ticks),
         random.Random(),
         clock,
         opened.start,

@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kvraft import __version__
 from kvraft.core.ids import format_id
@@ -37,7 +37,6 @@ from kvraft.errors import DiskFull, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import SERVER_VERSION, Downgrade
-from kvraft.server import limits
 from kvraft.server.addressbook import AddressBook
 from kvraft.server.announcer import Announcer
 from kvraft.server.bootstrap import addresses
@@ -71,6 +70,8 @@ if TYPE_CHECKING:
     from kvraft.server.transport.hub import PeerLinks
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.transport.tls import Tls
+
+HEALTH_TIMEOUT_MS: Final = 1000  # /health fails if a quorum read takes longer
 
 _STATES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
 
@@ -364,7 +365,7 @@ class Member:
                 open_calls.pop()(healthy)
 
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(limits.HEALTH_TIMEOUT_MS / 1000, finish, False)
+        timer = loop.call_later(HEALTH_TIMEOUT_MS / 1000, finish, False)
         self.read_barrier(lambda outcome: finish(not isinstance(outcome, Unavailable)))
 
     @property

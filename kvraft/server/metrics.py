@@ -14,14 +14,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.core.histogram import Histogram, doubling
 from kvraft.errors import DiskFull
 from kvraft.lib.program.logs import logger
-from kvraft.server import limits
-from kvraft.server.delays import DelayCause, Delays
+from kvraft.server.delays import MIN_DELAY_S, DelayCause, Delays
 
 if TYPE_CHECKING:
     from kvraft.core.raft.entry import SnapshotMeta
     from kvraft.core.raft.ready import Persist
     from kvraft.core.replica.rounds import SnapshotError
     from kvraft.lib.clock import Clock
+
+SLOW_SYNC_S: Final = 1.0  # a slower sync is logged as a warning, as in etcd 3
 
 DURATION_BOUNDS_S: Final = doubling(0.001, 14)
 """Of proposals, syncs and snapshots: those of etcd 2.3."""
@@ -92,11 +93,9 @@ class Metrics:
             self.wal_last_index = entries[-1].index
         now_s = self.now_s()
         self.delays.set(DelayCause.DISK, False, now_s)
-        if took_s >= limits.SLOW_SYNC_S and now_s - self._warned_sync_s >= 1:
+        if took_s >= SLOW_SYNC_S and now_s - self._warned_sync_s >= 1:
             self._warned_sync_s = now_s
-            _wal_log.warning(
-                "sync duration of %.3fs, expected less than %gs", took_s, limits.SLOW_SYNC_S
-            )
+            _wal_log.warning("sync duration of %.3fs, expected less than %gs", took_s, SLOW_SYNC_S)
         if persist.snapshot is not None:
             _log.info("installed the leader's snapshot at index %d", persist.snapshot.index)
 
@@ -146,7 +145,7 @@ class Metrics:
         """A tick was this late; `heartbeats`: others wait for what it sends."""
         self.loop_lag.observe(lag_s)
         self.loop_lag_max_s = max(self.loop_lag_max_s, lag_s)
-        if lag_s < limits.MIN_DELAY_S:
+        if lag_s < MIN_DELAY_S:
             return
         now_s = self.now_s()
         self.delays.record(DelayCause.LOOP, now_s - lag_s, now_s)

@@ -21,12 +21,16 @@ from kvraft.embedded.cluster import Cluster as EmbeddedCluster
 from kvraft.embedded.errors import StartFailed
 from kvraft.errors import KvraftError
 from kvraft.lib.clock import ShiftedClock
-from kvraft.testing import limits
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.embedded.node import Node
     from kvraft.testing.observer import Observer
+
+LEADER_WAIT_S: Final = 10.0  # elections take 0.1 s, or a second on a busy machine
+OBSERVERS_WAIT_S: Final = 10.0  # to catch up; an observer detects a paused source after 3 s
+MAX_OBSERVERS: Final = 64  # per cluster: as many as one member feeds by default
+ADVANCE_MAX_S: Final = 10**9  # thirty years; the clock of log time counts nanoseconds in 64 bits
 
 TICK_MS: Final = 10
 """A heartbeat. All members share one event loop, so that a busy machine delays them alike, and
@@ -234,7 +238,7 @@ class AsyncCluster:
 
         return Client(self.urls, **settings)
 
-    async def wait_leader(self, timeout_s: float = limits.LEADER_WAIT_S) -> str:
+    async def wait_leader(self, timeout_s: float = LEADER_WAIT_S) -> str:
         """Wait until a member leads a majority; returns its name. Raises NoLeader."""
         assert self._cluster is not None, "started"
         try:
@@ -253,8 +257,8 @@ class AsyncCluster:
         """
         from kvraft.testing.observer import Observer  # few clusters have any
 
-        if len(self._observers) == limits.MAX_OBSERVERS:
-            raise ControlError(f"a cluster has {limits.MAX_OBSERVERS} observers at most")
+        if len(self._observers) == MAX_OBSERVERS:
+            raise ControlError(f"a cluster has {MAX_OBSERVERS} observers at most")
         await self._admit_observers()
         name = f"o{len(self._observers) + 1}"
         (url,) = self._reserved.take([port])
@@ -264,7 +268,7 @@ class AsyncCluster:
         await self.wait_observers()
         return name
 
-    async def wait_observers(self, timeout_s: float = limits.OBSERVERS_WAIT_S) -> None:
+    async def wait_observers(self, timeout_s: float = OBSERVERS_WAIT_S) -> None:
         """Wait until all observers show what was written before.
 
         Those that do not run, are paused, or are cut off from the majority do not count. Raises
@@ -298,7 +302,7 @@ class AsyncCluster:
     async def _admit_observers(self) -> None:
         for node in self._nodes.values():
             if node.running:
-                await node.running_member.admit_observers(limits.MAX_OBSERVERS)
+                await node.running_member.admit_observers(MAX_OBSERVERS)
 
     async def _refresh_observers(self) -> None:
         """Let observers notice at once that they reach other members than before."""
@@ -410,7 +414,7 @@ class AsyncCluster:
         requests and heartbeats keep real time. Without a majority nothing can expire before there
         is one.
         """
-        if not 0 <= seconds <= limits.ADVANCE_MAX_S:
+        if not 0 <= seconds <= ADVANCE_MAX_S:
             raise ControlError(f"time cannot be advanced by {seconds:g} seconds")
         self._clock.advance(round(seconds * _NANOS_PER_S))
         while self._has_majority():

@@ -37,7 +37,10 @@ CLASSES = {
 # Only the names in their `__all__` are public.
 EXPORTING = ["kvraft.raft", "kvraft.storage", "kvraft.confd.template"]
 # Methods of `Node` that the manual leaves out: they are for `Cluster`.
-INTERNAL = "accept begin campaign follow life retire take_addresses unavailable unfollow".split()
+INTERNAL = (
+    "accept begin campaign follow life retire running_member stop_without_transfer take_addresses"
+    " unavailable unfollow"
+).split()
 
 
 def parameters(function):

@@ -11,7 +11,7 @@ from kvraft.core.storage import limits as storage_limits
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import replay
 from tests.core.replica.replicas import infos
 
@@ -33,7 +33,7 @@ def requests(count: int) -> list[Request]:
 
 def log_of(founders: int, written: Sequence[Request], commit: int | None = None) -> Recovered:
     """The log of member 1, which led in term 2."""
-    entries, _ = bootstrap.initial_entries(infos(founders))
+    entries, _ = replica_builder.initial_entries(infos(founders))
     entries.append(Entry(2, len(entries) + 1, EntryKind.NORMAL, b""))
     for request in written:
         index = len(entries) + 1

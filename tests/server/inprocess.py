@@ -22,7 +22,7 @@ from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import Clock, SystemClock
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.member import Member
 from tests.support.loops import until
 
@@ -84,20 +84,20 @@ class Running:
     def open(self) -> tuple[Storage, Recovered]:
         if Storage.exists(self.files, self.data_dir):
             return Storage.open(self.files, self.data_dir)
-        founding = bootstrap.new_cluster(self.cluster.urls, "test", self.name)
-        entries, state = bootstrap.initial_entries(founding.members)
+        founding = replica_builder.new_cluster(self.cluster.urls, "test", self.name)
+        entries, state = replica_builder.initial_entries(founding.members)
         storage = Storage.create(self.files, self.data_dir, founding.identity, entries, state)
         return storage, Recovered(founding.identity, state, None, entries, [])
 
     async def start(self) -> None:
         storage, recovered = self.open()
         meta = recovered.snapshot
-        store = bootstrap.restore_store(storage.read_snapshot(meta)) if meta else Store()
+        store = replica_builder.restore_store(storage.read_snapshot(meta)) if meta else Store()
         clock = SystemClock()
         self.starts += 1
-        self.replica = bootstrap.build_replica(
+        self.replica = replica_builder.build_replica(
             self.cluster.settings._replace(name=self.name),
-            bootstrap.raft_settings(recovered.identity.member_id, ELECTION_TICKS),
+            replica_builder.raft_settings(recovered.identity.member_id, ELECTION_TICKS),
             random.Random(f"{self.name}/{self.starts}"),
             clock,
             1000 + self.starts,
@@ -116,7 +116,7 @@ class Running:
         )
         await self.member.start(self.cluster.urls[self.name])
         if self.starts == 1:
-            founders = bootstrap.new_cluster(self.cluster.urls, "test", self.name).members
+            founders = replica_builder.new_cluster(self.cluster.urls, "test", self.name).members
             self.member.campaign_early([founder.id for founder in founders])
 
     async def stop(self) -> None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvraft.core.replica.outcomes import MemberInfo
-from kvraft.server import limits
-from kvraft.server.addressbook import AddressBook
+from kvraft.server.addressbook import MAX_ADDRESS_HINTS, AddressBook
 
 A, B = ("http://a:1",), ("http://b:1",)
 
@@ -53,9 +52,9 @@ def test_nonsense_is_no_address(urls: tuple[str, ...]) -> None:
 
 def test_there_is_a_bound() -> None:
     book = AddressBook()
-    for member in range(limits.MAX_ADDRESS_HINTS):
+    for member in range(MAX_ADDRESS_HINTS):
         assert book.add_hint(member, A)
-    assert not book.add_hint(limits.MAX_ADDRESS_HINTS, A)
+    assert not book.add_hint(MAX_ADDRESS_HINTS, A)
     assert book.add_hint(0, B), "a known one may move"
 
 

@@ -14,7 +14,7 @@ import pytest_asyncio
 from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.node import File
-from kvraft.server import limits as server_limits
+from kvraft.server import corruption
 from kvraft.server.corruption import Diverged
 from tests.server.inprocess import Cluster, Running, steady
 from tests.support.loops import until
@@ -24,9 +24,9 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_limits, "CHECK_PAUSE_S", 0)
+    monkeypatch.setattr(corruption, "CHECK_PAUSE_S", 0)
     monkeypatch.setattr(store_limits, "SNAPSHOT_CHUNK_NODES", 10)
-    monkeypatch.setattr(server_limits, "CHECK_INLINE_BYTES", 50)
+    monkeypatch.setattr(corruption, "CHECK_INLINE_BYTES", 50)
 
 
 @pytest_asyncio.fixture
@@ -149,7 +149,7 @@ async def test_the_leader_does_not_wait_for_members_that_it_cannot_reach(cluster
 
 
 async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_limits, "CHECK_GRACE_S", 2.0)
+    monkeypatch.setattr(corruption, "CHECK_GRACE_S", 2.0)
     async with steady(3, tmp_path) as cluster:
         leader = await filled(cluster)
         late = cluster.others(leader)[0]
@@ -162,13 +162,13 @@ async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.Mon
 async def test_a_leader_that_steps_down_stops_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_limits, "CHECK_GRACE_S", server_limits.CHECK_TIMEOUT_S)
+    monkeypatch.setattr(corruption, "CHECK_GRACE_S", corruption.CHECK_TIMEOUT_S)
     async with steady(3, tmp_path) as cluster:
         leader = await filled(cluster)
         comparing = asyncio.create_task(leader.member.corruption.compare())
         for member in cluster.others(leader):
             await member.stop()
-        assert await asyncio.wait_for(comparing, server_limits.CHECK_TIMEOUT_S / 4) is None
+        assert await asyncio.wait_for(comparing, corruption.CHECK_TIMEOUT_S / 4) is None
 
 
 async def test_other_versions_are_not_compared(cluster: Cluster) -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.server.delays import DelayCause, Delays
-from kvraft.server.limits import DELAYS_KEPT
+from kvraft.server.delays import DELAYS_KEPT, DelayCause, Delays
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.core.replica.limits import KEPT_LOG_BYTES
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.observer import source as source_module
-from kvraft.testing import limits
+from kvraft.testing import control
 from kvraft.testing.control import AsyncCluster, ControlError
 from tests.support.loops import until
 
@@ -210,6 +210,6 @@ async def test_what_makes_no_sense_is_refused(monkeypatch: pytest.MonkeyPatch) -
             cluster.source("m1")
         with pytest.raises(ControlError, match="no member 'o2'; there are m1, o1"):
             await cluster.kill("o2")
-        monkeypatch.setattr(limits, "MAX_OBSERVERS", 1)
+        monkeypatch.setattr(control, "MAX_OBSERVERS", 1)
         with pytest.raises(ControlError, match="1 observers at most"):
             await cluster.add_observer()

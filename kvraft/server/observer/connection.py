@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import cast
+from typing import Final, cast
 
 from kvraft.lib.program.logs import logger
 from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.observer.limits import FEED_UNSENT_BYTES
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.peer import set_silence_limit
+
+FEED_UNSENT_BYTES: Final = 4 << 20  # buffered for a slow observer; further entries wait in the log
 
 _log = logger("observer")
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvraft.core.raft.entry import MAX_ID, SnapshotMeta
 from kvraft.core.raft.limits import MAX_APPEND_BYTES
@@ -24,14 +24,15 @@ from kvraft.core.raft.log import UNKNOWN_TERM
 from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.server.observer.history import UNKNOWN, log_checksum
-from kvraft.server.observer.limits import AHEAD_MARGIN_S, SOURCE_SILENCE_S
-from kvraft.server.observer.notices import FRAME_NUMBERS, Notice, NoticeKind
+from kvraft.server.observer.notices import FRAME_NUMBERS, SOURCE_SILENCE_S, Notice, NoticeKind
 from kvraft.server.observer.tree import Branch, Tree, merge_trees
 from kvraft.server.transport.codec import FrameEncoder, record_header
 
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import Unavailable
     from kvraft.core.replica.replica import Replica
+
+AHEAD_MARGIN_S: Final = 1  # before an observer ahead of its source is rejected: clocks drift
 
 # All observers get the same bytes, as if from one leader to one member.
 _OBSERVER = 1

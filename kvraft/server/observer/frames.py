@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.raft.message import Heartbeat, InstallSnapshot
 from kvraft.core.store.codec import Restorer
 from kvraft.lib import limits as shared_limits
 from kvraft.server.observer.history import UNKNOWN
-from kvraft.server.observer.limits import CLOCK_INTERVAL_S
 from kvraft.server.observer.notices import Notice, NoticeKind, encode_clock, frame_from_wire
 from kvraft.server.observer.replica import ClusterReplaced, UnusableSource
 from kvraft.server.transport.codec import RecordDecoder, frame_of
 
 if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
+
+CLOCK_INTERVAL_S: Final = 1  # between clock readings for the source: no drift accumulates
 
 
 class SourceFrames:

@@ -17,8 +17,7 @@ from kvraft.core.raft.message import from_wire
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import logs
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.bootstrap import addresses
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.http.listener import listen
 from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.observer.peers import ObserverPeers
@@ -70,7 +69,7 @@ class ObserverServer(ProxyServer):
             _log.info("listening for observers on %s", url)
 
     def _port_for(self, parts: ProxyContext) -> Port:
-        replica_settings = bootstrap.replica_settings(self._settings)
+        replica_settings = replica_builder.replica_settings(self._settings)
         own_id = secrets.randbits(63) + 1
         self.state = state = ObserverState(replica_settings, own_id, random.Random(), SystemClock())
         state.serves_unconfirmed = not self._settings.max_behind_s

@@ -15,6 +15,8 @@ from kvraft.core.raft.entry import MAX_ID
 from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
 from kvraft.server.transport.codec import Frame, record_header
 
+SOURCE_SILENCE_S: Final = 3  # a source is replaced if silent or stale: longer than an election
+
 _NOTICE: Final = 128  # the frames between members have lower numbers
 _CLOCK: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
 

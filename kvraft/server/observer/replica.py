@@ -7,7 +7,7 @@ on it, so entries count as durable at once.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import HardState, SnapshotMeta
@@ -18,16 +18,18 @@ from kvraft.core.replica.replica import Replica
 from kvraft.core.store.store import Store
 from kvraft.errors import StorageError
 from kvraft.server.observer.history import UNKNOWN, log_checksum
-from kvraft.server.observer.limits import KEPT_ENTRIES, MAX_DISTANCE, SOURCE_SILENCE_S
+from kvraft.server.observer.notices import SOURCE_SILENCE_S
 
 if TYPE_CHECKING:
-    import random
-
+    from kvraft.core.raft.core import Randomness
     from kvraft.core.raft.entry import Entry
     from kvraft.core.raft.message import InstallSnapshot
     from kvraft.core.replica.replica import ReplicaSettings
     from kvraft.lib.clock import Clock
     from kvraft.server.observer.feeds import Feeds
+
+MAX_DISTANCE: Final = 64  # hops from an observer to the members: a tree has about four levels
+KEPT_ENTRIES: Final = 5000  # applied entries that are kept for downstream observers
 
 
 class UnusableSource(ValueError):
@@ -67,7 +69,7 @@ class ObserverState:
     """See the module's description."""
 
     def __init__(
-        self, settings: ReplicaSettings, member_id: int, rng: random.Random, clock: Clock
+        self, settings: ReplicaSettings, member_id: int, rng: Randomness, clock: Clock
     ) -> None:
         """`member_id`: one that no member has."""
         core = RaftCore(

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final
 
-from kvraft.server.observer.limits import MAX_RETRY_S, MAX_SUGGESTED, RETRY_S
+MAX_SUGGESTED: Final = 16  # alternatives that a full source may suggest
+RETRY_S: Final = 0.2  # between rounds; doubles while no source responds
+MAX_RETRY_S: Final = 5  # a cluster that is unreachable for long is still tried regularly
 
 
 class SourceSearch:
@@ -64,7 +67,7 @@ class SourceSearch:
         self.followed = True
 
     def lost(self, suggested: Sequence[str] = ()) -> None:
-        """The source cannot be followed, or not any more. `suggested`: other sources that it names."""
+        """The source failed or rejected this observer. `suggested`: its alternatives."""
         self.url = ""
         self._untried.extend(suggested[:MAX_SUGGESTED])
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.raft.message import MalformedMessage
 from kvraft.core.store.errors import CorruptSnapshot
@@ -14,7 +14,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.server.bootstrap.limits import MAX_MEMBERS_BYTES
 from kvraft.server.bootstrap.peer_documents import fetch
 from kvraft.server.observer.frames import SourceFrames
-from kvraft.server.observer.limits import DOCUMENT_TIMEOUT_S, SOURCE_SILENCE_S
+from kvraft.server.observer.notices import SOURCE_SILENCE_S
 from kvraft.server.observer.replica import ClusterReplaced
 from kvraft.server.observer.tree import Reporter
 from kvraft.server.transport.codec import MalformedFrame
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.search import SourceSearch
     from kvraft.server.transport.tls import ContextSource
+
+DOCUMENT_TIMEOUT_S: Final = 2  # for a source's member list, and for connecting to it
 
 _FAILURES = (OSError, ValueError, HandshakeError, MalformedFrame, MalformedMessage, CorruptSnapshot)
 _READ_BYTES = 256 << 10

@@ -15,16 +15,15 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from kvraft.server.observer.limits import (
-    MAX_REPORT_BYTES,
-    MAX_REPORTED,
-    MAX_TEXT_BYTES,
-    MAX_URLS,
-    REPORT_BYTES,
-    REPORT_S,
-)
 from kvraft.server.observer.notices import decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
+
+REPORT_S: Final = 1  # between two reports of an observer, so that many cost a source little
+REPORT_BYTES: Final = 8 << 10  # per second: longer reports come less often, for the same reason
+MAX_REPORTED: Final = 256  # listed in a report: more than people read; the rest is counted
+MAX_TEXT_BYTES: Final = 128  # of a name or a URL in a report: people do not read longer ones
+MAX_URLS: Final = 3  # client URLs of one observer
+MAX_REPORT_BYTES: Final = 1 << 20  # the longest that these limits allow, each character escaped
 
 _MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all readers of JSON take
 

@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
-from kvraft.server.observer.limits import OWN_WRITE_CUT_OFF_S, OWN_WRITE_S, REPORTED_STALENESS_S
 from kvraft.server.proxy.forwarder import SAFE, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
@@ -22,6 +21,10 @@ if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.source import SourceFollower
     from kvraft.server.proxy.forwarder import ProxyContext
+
+OWN_WRITE_S: Final = 3  # a write waits this long to be applied here; clients time out after 5 s
+OWN_WRITE_CUT_OFF_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
+REPORTED_STALENESS_S: Final = 1  # responses from a staler copy report their age
 
 _KEYS: Final = b"/v2/keys"
 _LOCAL_PATHS: Final = frozenset((b"/health", b"/metrics"))

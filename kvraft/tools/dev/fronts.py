@@ -11,7 +11,6 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
-from kvraft.tools.dev import limits
 from kvraft.tools.dev.console import QUIT, Console
 from kvraft.tools.dev.editor import Editor
 from kvraft.tools.dev.keyboard import Keyboard
@@ -20,6 +19,8 @@ from kvraft.tools.dev.keys import CommandResult
 if TYPE_CHECKING:
     from kvraft.testing.control import AsyncCluster
     from kvraft.tools.dev.screen import Screen
+
+LINE_MAX_BYTES: Final = 1 << 20  # of a command from a pipe; larger values can be set over HTTP
 
 POLL_S: Final = 0.1
 """Until a new leader is reported."""
@@ -167,8 +168,8 @@ class PipeFrontend:
         threading.Thread(target=self._read, args=(loop,), name="kvraft-dev", daemon=True).start()
         while line := await self._lines.get():
             command = line.decode("utf-8", "replace").strip()
-            if len(line) >= limits.LINE_MAX_BYTES:
-                self._respond(CommandResult(f"a line has {limits.LINE_MAX_BYTES} bytes or more"))
+            if len(line) >= LINE_MAX_BYTES:
+                self._respond(CommandResult(f"a line has {LINE_MAX_BYTES} bytes or more"))
                 return
             if command in QUIT:
                 self._respond(CommandResult("", {}))
@@ -194,7 +195,7 @@ class PipeFrontend:
                 self._responded.acquire()
                 if self._over:
                     return
-                line = stdin.readline(limits.LINE_MAX_BYTES)
+                line = stdin.readline(LINE_MAX_BYTES)
                 try:
                     loop.call_soon_threadsafe(self._lines.put_nowait, line)
                 except RuntimeError:  # the cluster has ended meanwhile

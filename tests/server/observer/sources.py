@@ -12,7 +12,7 @@ from kvraft.core.storage import Recovered
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.observer.frames import SourceFrames
@@ -77,12 +77,12 @@ class Member:
         self.applies = True  # False: like a member that cannot write committed entries
         settings = parse([], {})
         assert isinstance(settings, ServerSettings)
-        founding = bootstrap.new_cluster({"a": ("http://a:1",)}, "token", "a")
-        entries, hard_state = bootstrap.initial_entries(founding.members)
+        founding = replica_builder.new_cluster({"a": ("http://a:1",)}, "token", "a")
+        entries, hard_state = replica_builder.initial_entries(founding.members)
         hard_state = hard_state._replace(term=term)
-        self.replica = bootstrap.build_replica(
-            bootstrap.replica_settings(settings),
-            bootstrap.raft_settings(founding.identity.member_id, 10),
+        self.replica = replica_builder.build_replica(
+            replica_builder.replica_settings(settings),
+            replica_builder.raft_settings(founding.identity.member_id, 10),
             random.Random(1),
             ManualClock(ManualClock().wall_ns() + later_ns),
             1,
@@ -136,4 +136,6 @@ def assert_same(state: ObserverState, member: Member) -> None:
 def observed() -> ObserverState:
     settings = parse([], {})
     assert isinstance(settings, ServerSettings)
-    return ObserverState(bootstrap.replica_settings(settings), 7, random.Random(1), ManualClock())
+    return ObserverState(
+        replica_builder.replica_settings(settings), 7, random.Random(1), ManualClock()
+    )

@@ -7,8 +7,7 @@ import random
 import pytest
 
 from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.observer.limits import MAX_DISTANCE
-from kvraft.server.observer.replica import ClusterReplaced
+from kvraft.server.observer.replica import MAX_DISTANCE, ClusterReplaced
 from tests.server.observer.sources import (
     Member,
     SlowWire,

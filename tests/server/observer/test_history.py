@@ -7,11 +7,10 @@ import pytest
 from kvraft.core.raft.message import Heartbeat, MalformedMessage
 from kvraft.core.store.limits import HISTORY_EVENTS
 from kvraft.core.store.request import Op, Request
-from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.observer.frames import SourceFrames
+from kvraft.server.observer.feeds import AHEAD_MARGIN_S, Feed, Feeds
+from kvraft.server.observer.frames import CLOCK_INTERVAL_S, SourceFrames
 from kvraft.server.observer.history import UNKNOWN, log_checksum
-from kvraft.server.observer.limits import AHEAD_MARGIN_S, CLOCK_INTERVAL_S, SOURCE_SILENCE_S
-from kvraft.server.observer.notices import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.observer.notices import FRAME_NUMBERS, SOURCE_SILENCE_S, frame_from_wire
 from kvraft.server.observer.replica import ClusterReplaced, ObserverState
 from kvraft.server.transport.codec import FrameEncoder
 from tests.server.observer.sources import Member, Turns, assert_same, follow, observed

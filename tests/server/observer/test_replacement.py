@@ -7,7 +7,7 @@ import pytest
 
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait_until
-from kvraft.server.bootstrap import proxy_state as proxystate
+from kvraft.server.bootstrap import proxy_state
 from tests.server.observer.test_main import followed, is_healthy, put, value_of
 from tests.system.integration.test_proxy import initial
 
@@ -88,7 +88,7 @@ def test_it_learns_new_members_from_the_log(tmp_path):
             )
             wait_until(
                 "it has saved the new member",
-                lambda: proxystate.load(str(observer.data_dir)) == (new.peer_url,),
+                lambda: proxy_state.load(str(observer.data_dir)) == (new.peer_url,),
             )
 
 

@@ -8,14 +8,12 @@ from typing import Any
 
 import pytest
 
-from kvraft.server.observer.limits import (
+from kvraft.server.observer.tree import (
     MAX_REPORT_BYTES,
     MAX_REPORTED,
     MAX_TEXT_BYTES,
     REPORT_BYTES,
     REPORT_S,
-)
-from kvraft.server.observer.tree import (
     Branch,
     Observer,
     Reporter,

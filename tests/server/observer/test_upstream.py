@@ -9,7 +9,7 @@ from jepsen_like.cluster.members import call
 from kvraft.client.client import Client
 from kvraft.client.errors import Unauthorized
 from kvraft.server.observer import upstream
-from kvraft.server.observer.limits import OWN_WRITE_S
+from kvraft.server.observer.upstream import OWN_WRITE_S
 from kvraft.testing.control import AsyncCluster
 from tests.support.loops import PATIENCE_S, until
 

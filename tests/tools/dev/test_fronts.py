@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.testing.control import AsyncCluster
-from kvraft.tools.dev import fronts, limits
+from kvraft.tools.dev import fronts
 from kvraft.tools.dev.fronts import PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.screen import Screen
 from tests.support.loops import until
@@ -110,7 +110,7 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
 async def test_commands_are_answered_until_there_are_no_more(
     given: bytes, answers: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "LINE_MAX_BYTES", 40)
+    monkeypatch.setattr(fronts, "LINE_MAX_BYTES", 40)
     read, write = os.pipe()
     out = io.StringIO()
     with os.fdopen(read):
