@@ -66,18 +66,18 @@ def request(
     if document is not None:
         body = require_utf8(to_json(document), "an argument").encode()
     content_type = None if body is None else JSON
-    answer = api.request(method, path, body, content_type, headers=headers, limited=limited)
-    if answer.status in good:
-        return answer
-    if answer.status in explained:
-        raise AdminError(text_of(document_of(answer), "message"))
-    raise AdminError(f"unexpected status code {answer.status}")
+    response = api.request(method, path, body, content_type, headers=headers, limited=limited)
+    if response.status in good:
+        return response
+    if response.status in explained:
+        raise AdminError(text_of(document_of(response), "message"))
+    raise AdminError(f"unexpected status code {response.status}")
 
 
 def members(api: Session, *, limited: bool = True) -> list[Member]:
     """All members, in the order of the server; within the total time if that is `limited`."""
-    answer = request(api, "GET", MEMBERS, explained=(), limited=limited)
-    return [member_of(item) for item in list_of(document_of(answer), "members")]
+    response = request(api, "GET", MEMBERS, explained=(), limited=limited)
+    return [member_of(item) for item in list_of(document_of(response), "members")]
 
 
 def member_of(document: Any) -> Member:
@@ -103,8 +103,8 @@ def to_json(value: object) -> str:
     return go_string(str(value))
 
 
-def document_of(answer: Response) -> dict[str, Any]:
-    text = answer.body.decode("utf-8", "replace")
+def document_of(response: Response) -> dict[str, Any]:
+    text = response.body.decode("utf-8", "replace")
     reason = syntax_error(text)
     if reason is not None:
         raise AdminError(reason)

@@ -30,9 +30,9 @@ def run(words: Sequence[str], make_context: MakeContext) -> int:
     if parsed.error:
         raise Usage(f"Incorrect Usage.\n\n{_application_help()}", problem=parsed.error)
     if parsed.flags.boolean("version") and not parsed.wants_help:
-        raise Usage(f"etcdctl version {VERSION}\n", about=Topic.VERSION)
+        raise Usage(f"etcdctl version {VERSION}\n", topic=Topic.VERSION)
     if parsed.wants_help or not parsed.arguments:
-        raise Usage(_application_help(), about=Topic.COMMANDS)
+        raise Usage(_application_help(), topic=Topic.COMMANDS)
     name, *rest = parsed.arguments
     if name in HELP_NAMES:
         raise _help(rest)
@@ -98,7 +98,7 @@ def _help(words: Sequence[str], group: Group | None = None) -> Usage:
     parsed = _parse_command(helptext.HELP_COMMAND, group, words)
     if not parsed.arguments:
         if group is None:
-            return Usage(_application_help(), about=Topic.COMMANDS)
+            return Usage(_application_help(), topic=Topic.COMMANDS)
         return Usage(helptext.group_help(group))
     name = parsed.arguments[0]
     if name in HELP_NAMES:

@@ -52,7 +52,7 @@ class Context:
 
     @property
     def output(self) -> str:
-        return self.flags.string("output")
+        return self.flags.text("output")
 
     @property
     def total_timeout_s(self) -> float:
@@ -98,7 +98,7 @@ class Context:
         from kvraft.lib.cli.endpoints import with_scheme
 
         try:
-            _, urls = options.endpoints(self.flags.string, self.environ)
+            _, urls = options.endpoints(self.flags.text, self.environ)
         except LookupError as error:
             raise ConfigError(error.args[0]) from None
         return [with_scheme(url) for url in urls]
@@ -107,7 +107,7 @@ class Context:
         """Each file from its flag or else its variable; the files are not read yet."""
         from kvraft.lib.cli.tls import TlsFiles
 
-        return TlsFiles(*options.tls_files(self.flags.string, self.environ))
+        return TlsFiles(*options.tls_files(self.flags.text, self.environ))
 
     @property
     def transport(self) -> Transport:
@@ -115,7 +115,7 @@ class Context:
         if self._transport is None:
             from kvraft.lib.cli.http import Transport
 
-            if any(options.tls_files(self.flags.string, self.environ)):
+            if any(options.tls_files(self.flags.text, self.environ)):
                 self._tls_context()  # bad files are refused, whether they will be needed or not
             limit = min(self.total_timeout_s, MAX_CONNECT_S)
             self._transport = Transport(self._tls_context, limit if limit > 0 else None)
@@ -131,11 +131,11 @@ class Context:
     def credentials(self) -> str | None:
         """The `name:password` of --username. Asks once for a password that was left out."""
         if self._credentials is None:
-            given = self.flags.string("username")
+            given = self.flags.text("username")
             if given and ":" not in given:
-                from kvraft_cli.prompts import ask
+                from kvraft_cli.prompts import read_password
 
-                given = f"{given}:{ask('Password: ', self.stdin.buffer, self.prompts)}"
+                given = f"{given}:{read_password('Password: ', self.stdin.buffer, self.prompts)}"
             self._credentials = given
         return self._credentials or None
 

@@ -51,7 +51,9 @@ DIFFERENT: Final = 1
 INTERRUPTED: Final = 130
 TREE_TIMEOUT_S: Final = 120.0  # a tree of some millions of keys takes that long to be sent
 CONNECT_S: Final = 5.0
-DIRECTLY: Final = "\nServers are connected to directly: http_proxy and its like are not used.\n"
+NO_PROXY_NOTE: Final = (
+    "\nServers are connected to directly: http_proxy and its like are not used.\n"
+)
 MAX_DIGITS: Final = 18  # of a number on the command line: more fit nowhere
 
 Settings = Namespace
@@ -78,7 +80,7 @@ def parser_of(command: Command) -> Parser:
     parser = Parser(
         prog=f"{PROGRAM} {command.name}",
         description=f"{command.summary[0].upper()}{command.summary[1:]}.",
-        epilog=module.EPILOG + ("" if command.name == "completion" else DIRECTLY),
+        epilog=module.EPILOG + ("" if command.name == "completion" else NO_PROXY_NOTE),
         formatter_class=RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
@@ -126,7 +128,7 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
 def _run(command: Command, context: Context, words: Sequence[str]) -> int:
     """Parse the words and do the work on an event loop; returns the exit code."""
     parser = parser_of(command)
-    if command.hands_on:
+    if command.verbatim:
         words, behind = _split(parser, words)
         parser.set_defaults(command=behind)
     settings = parser.parse_args(words)
@@ -250,7 +252,7 @@ def add_side(parser: Parser, side: str) -> None:
     add_value(group, f"--{side}-key-file", "FILE", "key of that certificate")
 
 
-def whole(lowest: int, what: str, highest: float = math.inf) -> Callable[[str], int]:
+def integer(lowest: int, what: str, highest: float = math.inf) -> Callable[[str], int]:
     """Reads a whole number for `add_value`."""
 
     def read(text: str) -> int:
@@ -297,7 +299,7 @@ def login_at(context: Context, settings: Settings, side: str) -> Login:
     if given is None:
         given = context.credentials()
     elif ":" not in given:
-        from kvraft_cli.prompts import ask
+        from kvraft_cli.prompts import read_password
 
         given = f"{given}:{ask(f'Password at the {side}: ', context.stdin.buffer, context.stderr)}"
     usual = context.tls_files()
@@ -372,7 +374,7 @@ async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
 
 
 @asynccontextmanager
-async def lanes_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
+async def bulk_writer_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
     """Quick ways for plain writes, to the endpoint that the client would ask next."""
     from kvraft_cli.loadgen import server_of
     from kvraft_cli.mirror.lanes import BulkWriter
@@ -385,7 +387,7 @@ async def lanes_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
 # --- output -----------------------------------------------------------------------------
 
 
-def say(stream: TextIO, text: str) -> None:
+def print_line(stream: TextIO, text: str) -> None:
     """Print a line at once."""
     stream.write(text + "\n")
     stream.flush()
@@ -401,12 +403,12 @@ def shortened(value: str | None, limit: int = 40) -> str:
     return text if len(value) <= limit else f"{text}... ({len(value)} characters)"
 
 
-def amount(count: int, noun: str) -> str:
+def plural(count: int, noun: str) -> str:
     """A number with its noun: `1 key`, `2 keys`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-async def naming(argument: str, call: Coroutine[Any, Any, Result]) -> Result:
+async def for_argument(argument: str, call: Coroutine[Any, Any, Result]) -> Result:
     """Await a call; if it fails, the text says for which argument, SOURCE or TARGET.
 
     Raises Trouble; KeyNotFound and NotADirectory pass, as they say something about a key.

@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.live import Live
 
 from kvraft.lib.cli.sanitize import raw_terminal
-from kvraft_cli.prompts import unseen
+from kvraft_cli.prompts import no_echo
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -70,7 +70,7 @@ def _keys(context: Context, on_quit: Callable[[], object]) -> Iterator[None]:
             loop.remove_reader(keyboard)
             on_quit()
 
-    with unseen(context.stdin.buffer, by_key=True):
+    with no_echo(context.stdin.buffer, by_key=True):
         loop.add_reader(keyboard, read)
         try:
             yield

@@ -66,7 +66,7 @@ _ALSO_CALLED_IN_GROUPS: Final = {
     "ls": "list",
     "show": "get",
 }
-_NOBODY: Final = "hint: is a server running there? `kvraft dev` starts one to try things out"
+_NO_SERVER: Final = "hint: is a server running there? `kvraft dev` starts one to try things out"
 _USER: Final = ("--username", "-username", "-u", "--u")
 _INSUFFICIENT: Final = "Insufficient credentials"  # all that user, role and auth are told
 _UNAUTHORIZED: Final = 110
@@ -99,9 +99,9 @@ _NO_SCHEME: Final = (
 
 def for_usage(usage: Usage, words: Sequence[str]) -> str:
     """The hint after a help text or a usage error; `words` are the typed ones."""
-    if usage.about is Topic.VERSION:
+    if usage.topic is Topic.VERSION:
         return f"{PROGRAM} version {__version__}\n"
-    if usage.about is Topic.COMMANDS:
+    if usage.topic is Topic.COMMANDS:
         return _extra_commands()
     if not (usage.unknown or usage.problem):
         return ""
@@ -242,13 +242,13 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
     if failure.text == f"{_INSUFFICIENT}\n" or (
         isinstance(reason, ApiError) and reason.code == _UNAUTHORIZED
     ):
-        return _log_in(parse(GLOBAL_FLAGS, words).flags.string("username").partition(":")[0])
+        return _log_in(parse(GLOBAL_FLAGS, words).flags.text("username").partition(":")[0])
     if isinstance(reason, ApiError) and reason.code in _BY_CODE:
         return f"hint: {_BY_CODE[reason.code]}\n"
     if isinstance(reason, ClusterUnavailable):
-        if reason.nobody_there:
-            return f"{_NOBODY}; --endpoints names others\n"
-        if reason.refusals:
+        if reason.all_unreachable:
+            return f"{_NO_SERVER}; --endpoints names others\n"
+        if reason.unavailable_reasons:
             return ""  # they say it themselves
     # Without a quorum, members hold a request for longer than the default timeout.
     if re.search("no leader|timeout|request timed out|deadline exceeded|in time", texts):
@@ -257,7 +257,7 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
         line = _line([*options, "cluster-health"])
         return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
     if reason is None and "connection refused" in failure.text:  # of our own commands
-        return f"{_NOBODY}\n"
+        return f"{_NO_SERVER}\n"
     return ""
 
 
@@ -283,7 +283,7 @@ def _with_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
     """The line, or the variable, with `http://` before each endpoint that lacks it."""
     flags = parse(GLOBAL_FLAGS, words).flags
     for name, variable in PRECEDENCE:
-        given = flags.string(name) or environ.get(variable, "")
+        given = flags.text(name) or environ.get(variable, "")
         if not given:
             continue
         urls = ",".join(
@@ -292,7 +292,7 @@ def _with_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
         if urls == given:
             break
         command = f"export {variable}={shlex.quote(urls)}"
-        if flags.string(name):
+        if flags.text(name):
             place = next(at for at, word in enumerate(words) if word.endswith(given))
             changed = words[place].removesuffix(given) + urls
             command = _line([*words[:place], changed, *words[place + 1 :]])

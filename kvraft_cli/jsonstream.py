@@ -6,7 +6,7 @@ nothing is held but the node that is incomplete, so that a listing may be of any
 What servers write is read quickly: Go puts the fields of a node in one order, without spaces, and
 kvraft does the same. Something between here and the server may have written it anew; any other JSON
 is therefore read as well, field by field. Where a directory seems to tell its key or its TTL behind
-its content, that has to wait for them; where this comes as a surprise, the answer is `Unusual`.
+its content, that has to wait for them; where this comes as a surprise, the answer is `NotStreamable`.
 
 Pure: no clock, no I/O.
 """
@@ -46,7 +46,7 @@ _NUMBERS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
 OPENS: Final = '"nodes":['
 CLOSES: Final = "]"
 Part: TypeAlias = tuple[str | Any, ...]
-"""What an answer says next; texts are as JSON spells them, `plain` reads them.
+"""What an answer says next; texts are as JSON spells them, `unescape` reads them.
 
     (key, value, dir, expiration, ttl, nodes, modifiedIndex, createdIndex)
 
@@ -56,7 +56,7 @@ CLOSES at the end of that, which tells the indices of the directory and nothing 
 _Fields: TypeAlias = dict[str, str | None]
 
 
-class Unusual(Exception):
+class NotStreamable(Exception):
     """The text is no answer of the keys API, or cannot be read in pieces."""
 
 
@@ -116,7 +116,7 @@ class Reader:
         _, place = _fields(self._text, 0, _ROOT)
         closed = _CLOSED.match(self._text, place)
         if not (self._ended and closed and not self._text[closed.end() :].strip()):
-            raise Unusual
+            raise NotStreamable
 
     def _begin(self, text: str) -> int:
         """The place where the root begins; 0 as long as that has not arrived."""
@@ -153,7 +153,7 @@ class Reader:
         """The end of the innermost directory; a late one is complete now."""
         opened = self._levels.pop()
         if (opened is None or opened.place is None) and not _FIRST.isdisjoint(fields):
-            raise Unusual  # nothing had hinted that this was still to come
+            raise NotStreamable  # nothing had hinted that this was still to come
         if opened is not None:
             fields = opened.fields | {
                 name: text for name, text in fields.items() if text is not None
@@ -175,7 +175,7 @@ def _fields(text: str, place: int, stop: re.Pattern[str]) -> tuple[_Fields, int]
             if bare in ("null", "false"):
                 continue
             if (name in _TEXTS and bare) or (name in _NUMBERS and not _is_number(bare)):
-                raise Unusual
+                raise NotStreamable
             fields[name] = words if bare is None else bare
         elif found := _COMPOUND.match(text, place):
             try:
@@ -205,7 +205,7 @@ def _part(fields: _Fields, nodes: str | None) -> Part:
     )
 
 
-def plain(text: str) -> str:
+def unescape(text: str) -> str:
     """Decode a text that JSON spells."""
     if "\\" not in text:
         return text

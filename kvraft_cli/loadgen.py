@@ -47,7 +47,7 @@ def server_of(url: str, user: tuple[str | None, str | None], pool: Pool) -> Serv
 
 
 @dataclass(slots=True)
-class Measured:
+class Measurement:
     """The result of one part of a run; times in seconds."""
 
     kind: str
@@ -111,13 +111,13 @@ class RequestLoop:
         self,
         server: Server,
         next_request: Callable[[], bytes | None],
-        answered: Callable[[float, int], None],
+        on_response: Callable[[float, int], None],
     ) -> None:
         self.connection: Connection | None = None
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._server = server
         self._next_request = next_request
-        self._answered = answered
+        self._on_response = on_response
         self._sent_s = 0.0
         self._status = 0
 
@@ -127,7 +127,7 @@ class RequestLoop:
             self.done.set_result(None)
             return
         self._sent_s = time.perf_counter()
-        self._server.pool.ask(self._server.url, self, request)
+        self._server.pool.send(self._server.url, self, request)
 
     def on_headers(
         self, status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
@@ -137,21 +137,21 @@ class RequestLoop:
 
     def on_body(self, _data: bytes, complete: bool) -> None:
         if complete:
-            self._answered(time.perf_counter() - self._sent_s, self._status)
+            self._on_response(time.perf_counter() - self._sent_s, self._status)
             self.send()
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self.done.set_exception(error)
 
 
-async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> Measured:
+async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> Measurement:
     """Put load of one kind on all servers in turn."""
-    measured = Measured(kind)
+    measured = Measurement(kind)
     requests = Requests(kind, workload)
     cpu_s, began_s = time.process_time(), time.perf_counter()
     end_s = began_s + workload.seconds
 
-    def answered(took_s: float, status: int) -> None:
+    def on_response(took_s: float, status: int) -> None:
         if status < 300:
             measured.times.append(took_s)
         else:
@@ -162,7 +162,7 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
         def following() -> bytes | None:
             return requests.make(server) if time.perf_counter() < end_s else None
 
-        await talk(server, following, answered)
+        await run_loop(server, following, on_response)
 
     used = [servers[number % len(servers)] for number in range(workload.connections)]
     for result in await asyncio.gather(*map(loop, used), return_exceptions=True):
@@ -180,13 +180,15 @@ async def version(server: Server, limit_s: float) -> None:
     await server.pool.exchange(server.url, request, limit_s=limit_s, max_bytes=MAX_ANSWER_BYTES)
 
 
-async def talk(
-    server: Server, next_request: Callable[[], bytes | None], answered: Callable[[float, int], None]
+async def run_loop(
+    server: Server,
+    next_request: Callable[[], bytes | None],
+    on_response: Callable[[float, int], None],
 ) -> None:
     """Run one loop to its end. Raises Unreachable or Broken."""
     # To connect takes time that is not that of an answer.
     await version(server, CONNECT_S)
-    loop = RequestLoop(server, next_request, answered)
+    loop = RequestLoop(server, next_request, on_response)
     loop.send()
     await loop.done
 
@@ -224,15 +226,15 @@ class EventStream:
             self.ready.set_exception(error)
 
 
-async def run_watch(servers: Sequence[Server], workload: Workload) -> Measured:
+async def run_watch(servers: Sequence[Server], workload: Workload) -> Measurement:
     """Measure how late events arrive: many streams on one key, which is set without a pause."""
     connections = workload.connections
-    measured = Measured("watch")
+    measured = Measurement("watch")
     target = f"/v2/keys{quote(workload.prefix)}/watched"
     watchers = [EventStream(measured.times.append) for _ in range(connections)]
     for number, watcher in enumerate(watchers):
         server = servers[number % len(servers)]
-        server.pool.ask(server.url, watcher, get(server, f"{target}?wait=true&stream=true"))
+        server.pool.send(server.url, watcher, get(server, f"{target}?wait=true&stream=true"))
     await asyncio.gather(*(watcher.ready for watcher in watchers))
     cpu_s, began_s = time.process_time(), time.perf_counter()
     sent = 0
@@ -245,7 +247,7 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measured:
         stamp = b"%d-" % time.perf_counter_ns()
         return put(servers[0], target, b"value=" + stamp.ljust(len(workload.value), b"v"))
 
-    await talk(servers[0], following, lambda took_s, status: None)
+    await run_loop(servers[0], following, lambda took_s, status: None)
     measured.seconds = time.perf_counter() - began_s
     await _arrived(measured, sent * connections)
     measured.failed = max(0, sent * connections - len(measured.times))
@@ -253,11 +255,11 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measured:
         measured.problem = "events were lost: streams that are read too slowly are cut off"
     measured.cpu_share = (time.process_time() - cpu_s) / measured.seconds
     for number, watcher in enumerate(watchers):
-        servers[number % len(servers)].pool.give_up(watcher)
+        servers[number % len(servers)].pool.cancel(watcher)
     return measured
 
 
-async def _arrived(measured: Measured, expected: int) -> None:
+async def _arrived(measured: Measurement, expected: int) -> None:
     """Wait for the last events as long as any come."""
     while len(measured.times) < expected:
         before = len(measured.times)

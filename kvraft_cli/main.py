@@ -39,13 +39,13 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
     try:
         return app.run(words, make_context)
     except Usage as usage:
-        said = [(stdout, usage.text)]
+        outputs = [(stdout, usage.text)]
         if stderr.isatty():
             from kvraft_cli.hints import for_usage
 
             # a pager draws over what stood there before it had any text, but not over what follows
-            said.insert(stdout.isatty(), (stderr, for_usage(usage, words)))
-        for stream, text in said:
+            outputs.insert(stdout.isatty(), (stderr, for_usage(usage, words)))
+        for stream, text in outputs:
             stream.write(text)
             stream.flush()
         return SUCCESS

@@ -35,7 +35,7 @@ HEAD: Final = (
     *("writes/s", "watchers", "keys", "memory", "version", "endpoint"),
 )
 # Columns that a narrow terminal leaves out, in this order.
-SPARED: Final = (
+OPTIONAL_COLUMNS: Final = (
     *("endpoint", "commit", "term", "memory", "keys"),
     *("version", "watchers", "applied", "writes/s", "lag"),
 )
@@ -44,7 +44,7 @@ DEEPEST: Final = 8  # levels of observers that are indented: no tree needs more
 
 
 @dataclass(slots=True)
-class MemberAnswers:
+class MemberSample:
     """The answers of one member; None where it gave none."""
 
     name: str
@@ -86,9 +86,9 @@ class MemberRow:
         return (self.name, self.state, *shown, self.version or "-", self.url)
 
 
-def rows_of(now: Sequence[MemberAnswers], before: Mapping[str, MemberAnswers]) -> list[MemberRow]:
+def rows_of(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> list[MemberRow]:
     """One row for each member; `before` are earlier answers by URL, for rates."""
-    rows = [_row(answers, before.get(answers.url)) for answers in now]
+    rows = [_row(sample, before.get(sample.url)) for sample in now]
     furthest = max((row.commit or row.applied or 0 for row in rows), default=0)
     for row in rows:
         if row.applied is not None:
@@ -96,39 +96,37 @@ def rows_of(now: Sequence[MemberAnswers], before: Mapping[str, MemberAnswers]) -
     return rows
 
 
-def _row(answers: MemberAnswers, before: MemberAnswers | None) -> MemberRow:
-    numbers = metric_values(answers.metrics) if answers.metrics else {}
-    row = MemberRow(
-        answers.name, answers.url, _state(answers, bool(numbers.get("kvraft_disk_full")))
-    )
-    headers = answers.headers or {}
+def _row(sample: MemberSample, before: MemberSample | None) -> MemberRow:
+    numbers = metric_values(sample.metrics) if sample.metrics else {}
+    row = MemberRow(sample.name, sample.url, _state(sample, bool(numbers.get("kvraft_disk_full"))))
+    headers = sample.headers or {}
     row.term = _first(numbers, ("kvraft_term",), headers.get("x-raft-term"))
     row.applied = _first(numbers, APPLIED, headers.get("x-raft-index"))
     row.commit = _first(numbers, COMMIT, None)
     row.keys = _first(numbers, KEYS, None)
     row.memory_bytes = _first(numbers, MEMORY, None)
-    if found := OWN_VERSION.search(answers.metrics or ""):
+    if found := OWN_VERSION.search(sample.metrics or ""):
         row.own_version = found[1]
-    if answers.store_stats is not None:
-        row.watchers = int(answers.store_stats.get("watchers", 0))
-        row.writes_per_s = _rate(answers, before)
-    if answers.observer_stats is not None:
-        row.observers = answers.observer_stats.get("observers", [])
-        row.more_observers = answers.observer_stats.get("more", 0)
-    if answers.version is not None:
-        row.version = str(answers.version.get("etcdserver", ""))
-    info = (answers.self_stats or {}).get("leaderInfo") or {}
+    if sample.store_stats is not None:
+        row.watchers = int(sample.store_stats.get("watchers", 0))
+        row.writes_per_s = _rate(sample, before)
+    if sample.observer_stats is not None:
+        row.observers = sample.observer_stats.get("observers", [])
+        row.more_observers = sample.observer_stats.get("more", 0)
+    if sample.version is not None:
+        row.version = str(sample.version.get("etcdserver", ""))
+    info = (sample.self_stats or {}).get("leaderInfo") or {}
     row.leader = str(info.get("leader", ""))
     return row
 
 
-def _state(answers: MemberAnswers, disk_full: bool) -> str:
-    if answers.self_stats is None:
+def _state(sample: MemberSample, disk_full: bool) -> str:
+    if sample.self_stats is None:
         return "unreachable"
-    state = str(answers.self_stats.get("state", "")).removeprefix("State").lower() or "unknown"
+    state = str(sample.self_stats.get("state", "")).removeprefix("State").lower() or "unknown"
     if disk_full:
         return f"{state}, disk full: takes no writes"
-    return f"{state}, unhealthy" if answers.healthy is False else state
+    return f"{state}, unhealthy" if sample.healthy is False else state
 
 
 def _first(numbers: Mapping[str, float], names: Iterable[str], otherwise: str | None) -> int | None:
@@ -138,11 +136,11 @@ def _first(numbers: Mapping[str, float], names: Iterable[str], otherwise: str | 
     return int(otherwise) if otherwise and otherwise.isdecimal() else None
 
 
-def _rate(answers: MemberAnswers, before: MemberAnswers | None) -> float | None:
-    if before is None or before.store_stats is None or answers.store_stats is None:
+def _rate(sample: MemberSample, before: MemberSample | None) -> float | None:
+    if before is None or before.store_stats is None or sample.store_stats is None:
         return None
-    passed_s = answers.taken_s - before.taken_s
-    done = writes_in(answers.store_stats) - writes_in(before.store_stats)
+    passed_s = sample.taken_s - before.taken_s
+    done = writes_in(sample.store_stats) - writes_in(before.store_stats)
     return max(0.0, done / passed_s) if passed_s > 0 else None
 
 
@@ -224,7 +222,7 @@ def table_within(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]
     """The cells of a table that a terminal has room for, the head first, with our own versions."""
     shown = [row.cells() for row in with_own_versions(rows)]
     columns = list(zip(HEAD, *shown, strict=True))
-    for name in SPARED:
+    for name in OPTIONAL_COLUMNS:
         if sum(max(map(len, column)) + GAP for column in columns) - GAP <= width:
             break
         columns = [column for column in columns if column[0] != name]

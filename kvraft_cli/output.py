@@ -28,14 +28,14 @@ def _escape(found: re.Match[str]) -> str:
     return _NAMED.get(character) or f"\\u{ord(character):04x}"
 
 
-def rendered(answer: Answer, format_: str) -> str | None:
+def rendered(result: Answer, format_: str) -> str | None:
     """The text for stdout; None if there is no such format."""
     if format_ == "simple":
-        return _simple(answer)
+        return _simple(result)
     if format_ == "extended":
-        return _extended(answer)
+        return _extended(result)
     if format_ == "json":
-        return _json(answer) + "\n"
+        return _json(result) + "\n"
     return None
 
 
@@ -43,30 +43,30 @@ def unsupported(format_: str) -> str:
     return f"Unsupported output format: {format_}\n"
 
 
-def _simple(answer: Answer) -> str:
-    if answer.action != "delete":
-        return answer.node.value + "\n"
-    return f"PrevNode.Value: {answer.prev_node.value if answer.prev_node else ''}\n"
+def _simple(result: Answer) -> str:
+    if result.action != "delete":
+        return result.node.value + "\n"
+    return f"PrevNode.Value: {result.prev_node.value if result.prev_node else ''}\n"
 
 
-def _extended(answer: Answer) -> str:
-    node, prev = answer.node, answer.prev_node
+def _extended(result: Answer) -> str:
+    node, prev = result.node, result.prev_node
     lines = [
         f"Key: {node.key}",
         f"Created-Index: {node.created_index}",
         f"Modified-Index: {node.modified_index}",
         *([f"PrevNode.Value: {prev.value}"] if prev else []),
         f"TTL: {node.ttl}",
-        f"Index: {answer.etcd_index}",
-        *(["", node.value] if answer.action != "delete" else []),
+        f"Index: {result.etcd_index}",
+        *(["", node.value] if result.action != "delete" else []),
     ]
     return "\n".join(lines) + "\n"
 
 
-def _json(answer: Answer) -> str:
-    prev = "null" if answer.prev_node is None else _json_node(answer.prev_node)
-    node = _json_node(answer.node)
-    return f'{{"action":{go_string(answer.action)},"node":{node},"prevNode":{prev}}}'
+def _json(result: Answer) -> str:
+    prev = "null" if result.prev_node is None else _json_node(result.prev_node)
+    node = _json_node(result.node)
+    return f'{{"action":{go_string(result.action)},"node":{node},"prevNode":{prev}}}'
 
 
 def _json_node(node: Node) -> str:

@@ -11,12 +11,12 @@ from contextlib import contextmanager
 from typing import BinaryIO, TextIO
 
 
-def ask(prompt: str, stdin: BinaryIO, stdout: TextIO) -> str:
+def read_password(prompt: str, stdin: BinaryIO, stdout: TextIO) -> str:
     """Read one line without surrounding space; empty at the end of the input.
 
     A terminal does not show it. Raises OSError if stdin cannot be read.
     """
-    with unseen(stdin):  # before the prompt: the user may type fast
+    with no_echo(stdin):  # before the prompt: the user may type fast
         stdout.write(prompt)
         stdout.flush()
         # Unbuffered, because the command of `lock` reads the rest from the same descriptor.
@@ -28,7 +28,7 @@ def ask(prompt: str, stdin: BinaryIO, stdout: TextIO) -> str:
 
 
 @contextmanager
-def unseen(stdin: BinaryIO, *, by_key: bool = False) -> Iterator[None]:
+def no_echo(stdin: BinaryIO, *, by_key: bool = False) -> Iterator[None]:
     """Keep a terminal from showing what is typed, and let it do so again afterwards.
 
     With `by_key` each key can be read at once, and Ctrl-Z, which would leave it so, does nothing.

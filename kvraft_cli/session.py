@@ -66,12 +66,12 @@ class Session:
         self._report = report
         self._doubtful = False  # whether the endpoints list neither members nor peers
 
-    def twin(self) -> Session:
+    def clone(self) -> Session:
         """The same cluster over connections of its own, for another thread."""
         from copy import copy
 
         other = copy(self)
-        other.transport = self.transport.twin()
+        other.transport = self.transport.clone()
         return other
 
     def restart_clock(self) -> None:
@@ -112,7 +112,7 @@ class Session:
         for endpoint in self._in_turn(attempts):
             url = endpoint.with_path(clean_path(endpoint.path + path), encode_form(query))
             try:
-                reply = self._follow(
+                response = self._follow(
                     method,
                     url,
                     [*headers, *self._login(method, path, endpoint)],
@@ -127,14 +127,14 @@ class Session:
             except TransportError as error:
                 attempts.append(error)
                 continue
-            if reply.status // 100 == 5:
-                attempts.append(_server_error(endpoint, reply))
+            if response.status // 100 == 5:
+                attempts.append(_server_error(endpoint, response))
                 continue
-            if self._doubtful and reply.status == 404 and not reply.body.startswith(b"{"):
+            if self._doubtful and response.status == 404 and not response.body.startswith(b"{"):
                 attempts.append(ServerError(NOT_ETCD))
                 continue
             self._in_use = self.endpoints.index(endpoint)
-            return reply
+            return response
         raise ClusterUnavailable(attempts)
 
     def _timed_out(self, endpoint: Url, late: HeaderTimeout, writes: bool) -> TransportError:
@@ -146,10 +146,10 @@ class Session:
 
             url = endpoint.with_path(clean_path(endpoint.path + "/health"))
             with suppress(TransportError, DeadlineExceeded):
-                reply = self.transport.exchange(
+                response = self.transport.exchange(
                     "GET", url, deadline=self._deadline, header_timeout_s=self._timeout_s
                 )
-                if reason := health_reason(reply.body):
+                if reason := health_reason(response.body):
                     return MemberUnavailable(f"{text}: {reason}")
         return TransportError(text, unsent=late.unsent)
 
@@ -188,7 +188,7 @@ class Session:
         for _ in range(MAX_REDIRECTS + 1):
             if self._report:
                 self._report(_curl_line(method, url, body))
-            reply = self.transport.exchange(
+            response = self.transport.exchange(
                 method,
                 url,
                 headers=headers,
@@ -197,9 +197,9 @@ class Session:
                 header_timeout_s=None if waits else self._timeout_s,
                 receive=None if receiver is None else receiver(),
             )
-            if reply.status // 100 != 3:
-                return reply
-            location = reply.headers.get("location", "")
+            if response.status // 100 != 3:
+                return response
+            location = response.headers.get("location", "")
             if not location:
                 raise TransportError("Location header not set")
             from kvraft.lib.http.redirect import (
@@ -235,12 +235,12 @@ class Session:
         except DeadlineExceeded as error:
             raise command_failure(error) from None
         except ClusterUnavailable as error:
-            if error.nobody_there:
+            if error.all_unreachable:
                 raise command_failure(error, BAD_CONNECTION) from None
-            answered = any(isinstance(attempt, ServerError) for attempt in error.attempts)
-            urls = self._peers_urls(answered)
+            responded = any(isinstance(attempt, ServerError) for attempt in error.attempts)
+            urls = self._peers_urls(responded)
         except RequestError:
-            urls = self._peers_urls(answered=True)
+            urls = self._peers_urls(responded=True)
         if urls := without_downgrades(self._given, urls):
             self._spare = [url for url in self.endpoints if url not in urls]
             self.endpoints = shuffled(urls)
@@ -255,17 +255,17 @@ class Session:
     def _members_urls(self) -> list[Url]:
         import json
 
-        reply = self.request("GET", MEMBERS)
-        if reply.status != 200:
-            raise BadResponse(f"unexpected status code {reply.status}")
+        response = self.request("GET", MEMBERS)
+        if response.status != 200:
+            raise BadResponse(f"unexpected status code {response.status}")
         try:
-            members = json.loads(reply.body).get("members") or []
+            members = json.loads(response.body).get("members") or []
             return _servers(url for member in members for url in member.get("clientURLs") or [])
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
             raise BadResponse(str(error)) from None
 
-    def _peers_urls(self, answered: bool) -> list[Url]:
-        """The URLs that etcd 0.4 lists elsewhere; none if an endpoint has `answered`, but not with
+    def _peers_urls(self, responded: bool) -> list[Url]:
+        """The URLs that etcd 0.4 lists elsewhere; none if an endpoint has `responded`, but not with
         that.
 
         Raises Failure if none has.
@@ -274,17 +274,17 @@ class Session:
         for endpoint in self.endpoints:
             url = endpoint.with_path(clean_path(endpoint.path + "/v2/peers"))
             try:
-                reply = self.transport.exchange(
+                response = self.transport.exchange(
                     "GET", url, deadline=self._deadline, header_timeout_s=self._timeout_s
                 )
-                if reply.status == 200:
-                    return _servers(reply.body.decode("utf-8", "replace").split(", "))
-                answered = True
+                if response.status == 200:
+                    return _servers(response.body.decode("utf-8", "replace").split(", "))
+                responded = True
             except (DeadlineExceeded, TransportError) as error:
                 failed = error
             except UrlError:
-                answered = True
-        if not answered:
+                responded = True
+        if not responded:
             raise command_failure(failed)
         self._doubtful = True
         return []
@@ -298,14 +298,14 @@ def _servers(urls: Iterable[str]) -> list[Url]:
     return found
 
 
-def _server_error(endpoint: Url, reply: Response) -> ServerError:
+def _server_error(endpoint: Url, response: Response) -> ServerError:
     """The error that etcdctl makes of the status, unless the member gives another reason."""
     from http import HTTPStatus
 
     from kvraft.client.answers import unavailable_reason
 
-    status = reply.status
-    if refusal := unavailable_reason(status, reply.body):
+    status = response.status
+    if refusal := unavailable_reason(status, response.body):
         return MemberUnavailable(f"client: etcd member {endpoint} refuses: {refusal}")
     if status in (500, 503):
         return ServerError(f"client: etcd member {endpoint} has no leader")

@@ -30,7 +30,7 @@ class Command(NamedTuple):
     arguments: str = ""
     flags: tuple[Flag, ...] = ()
     description: str = ""
-    hands_on: bool = False  # what stands behind `--` is a command line of its own
+    verbatim: bool = False  # what stands behind `--` is a command line of its own
 
 
 class Group(NamedTuple):
@@ -265,7 +265,7 @@ EXTRA: Final = (
     Command("import-json", "importjson:run", "write the keys of an export"),
     Command("diff", "diff:run", "compare the keys of two servers"),
     Command("sync", "sync:run", "copy one server's keys to another, and follow"),
-    Command("lock", "lock:run", "run a command on one machine at a time", hands_on=True),
+    Command("lock", "lock:run", "run a command on one machine at a time", verbatim=True),
     Command("top", "top:run", "show how the members of a cluster stand"),
     Command("bench", "bench:run", "measure how fast a server answers"),
     Command("completion", "completion:run", "print a script for a shell"),

@@ -6,7 +6,7 @@ import math
 from typing import Any, Final
 
 from jepsen_like.mutants.mutant import LayerRuns, Mutant, Patch
-from kvraft.client.lockqueue import QueuePlace
+from kvraft.client.lockqueue import QueueEntry
 from kvraft.client.refresher import Refresher
 from kvraft.layers.confd import watcher
 from kvraft.layers.confd.watcher import after_run
@@ -54,13 +54,13 @@ def _lost_leases_forgotten() -> list[Patch]:
 
 
 def _second_in_line_counts() -> list[Patch]:
-    original = QueuePlace._ahead
+    original = QueueEntry._ahead
 
-    async def ahead(place: QueuePlace) -> Any:
+    async def ahead(place: QueueEntry) -> Any:
         found, index = await original(place)
         return found[1:], index
 
-    return [(QueuePlace, "_ahead", ahead)]
+    return [(QueueEntry, "_ahead", ahead)]
 
 
 def _lock_believed_for_ever() -> list[Patch]:

@@ -91,13 +91,13 @@ class InvalidResponse(ClientError):
 
 
 @contextmanager
-def parsing(answer: ApiResponse, changes: bool = False) -> Iterator[None]:
+def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
     """Turn `InvalidResponse` into the error that a caller gets for such an answer."""
     try:
         yield
     except InvalidResponse as error:
         kind = OutcomeUnknown if changes else ReadFailed
-        raise kind(f"the answer of {answer.endpoint} makes no sense: {error}") from error
+        raise kind(f"the answer of {response.endpoint} makes no sense: {error}") from error
 
 
 def header_number(headers: Mapping[str, str], name: str) -> int:
@@ -154,21 +154,21 @@ def _first_line(body: bytes) -> str:
     return lines[0] if lines else ""
 
 
-def error_of(answer: ApiResponse, route: str = "") -> EtcdError:
+def error_of(response: ApiResponse, route: str = "") -> EtcdError:
     """The error that an answer stands for; `route` is where it came from."""
-    document = _object(answer.body)
+    document = _object(response.body)
     code = _int(document.get("errorCode"))
     message = _text(document.get("message"))
     if code:
         cause = _text(document.get("cause"))
         return etcd_error(code, message, cause, _int(document.get("index")))
-    if answer.status == 401:
+    if response.status == 401:
         return Unauthorized(110, message or "The request requires user authentication")
     if not message:
-        message = f"status {answer.status}{_detail(answer.body)}"
-        if answer.status == 404 and answer.body.startswith(b"404 page not found"):
+        message = f"status {response.status}{_detail(response.body)}"
+        if response.status == 404 and response.body.startswith(b"404 page not found"):
             message += " (is the v2 API served there? etcd 3.4 needs --enable-v2)"
-        elif answer.status == 404:
+        elif response.status == 404:
             message += " (check the endpoint's URL, including its path)"
     if route == "auth":
         return AuthError(0, message)
@@ -180,14 +180,14 @@ def error_of(answer: ApiResponse, route: str = "") -> EtcdError:
 # --- keys -------------------------------------------------------------------------------
 
 
-def result_of(answer: ApiResponse) -> Result:
+def result_of(response: ApiResponse) -> Result:
     """The result of an operation on keys. Raises EtcdError if it was refused, or Unreadable."""
-    if not 200 <= answer.status < 300:
-        raise error_of(answer)
-    document = _decode(answer.body)
+    if not 200 <= response.status < 300:
+        raise error_of(response)
+    document = _decode(response.body)
     if not isinstance(document, dict) or not isinstance(document.get("node"), KeyNode):
-        raise InvalidResponse(f"not an answer of the keys API: {_excerpt(answer.body)}")
-    headers = answer.headers
+        raise InvalidResponse(f"not an answer of the keys API: {_excerpt(response.body)}")
+    headers = response.headers
     return Result(
         _text(document.get("action")),
         document["node"],
@@ -195,7 +195,7 @@ def result_of(answer: ApiResponse) -> Result:
         header_number(headers, INDEX),
         header_number(headers, _RAFT_INDEX),
         header_number(headers, _RAFT_TERM),
-        answer.status == 201,
+        response.status == 201,
     )
 
 
@@ -264,23 +264,23 @@ def _excerpt(text: bytes) -> str:
 # --- beside the keys --------------------------------------------------------------------
 
 
-def document_of(answer: ApiResponse, route: str = "") -> dict[str, Any]:
+def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
     """The JSON object of an answer. Raises EtcdError if it was refused, or Unreadable."""
-    if not 200 <= answer.status < 300:
-        raise error_of(answer, route)
+    if not 200 <= response.status < 300:
+        raise error_of(response, route)
     try:
-        document = json.loads(answer.body)
+        document = json.loads(response.body)
     except (ValueError, RecursionError) as error:
-        raise InvalidResponse(f"no JSON: {_excerpt(answer.body)}") from error
+        raise InvalidResponse(f"no JSON: {_excerpt(response.body)}") from error
     if not isinstance(document, dict):
-        raise InvalidResponse(f"not an object: {_excerpt(answer.body)}")
+        raise InvalidResponse(f"not an object: {_excerpt(response.body)}")
     return document
 
 
-def check_accepted(answer: ApiResponse, route: str) -> None:
+def check_accepted(response: ApiResponse, route: str) -> None:
     """Check a change whose answer has no content. Raises EtcdError."""
-    if not 200 <= answer.status < 300:
-        raise error_of(answer, route)
+    if not 200 <= response.status < 300:
+        raise error_of(response, route)
 
 
 def member_of(document: object) -> MemberRecord:
@@ -308,11 +308,11 @@ def texts(value: object) -> tuple[str, ...]:
     return tuple(item for item in value if isinstance(item, str)) if isinstance(value, list) else ()
 
 
-def is_healthy(answer: ApiResponse) -> bool:
+def is_healthy(response: ApiResponse) -> bool:
     """Whether `/health` says true: old servers write a boolean, later ones a string."""
-    if answer.status != 200:
+    if response.status != 200:
         return False
-    health = _object(answer.body).get("health")
+    health = _object(response.body).get("health")
     return health is True or health == "true"
 
 

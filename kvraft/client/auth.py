@@ -102,11 +102,11 @@ class Auth:
         return _user(await self._put(name_target(_USERS, name), document))
 
     async def _exists(self, name: str) -> bool:
-        answer = await self._call(requests.read(name_target(_USERS, name), 404))
-        if answer.status == 404:
+        response = await self._call(requests.read(name_target(_USERS, name), 404))
+        if response.status == 404:
             # The status is also 404 for a user that exists, if one of its roles was removed.
-            return answers.error_of(answer, _ROUTE).message.startswith("auth: Role ")
-        answers.check_accepted(answer, _ROUTE)
+            return answers.error_of(response, _ROUTE).message.startswith("auth: Role ")
+        answers.check_accepted(response, _ROUTE)
         return True
 
     # --- roles --------------------------------------------------------------------------
@@ -147,17 +147,17 @@ class Auth:
     # --- calls --------------------------------------------------------------------------
 
     async def _read(self, target: str) -> dict[str, Any]:
-        answer = await self._call(requests.read(target))
-        with parsing(answer):
-            return answers.document_of(answer, _ROUTE)
+        response = await self._call(requests.read(target))
+        with parsing(response):
+            return answers.document_of(response, _ROUTE)
 
     async def _change(self, method: str, target: str, document: object = None) -> None:
         answers.check_accepted(await self._call(requests.change(method, target, document)), _ROUTE)
 
     async def _put(self, target: str, document: object) -> dict[str, Any]:
-        answer = await self._call(requests.change("PUT", target, document))
-        with parsing(answer, changes=True):
-            return answers.document_of(answer, _ROUTE)
+        response = await self._call(requests.change("PUT", target, document))
+        with parsing(response, changes=True):
+            return answers.document_of(response, _ROUTE)
 
 
 def _names(names: Sequence[str]) -> list[str]:

@@ -218,8 +218,8 @@ def _native(name: str) -> Any:
     return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
 
 
-def _wait(future: Future[Any], hand_over: Callable[[], object]) -> None:
-    """Call `hand_over`, which passes the future to another thread, and wait until it is done.
+def _wait(future: Future[Any], submit: Callable[[], object]) -> None:
+    """Call `submit`, which passes the future to another thread, and wait until it is done.
 
     `Future.result` would take the future's lock. A signal handler that interrupted it there would
     block the loop, and with it the handler's own call.
@@ -231,14 +231,14 @@ def _wait(future: Future[Any], hand_over: Callable[[], object]) -> None:
         future.add_done_callback(lambda _: hub.loop.run_callback_threadsafe(finished.set))
         with hub.loop.async_() as keep_alive:  # or the hub would see nothing left to wait for
             keep_alive.start(lambda: None)
-            hand_over()
+            submit()
             finished.wait()
         return
     # gevent runs signal handlers in its hub, which cannot yield and has to block the thread.
     done = _native("allocate_lock")()
     done.acquire()
     future.add_done_callback(lambda _: done.release())
-    hand_over()
+    submit()
     done.acquire()
 
 

@@ -40,7 +40,7 @@ Outranks = Callable[[str], bool]
 log = logging.getLogger(__name__)
 
 
-def nobody(_value: str) -> bool:
+def outranks_none(_value: str) -> bool:
     return False
 
 
@@ -63,7 +63,7 @@ class Claim(Exclusive):
         value: str,
         *,
         ttl: int = 30,
-        outranks: Outranks = nobody,
+        outranks: Outranks = outranks_none,
         clock: Clock = boot_time,
         resume: bool = True,
     ) -> None:
@@ -142,7 +142,7 @@ class _ClaimedKey:
             self._lease.detach(self.key)
         try:
             async with asyncio.timeout(QUEUE_LEAVE_S):
-                await self._give_back()
+                await self._delete_if_ours()
         except (ClientError, TimeoutError) as error:
             why = str(error) or "no answer in time"
             log.warning("claim %s: the key is left to its TTL: %s", self.key, why)
@@ -188,7 +188,7 @@ class _ClaimedKey:
                 if isinstance(change, Resync) or change.value != other.value:
                     return
 
-    async def _give_back(self) -> None:
+    async def _delete_if_ours(self) -> None:
         """Delete the key if it is ours."""
         while True:
             try:

@@ -143,9 +143,9 @@ class Client(KeyMethods):
         got does not count. Raises as `get` does.
         """
         request = requests.get(key, recursive=True, quorum=True)._replace(receiver=receiver)
-        answer = await self._call(request)
-        answers.check_accepted(answer, "")
-        return answer.etcd_index()
+        response = await self._call(request)
+        answers.check_accepted(response, "")
+        return response.etcd_index()
 
     def watch(
         self,
@@ -190,31 +190,31 @@ class Client(KeyMethods):
 
     async def members(self) -> list[MemberRecord]:
         """All members of the cluster, as one of them knows it."""
-        answer = await self._call(requests.read("/v2/members"))
-        with parsing(answer):
-            return answers.members_of(answers.document_of(answer, "members"))
+        response = await self._call(requests.read("/v2/members"))
+        with parsing(response):
+            return answers.members_of(answers.document_of(response, "members"))
 
     async def leader(self) -> MemberRecord | None:
         """The member that leads; None while there is none."""
-        answer = await self._call(requests.read("/v2/members/leader", 503))
-        if answer.status == 503:
+        response = await self._call(requests.read("/v2/members/leader", 503))
+        if response.status == 503:
             return None
-        with parsing(answer):
-            return answers.member_of(answers.document_of(answer, "members"))
+        with parsing(response):
+            return answers.member_of(answers.document_of(response, "members"))
 
     async def add_member(self, peer_urls: str | Sequence[str]) -> MemberRecord:
         """Add a member that will be reached at these peer URLs. Raises MembershipError."""
         document = {"peerURLs": requests.url_list(peer_urls)}
-        answer = await self._call(requests.change("POST", "/v2/members", document))
-        with parsing(answer, changes=True):
-            return answers.member_of(answers.document_of(answer, "members"))
+        response = await self._call(requests.change("POST", "/v2/members", document))
+        with parsing(response, changes=True):
+            return answers.member_of(answers.document_of(response, "members"))
 
     async def update_member(self, id: str, peer_urls: str | Sequence[str]) -> None:  # noqa: A002
         """Replace the peer URLs of a member. Raises MembershipError."""
         target = requests.name_target("/v2/members", id)
         document = {"peerURLs": requests.url_list(peer_urls)}
-        answer = await self._call(requests.change("PUT", target, document))
-        answers.check_accepted(answer, "members")
+        response = await self._call(requests.change("PUT", target, document))
+        answers.check_accepted(response, "members")
 
     async def remove_member(self, id: str) -> None:  # noqa: A002
         """Remove a member for good. Raises MembershipError."""
@@ -232,10 +232,10 @@ class Client(KeyMethods):
         request = requests.read("/health", 503)
         only = None if endpoint is None else [normal_url(endpoint)]
         try:
-            answer = await self._call(request, only=only, settled=answers.is_healthy, rounds=1)
+            response = await self._call(request, only=only, settled=answers.is_healthy, rounds=1)
         except ReadFailed:
             return False
-        return answers.is_healthy(answer)
+        return answers.is_healthy(response)
 
     async def self_stats(self, endpoint: str | None = None) -> dict[str, Any]:
         """The role of a member, its leader and their traffic."""
@@ -254,24 +254,24 @@ class Client(KeyMethods):
         urls = [] if leader is None else list(leader.client_urls)
         request = requests.read("/v2/stats/leader")
         candidates = [*urls, *(url for url in self.endpoints if url not in urls)]
-        answer = await self._call(
-            request, only=candidates, settled=lambda answer: answer.status == 200
+        response = await self._call(
+            request, only=candidates, settled=lambda response: response.status == 200
         )
-        with parsing(answer):
-            return answers.document_of(answer)
+        with parsing(response):
+            return answers.document_of(response)
 
     # --- calls --------------------------------------------------------------------------
 
     async def _perform(self, request: Request) -> Result:
-        answer = await self._call(request)
-        with parsing(answer, request.changes):
-            return await parse_result(answer)
+        response = await self._call(request)
+        with parsing(response, request.changes):
+            return await parse_result(response)
 
     async def _document(self, target: str, endpoint: str | None = None) -> dict[str, Any]:
         only = None if endpoint is None else [normal_url(endpoint)]
-        answer = await self._call(requests.read(target), only=only)
-        with parsing(answer):
-            return answers.document_of(answer)
+        response = await self._call(requests.read(target), only=only)
+        with parsing(response):
+            return answers.document_of(response)
 
     async def _call(
         self,
@@ -305,9 +305,9 @@ class Client(KeyMethods):
         return await self._sync(ROUNDS)
 
     async def _sync(self, rounds: int) -> list[str]:
-        answer = await self._open().call(requests.read("/v2/members"), rounds=rounds)
-        with parsing(answer):
-            members = answers.members_of(answers.document_of(answer, "members"))
+        response = await self._open().call(requests.read("/v2/members"), rounds=rounds)
+        with parsing(response):
+            members = answers.members_of(answers.document_of(response, "members"))
         found = []
         for url in dict.fromkeys(url for member in members for url in member.client_urls):
             if url.startswith(("http://", "https://")):

@@ -100,31 +100,31 @@ class Dispatcher:
                     raise call.failure()
                 most_s = self._timeouts.attempt_timeout_s
                 limit_s = share_s(remaining_s, len(urls) - tried, request.changes, most_s)
-                answer = await self._attempt(url, call, limit_s)
-                if answer is None:
+                response = await self._attempt(url, call, limit_s)
+                if response is None:
                     continue
-                if settled is None or settled(answer):
+                if settled is None or settled(response):
                     self.endpoints.succeeded(url)
-                    return answer
-                call.note(url, f"status {answer.status}")
+                    return response
+                call.note(url, f"status {response.status}")
         raise call.failure()
 
     async def _attempt(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
         """Ask one endpoint; None if another one may be asked. Raises OutcomeUnknown."""
         request = call.request
         try:
-            answer = await self.http.ask(url, request, limit_s)
+            response = await self.http.send(url, request, limit_s)
         except AttemptFailed as failed:
             self.endpoints.failed(url, self._now_s())
             if failed.sent and request.changes:
                 raise call.unknown(url, failed.text) from failed
             call.note(url, failed.text)
             return None
-        verdict, text = classify(answer.status, answer.body, request.expected)
-        if verdict is Disposition.FINAL:
-            return answer
+        disposition, text = classify(response.status, response.body, request.expected)
+        if disposition is Disposition.FINAL:
+            return response
         self.endpoints.failed(url, self._now_s())
-        if verdict is Disposition.UNKNOWN and request.changes:
+        if disposition is Disposition.UNKNOWN and request.changes:
             raise call.unknown(url, text)
         call.note(url, text)
         return None

@@ -16,7 +16,7 @@ from typing import Final, Self
 
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.heldlock import Held
-from kvraft.client.lockqueue import QueuePlace, index_of, queue_directory, queued
+from kvraft.client.lockqueue import QueueEntry, index_of, queue_directory, queued
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
@@ -60,7 +60,7 @@ class Election(Held):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        place = QueuePlace(operations, path, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock)
+        place = QueueEntry(operations, path, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock)
         super().__init__(place, path)
         self._operations = operations
         self._observes_only = value is None

@@ -67,11 +67,11 @@ def origin_of(url: str) -> tuple[str, str, int]:
 
 
 class _State:
-    __slots__ = ("failures", "resting_until_s")
+    __slots__ = ("failures", "backoff_until_s")
 
     def __init__(self) -> None:
         self.failures = 0
-        self.resting_until_s = 0.0
+        self.backoff_until_s = 0.0
 
 
 class Endpoints:
@@ -103,16 +103,16 @@ class Endpoints:
     def candidates(self, now_s: float) -> list[str]:
         """All endpoints, in the order in which one call tries them."""
         states = self._states
-        ready = [url for url in self._order if states[url].resting_until_s <= now_s]
-        resting = [url for url in self._order if states[url].resting_until_s > now_s]
-        return ready + sorted(resting, key=lambda url: states[url].resting_until_s)
+        ready = [url for url in self._order if states[url].backoff_until_s <= now_s]
+        backing_off = [url for url in self._order if states[url].backoff_until_s > now_s]
+        return ready + sorted(backing_off, key=lambda url: states[url].backoff_until_s)
 
     def succeeded(self, url: str) -> None:
         """It answered: stay with it."""
         state = self._states.get(url)
         if state is not None:
             state.failures = 0
-            state.resting_until_s = 0.0
+            state.backoff_until_s = 0.0
             if self._order[0] != url:
                 self._order.remove(url)
                 self._order.insert(0, url)
@@ -123,7 +123,7 @@ class Endpoints:
         if state is not None:
             rest_s = min(BACKOFF_MIN_S * 2.0**state.failures, BACKOFF_MAX_S)
             state.failures = min(state.failures + 1, 16)
-            state.resting_until_s = now_s + rest_s * (0.5 + self._rng.random() / 2)
+            state.backoff_until_s = now_s + rest_s * (0.5 + self._rng.random() / 2)
 
 
 def share_s(remaining_s: float, untried: int, changes: bool, most_s: float | None) -> float:

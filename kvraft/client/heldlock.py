@@ -46,7 +46,7 @@ class KeptKey(Protocol):
         """For how many seconds the key certainly lives."""
 
 
-class HeldPlace(Protocol):
+class Acquirable(Protocol):
     """Something that one client can have at a time: a `QueuePlace`, or a claimed key."""
 
     @property
@@ -73,7 +73,7 @@ class Held:
 
     _noun = "place"  # in messages
 
-    def __init__(self, place: HeldPlace, directory: str) -> None:
+    def __init__(self, place: Acquirable, directory: str) -> None:
         self.directory = directory
         self._place = place
         self._holdings = Holdings()  # replaced by those of the client that creates this

@@ -30,7 +30,7 @@ from kvraft.lib.net.tls import default_context, is_certificate_rejected, is_not_
 
 _SEE_OTHER: Final = 303
 _REDIRECTS: Final = frozenset((301, 302, _SEE_OTHER, 307, 308))
-_USUAL_HEADERS: Final = "User-Agent: kvraft\r\nAccept: */*\r\n"
+_COMMON_HEADERS: Final = "User-Agent: kvraft\r\nAccept: */*\r\n"
 _PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # what stays as it is in the path of an endpoint
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
@@ -90,7 +90,7 @@ class Http:
         except TimeoutError:
             return  # the hosts that were found can be asked
 
-    async def ask(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
+    async def send(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
         """Send a request, return its complete answer. Raises Failed."""
         deadline_s = self._now_s() + timeout_s
 
@@ -153,7 +153,9 @@ class Http:
         raise AttemptFailed(f"more than {MAX_REDIRECTS} redirects", sent=False)
 
     def _message(self, origin: str, target: str, request: Request, with_credentials: bool) -> bytes:
-        lines = [f"{request.method} {target} HTTP/1.1\r\nHost: {_host(origin)}\r\n{_USUAL_HEADERS}"]
+        lines = [
+            f"{request.method} {target} HTTP/1.1\r\nHost: {_host(origin)}\r\n{_COMMON_HEADERS}"
+        ]
         if with_credentials and self._authorization and self._trusted(origin):
             lines.append(f"Authorization: {self._authorization}\r\n")
         lines += [f"{name}: {value}\r\n" for name, value in request.headers]
@@ -193,8 +195,8 @@ def _failed(error: ConnectError | ConnectionLost) -> AttemptFailed:
 def reason(error: BaseException) -> str:
     """The text of a failure; some exceptions have none of their own."""
     cause = error.__cause__ or error
-    if said := remote_alert(cause):
-        return said
+    if alert := remote_alert(cause):
+        return alert
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the server's certificate is not good: {cause.verify_message}"
     if is_not_tls(cause):

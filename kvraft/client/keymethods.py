@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import TypeVar
 
 from kvraft.client import requests
-from kvraft.client.claim import Claim, Outranks, nobody
+from kvraft.client.claim import Claim, Outranks, outranks_none
 from kvraft.client.election import ELECTIONS, Election
 from kvraft.client.errors import EventIndexCleared
 from kvraft.client.holdings import Holdings
@@ -184,7 +184,7 @@ class KeyMethods(KeyOperations):
         value: str,
         *,
         ttl: int = 30,
-        outranks: Outranks = nobody,
+        outranks: Outranks = outranks_none,
         clock: Clock = boot_time,
     ) -> Claim:
         """A claim on one given key, with a value of one's own; see `kvraft.client.claim`."""

@@ -101,7 +101,7 @@ class Lease:
         """Set a key, whether it exists or not; from now on it is leased."""
         value_bytes(value)  # what cannot be sent must not end the lease of what is there
         sent_s = self._clock()
-        self._let_go(stored_key(key))  # a refresh must not meet the new value
+        self._stop_refreshing(stored_key(key))  # a refresh must not meet the new value
         return self._hold(await self._operations.set(key, value, ttl=self.ttl), sent_s)
 
     async def adopt(self, node: KeyNode) -> Result:
@@ -127,7 +127,7 @@ class Lease:
 
     def detach(self, key: str) -> None:
         """Refresh a key no more: it lives until its TTL ends. Raises KeyError."""
-        if self._let_go(stored_key(key)) is None:
+        if self._stop_refreshing(stored_key(key)) is None:
             raise KeyError(key)
 
     async def revoke(self) -> None:
@@ -135,7 +135,7 @@ class Lease:
 
         What cannot be deleted lives until its TTL ends; the first error is raised at the end.
         """
-        leased = [self._let_go(key) for key in self.keys]
+        leased = [self._stop_refreshing(key) for key in self.keys]
         results = await asyncio.gather(
             *(self._remove(one) for one in leased if one is not None), return_exceptions=True
         )
@@ -165,7 +165,7 @@ class Lease:
     # --- one key --------------------------------------------------------------------------------
 
     def _hold(self, result: Result, sent_s: float) -> Result:
-        self._let_go(result.key)
+        self._stop_refreshing(result.key)
         self._holdings.add(self)
         leased = self._keys[result.key] = _Leased(result.node, sent_s + self.ttl)
         leased.keeping = asyncio.create_task(self._keep(leased), name=f"lease {result.key}")
@@ -175,7 +175,7 @@ class Lease:
             self.lost.clear()
         return result
 
-    def _let_go(self, key: str) -> _Leased | None:
+    def _stop_refreshing(self, key: str) -> _Leased | None:
         """Refresh a key no more; None if it is not under the lease."""
         leased = self._keys.pop(key, None)
         if not self._keys:

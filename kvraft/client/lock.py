@@ -28,7 +28,7 @@ import time
 import uuid
 
 from kvraft.client.heldlock import Exclusive
-from kvraft.client.lockqueue import QueuePlace, queue_directory
+from kvraft.client.lockqueue import QueueEntry, queue_directory
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 
@@ -62,7 +62,7 @@ class Lock(Exclusive):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        super().__init__(QueuePlace(operations, path, _holder, ttl, clock), path)
+        super().__init__(QueueEntry(operations, path, _holder, ttl, clock), path)
 
 
 def _holder() -> str:

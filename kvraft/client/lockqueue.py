@@ -57,7 +57,7 @@ def queue_directory(parent: str, name: str) -> str:
     return stored_key(f"{parent}/{name}")
 
 
-class QueuePlace:
+class QueueEntry:
     """One place in a queue, from `reach_front()` to `leave()`; then it may be used again.
 
     `new_mark` returns a unique value for the key. It is called on first use, because processes

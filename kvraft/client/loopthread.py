@@ -212,8 +212,8 @@ def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
     name = method.__name__
 
     @wraps(method)
-    def wait(twin: SyncProxy[Any], /, *args: Any, **kwargs: Any) -> Any:
-        return twin._portal.call(getattr(twin._original, name), *args, **kwargs)
+    def wait(proxy: SyncProxy[Any], /, *args: Any, **kwargs: Any) -> Any:
+        return proxy._portal.call(getattr(proxy._original, name), *args, **kwargs)
 
     return wait
 

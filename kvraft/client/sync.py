@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Self
 
 from kvraft.client.auth import Auth
-from kvraft.client.claim import Outranks, nobody
+from kvraft.client.claim import Outranks, outranks_none
 from kvraft.client.client import DEFAULT_ENDPOINT, Client
 from kvraft.client.election import ELECTIONS
 from kvraft.client.keymethods import KeyMethods
@@ -77,7 +77,7 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
         return SyncLock(self._portal, self._original.lock(name, ttl=ttl, directory=directory))
 
     def claim(
-        self, key: str, value: str, *, ttl: int = 30, outranks: Outranks = nobody
+        self, key: str, value: str, *, ttl: int = 30, outranks: Outranks = outranks_none
     ) -> SyncLock:
         """A claim on one given key, with a value of one's own; see `kvraft.client.claim`."""
         claim = self._original.claim(key, value, ttl=ttl, outranks=outranks)

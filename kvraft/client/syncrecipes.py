@@ -80,7 +80,7 @@ class SyncHeld(SyncProxy[H]):
                 self._portal.submit(self._original._abandon, thread)
             raise
 
-    def _give_up(self, release: Callable[[], Awaitable[None]]) -> None:
+    def _release_with(self, release: Callable[[], Awaitable[None]]) -> None:
         reject_fork(self._original._pid)  # the caller must not believe that the lock is free
         self._portal.clean_up(release)
 
@@ -106,7 +106,7 @@ class SyncLock(SyncHeld[Exclusive]):
 
     def release(self) -> None:
         """Release the lock if it is held. Any thread may call this."""
-        self._give_up(self._original.release)
+        self._release_with(self._original.release)
 
     def __enter__(self) -> Self:
         return self.acquire()
@@ -122,7 +122,7 @@ class SyncElection(SyncHeld[Election]):
 
     def resign(self) -> None:
         """Give up the leadership or the campaign; see `Election.resign`."""
-        self._give_up(self._original.resign)
+        self._release_with(self._original.resign)
 
     leader = blocking(Election.leader)
 

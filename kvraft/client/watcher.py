@@ -40,7 +40,7 @@ from kvraft.client.answers import (
     InvalidResponse,
     classify,
     error_of,
-    parsing,
+    future,
 )
 from kvraft.client.dispatch import Dispatcher
 from kvraft.client.errors import (
@@ -72,13 +72,13 @@ from kvraft.client.outage import Outage
 from kvraft.lib.http.connection import ConnectionLost
 from kvraft.lib.http.stream import Stream
 
-_BROKEN: Final = (ConnectionLost, OSError, TimeoutError, ValueError)
-_NOT_THERE: Final = (KeyNotFound, NotADirectory)
+_CONNECTION_ERRORS: Final = (ConnectionLost, OSError, TimeoutError, ValueError)
+_NOT_FOUND: Final = (KeyNotFound, NotADirectory)
 
 INITIAL: Final = "initial"
 
 
-class _Trouble(Exception):
+class _EndpointFailed(Exception):
     """An endpoint cannot serve a watch now."""
 
     def __init__(self, url: str, text: str) -> None:
@@ -86,20 +86,20 @@ class _Trouble(Exception):
         self.url = url
 
 
-_RETRIED: Final = (ReadFailed, DidNotHappen, _Trouble)
+_RETRIED: Final = (ReadFailed, DidNotHappen, _EndpointFailed)
 
 
-class _Feed:
+class _Poll:
     """The answer to one poll, as it comes in."""
 
-    def __init__(self, response: Stream, url: str, now_s: float) -> None:
+    def __init__(self, stream_: Stream, url: str, now_s: float) -> None:
         self.url = url
-        self.index = answers.header_number(response.headers, answers.INDEX)
-        self.cluster = response.headers.get(answers.CLUSTER, "")
+        self.index = answers.header_number(stream_.headers, answers.INDEX)
+        self.cluster = stream_.headers.get(answers.CLUSTER, "")
         self.opened_s = now_s
         self.quiet_at_s = now_s  # when to wonder why nothing comes; set by the watch
-        self.answered = False  # something has come
-        self._response = response
+        self.has_events = False  # something has come
+        self._stream = stream_
         self._buffer = bytearray()
         self._searched = 0
 
@@ -109,7 +109,7 @@ class _Feed:
         if end < 0:
             self._searched = len(self._buffer)
             return None
-        self.answered = True
+        self.has_events = True
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
         self._searched = 0
@@ -117,18 +117,18 @@ class _Feed:
 
     async def more(self) -> bool:
         """Wait for further bytes; False at the end of the answer. May be cancelled."""
-        data = await self._response.read()
+        data = await self._stream.read()
         self._buffer += data
         if len(self._buffer) > MAX_RESPONSE_BYTES:
             raise InvalidResponse(f"an event has more than {MAX_RESPONSE_BYTES} bytes")
         return bool(data)
 
-    def is_silent(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether there is nothing to read, not even the end of the answer."""
-        return self._response.is_silent
+        return self._stream.is_idle
 
     def close(self) -> None:
-        self._response.close()
+        self._stream.close()
 
 
 class Watch:
@@ -166,7 +166,7 @@ class Watch:
         self._begun = after_index is not None
         self._resync = INITIAL if initial else ""  # why the state has to be read first
         self._cluster = ""
-        self._feed: _Feed | None = None
+        self._poll: _Poll | None = None
         self._quiet_s = float(WATCH_SETTLED_S)
         self._failures = 0
         self._problem = ""
@@ -198,9 +198,9 @@ class Watch:
                 raise StopAsyncIteration
             if self._task is None:
                 try:
-                    self._next_item = self._event_at_hand()
+                    self._next_item = self._buffered_event()
                 except InvalidResponse as error:
-                    self._drop_feed()  # so that it is asked for again
+                    self._close_poll()  # so that it is asked for again
                     self._problem = str(error)
             if self._next_item is None:
                 await self._run(self._fetch)
@@ -230,7 +230,7 @@ class Watch:
             await asyncio.wait((task,))
             if not task.cancelled():
                 task.exception()  # asyncio would complain that it was not read
-        self._drop_feed()
+        self._close_poll()
 
     async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Do some work that `aclose` may interrupt, and that goes on if the caller is cancelled.
@@ -258,13 +258,13 @@ class Watch:
             try:
                 await self._step()
             except EventIndexCleared as error:
-                self._drop_feed()
+                self._close_poll()
                 self._resync = error.cause or error.message
             except _RETRIED as error:
                 await self._report_failure(error)
             except (InvalidResponse, WatcherCleared) as error:
                 await self._pause_after(str(error))
-            except _BROKEN as error:
+            except _CONNECTION_ERRORS as error:
                 await self._pause_after(reason(error))
 
     async def _step(self) -> None:
@@ -272,23 +272,23 @@ class Watch:
             self._next_item = await self._read_state()
         elif not self._begun:
             await self._begin()
-        elif self._feed is None:
-            self._feed = await self._open()
+        elif self._poll is None:
+            self._poll = await self._open()
         else:
-            await self._listen(self._feed)
+            await self._listen(self._poll)
 
     async def _begin(self) -> None:
         """Find out where the watch begins: at the store's index now."""
         while True:
             try:
                 dispatcher = await self._get_dispatcher()
-                answer = await dispatcher.call(requests.head(self._key))
+                response = await dispatcher.call(requests.head(self._key))
                 break
             except _RETRIED as error:
                 await self._report_failure(error)
-        index = answer.etcd_index()
+        index = response.etcd_index()
         if not index:  # a refusal of the request, rather than of its key
-            raise error_of(answer)
+            raise error_of(response)
         self._seen = self._resume = index
         self._begun = True
 
@@ -306,25 +306,25 @@ class Watch:
         try:
             return (await self._state(url))[1]
         except ReadFailed as error:
-            raise _Trouble(url, str(error).rpartition(f"{url}: ")[2]) from error
+            raise _EndpointFailed(url, str(error).rpartition(f"{url}: ")[2]) from error
 
     async def _state(self, url: str = "") -> tuple[KeyNode | None, int]:
         """A linearizable read; of this endpoint, and without what is below, if one is given."""
         dispatcher = await self._get_dispatcher()
         request = requests.get(self._key, recursive=self._recursive and not url, quorum=True)
         if url:
-            answer = await dispatcher.call(request, only=[url], rounds=1)
+            response = await dispatcher.call(request, only=[url], rounds=1)
         else:
-            answer = await dispatcher.call(request)
-        self._cluster = answer.headers.get(answers.CLUSTER, "")
+            response = await dispatcher.call(request)
+        self._cluster = response.headers.get(answers.CLUSTER, "")
         try:
-            with parsing(answer):
-                result = await parse_result(answer)
-        except _NOT_THERE as error:
+            with future(response):
+                result = await parse_result(response)
+        except _NOT_FOUND as error:
             return None, error.index
         return result.node, result.etcd_index
 
-    async def _open(self) -> _Feed | None:
+    async def _open(self) -> _Poll | None:
         """Send a poll to the first endpoint that takes it."""
         dispatcher = await self._get_dispatcher()
         loop = asyncio.get_running_loop()
@@ -336,10 +336,10 @@ class Watch:
         began_s = loop.time()
         limit_s = STREAM_HEAD_S if stream else WATCH_HEAD_S
         try:
-            response = await dispatcher.http.open(url, request, limit_s)
-            if response.status != 200:
-                await self._refused(url, response)
-        except (AttemptFailed, _Trouble) as error:
+            stream_ = await dispatcher.http.open(url, request, limit_s)
+            if stream_.status != 200:
+                await self._raise_for_status(url, stream_)
+        except (AttemptFailed, _EndpointFailed) as error:
             dispatcher.endpoints.failed(url, loop.time())
             timed_out = loop.time() >= began_s + 0.9 * limit_s
             if timed_out and isinstance(error, AttemptFailed) and error.sent:
@@ -349,54 +349,54 @@ class Watch:
                     await self._index_at(url)  # but one that has stopped looks the same
                     self._report_success()
                 return None
-            raise _Trouble(url, str(error)) from error
-        if stream and response.headers.get(requests.STREAM_HEADER) != requests.COMPLETE:
-            response.close()
+            raise _EndpointFailed(url, str(error)) from error
+        if stream and stream_.headers.get(requests.STREAM_HEADER) != requests.COMPLETE:
+            stream_.close()
             dispatcher.only_polls.add(url)
             return None
         dispatcher.endpoints.succeeded(url)
-        feed = _Feed(response, url, loop.time())
-        if self._cluster and feed.cluster and feed.cluster != self._cluster:
-            feed.close()
-            self._resync = f"another cluster answers: {feed.cluster}, not {self._cluster}"
+        poll = _Poll(stream_, url, loop.time())
+        if self._cluster and poll.cluster and poll.cluster != self._cluster:
+            poll.close()
+            self._resync = f"another cluster answers: {poll.cluster}, not {self._cluster}"
             return None
-        self._cluster = feed.cluster or self._cluster
+        self._cluster = poll.cluster or self._cluster
         # After an outage, find out soon whether it is over: a member that is cut off opens feeds.
-        feed.quiet_at_s = feed.opened_s + (WATCH_SETTLED_S if self._problem else self._quiet_s)
-        return feed
+        poll.quiet_at_s = poll.opened_s + (WATCH_SETTLED_S if self._problem else self._quiet_s)
+        return poll
 
-    async def _refused(self, url: str, response: Stream) -> None:
+    async def _raise_for_status(self, url: str, stream_: Stream) -> None:
         """Raise the error that a refused poll means."""
         try:
             async with asyncio.timeout(WATCH_HEAD_S):
-                body = (await response.read())[:MAX_REFUSAL_BYTES]
+                body = (await stream_.read())[:MAX_REFUSAL_BYTES]
         finally:
-            response.close()
-        verdict, text = classify(response.status, body)
-        if verdict is Disposition.FINAL and response.status >= 300:
-            raise error_of(ApiResponse(response.status, response.headers, body))
-        raise _Trouble(url, text or f"status {response.status}")
+            stream_.close()
+        disposition, text = classify(stream_.status, body)
+        if disposition is Disposition.FINAL and stream_.status >= 300:
+            raise error_of(ApiResponse(stream_.status, stream_.headers, body))
+        raise _EndpointFailed(url, text or f"status {stream_.status}")
 
-    async def _listen(self, feed: _Feed) -> None:
+    async def _listen(self, poll: _Poll) -> None:
         try:
-            async with asyncio.timeout_at(feed.quiet_at_s):
-                going_on = await feed.more()
+            async with asyncio.timeout_at(poll.quiet_at_s):
+                received = await poll.more()
         except TimeoutError:
-            await self._quiet(feed)
+            await self._check_idle_poll(poll)
             return
-        if going_on:
-            feed.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
-            self._next_item = self._event_at_hand()
-        elif feed is self._feed:
-            self._drop_feed()
-            lasted_s = asyncio.get_running_loop().time() - feed.opened_s
-            if not feed.answered and lasted_s < WATCH_STEADY_S:
-                await self._pause_after(f"{feed.url} ended the watch without an event")
+        if received:
+            poll.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
+            self._next_item = self._buffered_event()
+        elif poll is self._poll:
+            self._close_poll()
+            lasted_s = asyncio.get_running_loop().time() - poll.opened_s
+            if not poll.has_events and lasted_s < WATCH_STEADY_S:
+                await self._pause_after(f"{poll.url} ended the watch without an event")
 
-    def _event_at_hand(self) -> WatchEvent | None:
+    def _buffered_event(self) -> WatchEvent | None:
         """The next event that has come in already; None if there is none."""
-        feed = self._feed
-        while feed is not None and (line := feed.line()) is not None:
+        poll = self._poll
+        while poll is not None and (line := poll.line()) is not None:
             event = answers.event_of(line)
             if event.index <= self._seen:
                 continue
@@ -409,30 +409,30 @@ class Watch:
 
     # --- quiet times --------------------------------------------------------------------
 
-    async def _quiet(self, feed: _Feed) -> None:
+    async def _check_idle_poll(self, poll: _Poll) -> None:
         """Check a poll that has been silent for a while."""
-        index = await self._index_at(feed.url)
+        index = await self._index_at(poll.url)
         # Only now, as the loop has looked at the network since: it may have been held up before.
-        if not feed.is_silent():
+        if not poll.is_idle():
             return
         if index < self._seen:
-            self._drop_feed()
+            self._close_poll()
             self._resync = f"the store's index went back from {self._seen} to {index}"
             return
         self._report_success()
-        self._resume = max(self._resume, feed.index)
+        self._resume = max(self._resume, poll.index)
         behind = index - self._resume
         self._quiet_s = quiet_interval_s(self._quiet_s, behind)
-        feed.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
+        poll.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
         if WATCH_BEHIND <= behind < WATCH_TOO_FAR:
-            self._drop_feed()  # asked anew, the head brings a later index
+            self._close_poll()  # asked anew, the head brings a later index
 
     # --- failures -----------------------------------------------------------------------
 
-    def _drop_feed(self) -> None:
-        feed, self._feed = self._feed, None
-        if feed is not None:
-            feed.close()
+    def _close_poll(self) -> None:
+        poll, self._poll = self._poll, None
+        if poll is not None:
+            poll.close()
 
     def _report_success(self) -> None:
         self._failures = 0
@@ -442,7 +442,7 @@ class Watch:
 
     async def _report_failure(self, error: Exception) -> None:
         """Report a failure of one endpoint, or of all."""
-        if isinstance(error, _Trouble):
+        if isinstance(error, _EndpointFailed):
             self._outage.failed(error.url, str(error))
         else:
             self._outage.begin(str(error))
@@ -450,7 +450,7 @@ class Watch:
 
     async def _pause_after(self, problem: str) -> None:
         """Note the problem and wait: briefly for another endpoint, then longer and longer."""
-        self._drop_feed()
+        self._close_poll()
         self._problem = problem
         rounds = self._failures // max(1, len((await self._get_dispatcher()).endpoints.urls))
         self._failures += 1
@@ -459,18 +459,18 @@ class Watch:
             await asyncio.sleep(pause_s * (0.5 + self._rng.random() / 2))
 
 
-async def parse_result(answer: ApiResponse) -> Result:
+async def parse_result(response: ApiResponse) -> Result:
     """`answers.result_of`; in a thread for a large body, so that the event loop keeps running."""
     # Python shuts its thread pools down once the main thread has ended. On 3.12 even the attempt
     # would make the caller's `asyncio.run` fail, because closing the pool needs a new thread.
-    if len(answer.body) > PARSE_INLINE_BYTES and threading.main_thread().is_alive():
+    if len(response.body) > PARSE_INLINE_BYTES and threading.main_thread().is_alive():
         try:
-            parsing = asyncio.get_running_loop().run_in_executor(None, answers.result_of, answer)
+            future = asyncio.get_running_loop().run_in_executor(None, answers.result_of, response)
         except RuntimeError:
             pass  # the main thread is just ending
         else:
-            return await parsing
-    return answers.result_of(answer)
+            return await future
+    return answers.result_of(response)
 
 
 def quiet_interval_s(last_s: float, behind: int) -> float:

@@ -21,7 +21,7 @@ from kvraft_cli.adminapi import (
     request,
     text_of,
 )
-from kvraft_cli.prompts import ask
+from kvraft_cli.prompts import read_password
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -57,8 +57,8 @@ def _list(
 ) -> int:
     if arguments:
         raise Failure("No arguments accepted\n", BAD_ARGUMENTS)
-    answer = request(_session(context), "GET", f"/v2/auth/{kind}s", explained=explained)
-    for item in list_of(document_of(answer), f"{kind}s"):
+    response = request(_session(context), "GET", f"/v2/auth/{kind}s", explained=explained)
+    for item in list_of(document_of(response), f"{kind}s"):
         context.stdout.write(f"{text_of(item, kind)}\n")
     return SUCCESS
 
@@ -101,7 +101,7 @@ def _put_user(
 
 
 def _new_password(context: Context, api: Session) -> str:
-    password = ask("New password: ", context.stdin.buffer, context.stdout)
+    password = read_password("New password: ", context.stdin.buffer, context.stdout)
     api.restart_clock()  # the time that typing takes does not count
     return password
 
@@ -155,7 +155,7 @@ def change_password(context: Context, flags: Flags, arguments: Sequence[str]) ->
 
 @bare_failures()
 def _change_user(context: Context, flags: Flags, arguments: Sequence[str], change: str) -> int:
-    roles = flags.strings("roles")
+    roles = flags.items("roles")
     if not roles:
         raise Failure("No roles specified; please use `-roles`\n", BAD_ARGUMENTS)
     name = _single(arguments, "username")
@@ -215,7 +215,7 @@ def get_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 @bare_failures()
 def _change_role(context: Context, flags: Flags, arguments: Sequence[str], change: str) -> int:
-    path = flags.string("path")
+    path = flags.text("path")
     if not path:
         raise Failure("No path specified; please use `-path`\n", BAD_ARGUMENTS)
     # Keys have a leading slash and nothing empty, `.` or `..`. A trailing slash stays.

@@ -43,7 +43,7 @@ class BackupPaths(NamedTuple):
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     names = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
     try:
-        back_up(BackupPaths(*(flags.string(name) for name in names)))
+        back_up(BackupPaths(*(flags.text(name) for name in names)))
     except BackupFailed as failure:
         raise Failure(stamped(str(failure)), BAD_ARGUMENTS) from failure
     return SUCCESS

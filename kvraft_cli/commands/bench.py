@@ -24,28 +24,28 @@ from kvraft_cli.extracommand import (
     add_seconds,
     add_switch,
     add_value,
-    amount,
     connect,
+    integer,
     parse_key,
+    plural,
     pool_of,
-    say,
+    print_line,
     split_user,
-    whole,
 )
 from kvraft_cli.loadgen import (
     KINDS,
     NAMES,
     PERCENTILES,
-    Measured,
+    Measurement,
     Requests,
     Server,
     Workload,
     histogram,
     percentile,
     run_load,
+    run_loop,
     run_watch,
     server_of,
-    talk,
     version,
 )
 from kvraft_cli.progress import Progress
@@ -80,7 +80,7 @@ HEAD: Final = (
 )
 PRINTED: Final = (12, 9, 9, *(10 for _ in PERCENTILES), 10, 8)  # widths where programs may read
 GAP: Final = 2  # between two columns on a terminal
-TELL_S: Final = 0.5  # how often a terminal is told how far it is
+PROGRESS_INTERVAL_S: Final = 0.5  # how often a terminal is told how far it is
 
 
 def add_arguments(parser: Parser) -> None:
@@ -91,7 +91,7 @@ def add_arguments(parser: Parser) -> None:
         ("--keys", 1000, limits.BENCH_MAX_KEYS, "different keys (1000)"),
         ("--value-bytes", 100, limits.BENCH_MAX_VALUE_BYTES, "length of a value (100)"),
     ):
-        add_value(parser, names, "N", text, whole(1, "a number", highest), default)
+        add_value(parser, names, "N", text, integer(1, "a number", highest), default)
     add_seconds(parser, "--seconds", 5.0, "how long each kind runs (5)")
     add_value(parser, "--prefix", "KEY", "a directory that is not there yet, to use", parse_key)
     add_switch(parser, "--keep", "do not remove the keys in the end")
@@ -115,17 +115,17 @@ async def run(context: Context, settings: Settings) -> int:
         connect(context, only_given=context.credentials() is not None) as client,
         pool_of(context.tls_files()) as pool,
     ):
-        await _refuse_what_is_there(client, prefix)  # also raises if there is no server
+        await _check_prefix_unused(client, prefix)  # also raises if there is no server
         servers = await _servers(context, client, pool)
-        say(
+        print_line(
             context.stderr,
-            f"writing {amount(settings.keys, 'key')} below {prefix} at "
-            f"{amount(len(servers), 'endpoint')}"
+            f"writing {plural(settings.keys, 'key')} below {prefix} at "
+            f"{plural(len(servers), 'endpoint')}"
             + ("" if settings.keep else "; they are removed in the end"),
         )
         try:
             await _fill(servers, workload)
-            results: list[Measured] = []
+            results: list[Measurement] = []
             for kind in settings.kinds:
                 with _progress(context, kind, settings.seconds):
                     if kind == "watch":
@@ -138,7 +138,7 @@ async def run(context: Context, settings: Settings) -> int:
             if not settings.keep:
                 await asyncio.shield(_clean(context, client, prefix))
     if settings.json:
-        say(context.stdout, json.dumps({"results": [_document(each) for each in results]}))
+        print_line(context.stdout, json.dumps({"results": [_document(each) for each in results]}))
     elif context.stdout.isatty():
         _show_all(context, results)
     _warn(context, results)
@@ -159,7 +159,7 @@ async def _servers(context: Context, client: Client, pool: Pool) -> list[Server]
     return found
 
 
-async def _refuse_what_is_there(client: Client, prefix: str) -> None:
+async def _check_prefix_unused(client: Client, prefix: str) -> None:
     try:
         await client.get(prefix, quorum=True)
     except KeyNotFound:
@@ -170,23 +170,23 @@ async def _refuse_what_is_there(client: Client, prefix: str) -> None:
 async def _fill(servers: Sequence[Server], workload: Workload) -> None:
     requests = Requests("put", workload)
     numbers = iter(range(workload.keys))
-    refused: list[int] = []
+    rejected: list[int] = []
 
     async def loop(server: Server) -> None:
         def following() -> bytes | None:
             number = next(numbers, None)
             return None if number is None else requests.put(server, number)
 
-        def answered(took_s: float, status: int) -> None:
+        def on_response(took_s: float, status: int) -> None:
             if status >= 300:
-                refused.append(status)
+                rejected.append(status)
 
-        await talk(server, following, answered)
+        await run_loop(server, following, on_response)
 
     await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILLERS)))
-    if refused:
+    if rejected:
         raise CommandFailed(
-            f"the server refuses writes below {workload.prefix} (status {refused[0]}); give a user "
+            f"the server refuses writes below {workload.prefix} (status {rejected[0]}); give a user "
             "that may write there: --username NAME"
         )
 
@@ -194,19 +194,19 @@ async def _fill(servers: Sequence[Server], workload: Workload) -> None:
 @contextmanager
 def _progress(context: Context, kind: str, seconds: float) -> Iterator[None]:
     """Show progress on a terminal, but rarely: that takes time, too."""
-    with closing(Progress(context, per_second=1 / TELL_S)) as progress:
+    with closing(Progress(context, per_second=1 / PROGRESS_INTERVAL_S)) as progress:
 
-        async def tell() -> None:
+        async def show_progress() -> None:
             began_s = time.monotonic()
             while True:
                 progress(NAMES[kind], min(time.monotonic() - began_s, seconds), seconds)
-                await asyncio.sleep(TELL_S)
+                await asyncio.sleep(PROGRESS_INTERVAL_S)
 
-        telling = asyncio.create_task(tell())
+        showing = asyncio.create_task(show_progress())
         try:
             yield
         finally:
-            telling.cancel()
+            showing.cancel()
 
 
 async def _clean(context: Context, client: Client, prefix: str) -> None:
@@ -215,7 +215,7 @@ async def _clean(context: Context, client: Client, prefix: str) -> None:
     except KeyNotFound:
         pass
     except ClientError as error:
-        say(
+        print_line(
             context.stderr,
             f"kvraftctl bench: {prefix} could not be removed ({error}); remove it with "
             f"kvraftctl rm --recursive {prefix}",
@@ -225,28 +225,28 @@ async def _clean(context: Context, client: Client, prefix: str) -> None:
 # --- results ----------------------------------------------------------------------------
 
 
-def _show(context: Context, measured: Measured, first: bool) -> None:
+def _show(context: Context, measured: Measurement, first: bool) -> None:
     """Show one kind as soon as it is measured. On a terminal the table comes last."""
     ordered = sorted(measured.times)
     if context.stdout.isatty():
-        say(context.stdout, f"{NAMES[measured.kind]}: {_rate(measured)} a second")
+        print_line(context.stdout, f"{NAMES[measured.kind]}: {_rate(measured)} a second")
     else:
         if first:
-            say(context.stdout, _line(HEAD, PRINTED))
-        say(context.stdout, _line(_cells(measured), PRINTED))
+            print_line(context.stdout, _line(HEAD, PRINTED))
+        print_line(context.stdout, _line(_cells(measured), PRINTED))
     for line in histogram(ordered):
-        say(context.stdout, line)
+        print_line(context.stdout, line)
 
 
-def _show_all(context: Context, results: Sequence[Measured]) -> None:
+def _show_all(context: Context, results: Sequence[Measurement]) -> None:
     """All kinds in one table, as narrow as it can be."""
     lines = [HEAD, *map(_cells, results)]
     widths = [max(map(len, column)) + GAP for column in zip(*lines, strict=True)]
     for line in ("", *(_line(cells, widths) for cells in lines)):
-        say(context.stdout, line)
+        print_line(context.stdout, line)
 
 
-def _cells(measured: Measured) -> tuple[str, ...]:
+def _cells(measured: Measurement) -> tuple[str, ...]:
     ordered = sorted(measured.times)
     times = [percentile(ordered, share) for share in PERCENTILES]
     times.append(ordered[-1] if ordered else 0.0)
@@ -259,7 +259,7 @@ def _cells(measured: Measured) -> tuple[str, ...]:
     )
 
 
-def _rate(measured: Measured) -> str:
+def _rate(measured: Measurement) -> str:
     return f"{len(measured.times) / measured.seconds:.0f}"
 
 
@@ -269,7 +269,7 @@ def _line(cells: Sequence[str], widths: Sequence[int]) -> str:
     return cells[0].ljust(widths[0]) + "".join(cell.rjust(width) for cell, width in numbers)
 
 
-def _document(measured: Measured) -> dict[str, Any]:
+def _document(measured: Measurement) -> dict[str, Any]:
     ordered = sorted(measured.times)
     return {
         "kind": measured.kind,
@@ -283,17 +283,17 @@ def _document(measured: Measured) -> dict[str, Any]:
     }
 
 
-def _warn(context: Context, results: Sequence[Measured]) -> None:
+def _warn(context: Context, results: Sequence[Measurement]) -> None:
     for measured in results:
         if measured.problem:
-            say(
+            print_line(
                 context.stderr,
                 f"kvraftctl bench: {NAMES[measured.kind]}: {measured.failed} failed, the first: "
                 f"{measured.problem}",
             )
     busy = [NAMES[measured.kind] for measured in results if measured.cpu_share > BUSY]
     if busy:
-        say(
+        print_line(
             context.stderr,
             f"note: this program itself used a whole processor ({', '.join(busy)}; there are "
             f"{os.cpu_count()}): the server may be faster than that",

@@ -18,11 +18,11 @@ from kvraft_cli.extracommand import (
     add_seconds,
     add_side,
     add_switch,
-    amount,
     connect_side,
+    for_argument,
     login_at,
-    naming,
-    say,
+    plural,
+    print_line,
     shortened,
 )
 from kvraft_cli.mirror import targetwrites
@@ -77,7 +77,7 @@ async def run(context: Context, settings: Settings) -> int:
         roots = [settings.prefix, *settings.hidden]
         if not settings.no_auto_hidden:
             for side, client in (("SOURCE", source), ("TARGET", target)):
-                roots += await naming(side, find_hidden(client, roots))
+                roots += await for_argument(side, find_hidden(client, roots))
         for root in roots:
             ours, theirs = await _read(source, target, root)
             if not (ours or theirs or root == "/"):
@@ -91,10 +91,10 @@ async def run(context: Context, settings: Settings) -> int:
     if not settings.quiet:
         context.stdout.flush()
         for text in omitted:
-            say(context.stderr, f"not compared: {text}")
-        keys = amount(sum(len(ours) for ours, _ in read), "key")
-        what = amount(count, "difference") if count else "no difference"
-        say(context.stderr, f"{what}; {keys} at the source")
+            print_line(context.stderr, f"not compared: {text}")
+        keys = plural(sum(len(ours) for ours, _ in read), "key")
+        what = plural(count, "difference") if count else "no difference"
+        print_line(context.stderr, f"{what}; {keys} at the source")
     return DIFFERENT if count else 0
 
 
@@ -104,8 +104,8 @@ async def _read(source: Client, target: Client, root: str) -> tuple[Tree, Tree]:
     theirs: Tree = {}
     clock = time.monotonic
     await asyncio.gather(
-        naming("SOURCE", targetwrites.read_tree(source, root, clock, ours, theirs)),
-        naming("TARGET", targetwrites.read_tree(target, root, clock, theirs, ours)),
+        for_argument("SOURCE", targetwrites.read_tree(source, root, clock, ours, theirs)),
+        for_argument("TARGET", targetwrites.read_tree(target, root, clock, theirs, ours)),
     )
     return ours, theirs
 

@@ -22,12 +22,12 @@ from kvraft_cli.extracommand import (
     add_hidden,
     add_switch,
     add_value,
-    amount,
     connect,
     parse_key,
-    say,
+    plural,
+    print_line,
 )
-from kvraft_cli.jsonstream import Unusual
+from kvraft_cli.jsonstream import NotStreamable
 from kvraft_cli.mirror.coverage import find_hidden, left_behind
 from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode, in_order, records_of
 from kvraft_cli.mirror.listing import RecordListing
@@ -79,7 +79,7 @@ async def run(context: Context, settings: Settings) -> int:
                 for line in lines:
                     write(line)
     for text in () if settings.quiet else omitted:
-        say(context.stderr, f"not exported: {text}")
+        print_line(context.stderr, f"not exported: {text}")
     _report(context, settings, head, records)
     return 0
 
@@ -132,7 +132,7 @@ async def _list(client: Client, key: str, progress: Progress) -> tuple[list[KeyR
     try:
         index = await client.scan(key, receiver)
         listing.end()
-    except Unusual:  # it has to be read as a whole
+    except NotStreamable:  # it has to be read as a whole
         result = await client.get(key, recursive=True, quorum=True)
         return records_of(result.node), result.etcd_index
     return found, index
@@ -164,14 +164,14 @@ def _report(
         if REPLACEMENT in record.key or REPLACEMENT in (record.value or "")
     ]
     if replaced:
-        say(
+        print_line(
             context.stderr,
-            f"kvraftctl export: warning: {amount(len(replaced), 'key')} with bytes that are "
+            f"kvraftctl export: warning: {plural(len(replaced), 'key')} with bytes that are "
             f"no UTF-8, which the API does not show; {replaced[0]} is the first",
         )
     if not settings.quiet:
         where = "" if settings.output == "-" else f" to {settings.output}"
-        say(
+        print_line(
             context.stderr,
-            f"exported {amount(len(records), 'key')} at index {head.etcd_index}{where}",
+            f"exported {plural(len(records), 'key')} at index {head.etcd_index}{where}",
         )

@@ -68,15 +68,15 @@ def _check(context: Context, member: Member) -> bool:
     failures: list[Exception] = []
     for url in _urls(context, member, failures):
         try:
-            answer = _ask(context, f"{url}/health")
-            healthy = is_healthy(answer)
+            response = _request(context, f"{url}/health")
+            healthy = is_healthy(response)
         except (RequestError, ValueError) as error:
             say(f"failed to check the health of member {member.id} on {url}: {error}\n")
             failures.append(error)
             continue
         word = "healthy" if healthy else "unhealthy"
         say(f"member {member.id} is {word}: got {word} result from {url}\n")
-        if reason := "" if healthy else health_reason(answer.body):
+        if reason := "" if healthy else health_reason(response.body):
             say(f"member {member.id} takes no writes: {one_line(reason)}\n")
         return healthy
     if member.client_urls:
@@ -95,11 +95,11 @@ def _urls(context: Context, member: Member, failures: Sequence[Exception]) -> It
         for endpoint in context.endpoints():
             url = str(endpoint._replace(user=None)).rstrip("/")
             with suppress(RequestError, ValueError):
-                if document_of(_ask(context, f"{url}/v2/stats/self")).get("id") == member.id:
+                if document_of(_request(context, f"{url}/v2/stats/self")).get("id") == member.id:
                     yield url
 
 
-def _ask(context: Context, url: str) -> Response:
+def _request(context: Context, url: str) -> Response:
     """Ask once, without failover, credentials or --debug line."""
     transport = context.transport
     try:
@@ -108,7 +108,7 @@ def _ask(context: Context, url: str) -> Response:
         raise TransportError(f"Get {url}: {error}", dialing=error.dialing) from error
 
 
-def is_healthy(answer: Response) -> bool:
+def is_healthy(response: Response) -> bool:
     """`health` is true as a word or as a boolean. Raises AdminError for an answer without JSON."""
-    health = document_of(answer).get("health")
+    health = document_of(response).get("health")
     return health is True or health == "true"

@@ -27,27 +27,27 @@ from kvraft_cli.extracommand import (
     add_prefix,
     add_switch,
     add_value,
-    amount,
+    bulk_writer_of,
     connect,
     explain,
-    lanes_of,
+    integer,
     login,
     parse_key,
-    say,
+    plural,
+    print_line,
     shortened,
-    whole,
 )
 from kvraft_cli.limits import LOAD_MAX_WRITES, LOAD_WRITES, PIECE_BYTES
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.exportfile import BadExport, ExportHead, read
-from kvraft_cli.mirror.importer import Importer, Lack, entries_of, moved, without_expired
-from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, place_of
+from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
+from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
 from kvraft_cli.progress import Progress
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
-There: TypeAlias = dict[str, str | None]
+ExistingKeys: TypeAlias = dict[str, str | None]
 """What a server holds under the wanted keys: values, None for directories."""
 
 EPILOG: Final = """\
@@ -88,7 +88,7 @@ def add_arguments(parser: Parser) -> None:
     )
     add_switch(parser, "--edited", "the file was changed on purpose: do not check that")
     add_switch(parser, "--dry-run", "say what would be done, and end")
-    read = whole(1, "a number of requests", LOAD_MAX_WRITES)
+    read = integer(1, "a number of requests", LOAD_MAX_WRITES)
     text = f"requests at the same time ({LOAD_WRITES})"
     add_value(parser, "-c --concurrency", "N", text, read, LOAD_WRITES)
     add_switch(parser, "-q --quiet", "say nothing but errors")
@@ -98,39 +98,39 @@ async def run(context: Context, settings: Settings) -> int:
     head, wanted, expired = _load(settings, context.stdin.buffer)
     roots = _roots(head, settings, wanted)
     async with connect(context) as client:
-        there = await _look(client, roots, wanted)
+        there = await _read_existing(client, roots, wanted)
         # what the server holds otherwise
         others = [
             key for key, entry in wanted.items() if there.get(key, entry.value) != entry.value
         ]
-        _refuse(settings, there, others)
-        count = sum(1 for _ in _lacks(settings, wanted, there))
+        _check_conflicts(settings, there, others)
+        count = sum(1 for _ in _missing_keys(settings, wanted, there))
         if settings.dry_run:
             _show_plan(context, settings, wanted, there)
-            say(context.stdout, f"dry run: {amount(count, 'key')} would be written")
+            print_line(context.stdout, f"dry run: {plural(count, 'key')} would be written")
             return 0
-        async with lanes_of(client, login(context)) as lanes:
-            importer = Importer(client, lanes, time.monotonic)
+        async with bulk_writer_of(client, login(context)) as bulk_writer:
+            importer = Importer(client, bulk_writer, time.monotonic)
             try:
                 with contextlib.closing(Progress(context, settings.quiet)) as progress:
                     await importer.run(
-                        _lacks(settings, wanted, there),
+                        _missing_keys(settings, wanted, there),
                         settings.concurrency,
                         lambda done: progress("importing", done, count),
                     )
             except asyncio.CancelledError:
-                _say_broken_off(context, importer, count)
+                _report_interruption(context, importer, count)
                 raise
             except ExceptionGroup as group:
                 first = group.exceptions[0]
                 if not isinstance(first, ClientError):
                     raise
-                _say_broken_off(context, importer, count)
-                say(context.stderr, f"kvraftctl import-json: {explain(first)}")
+                _report_interruption(context, importer, count)
+                print_line(context.stderr, f"kvraftctl import-json: {explain(first)}")
                 return DIFFERENT
         already = len(there) - len(others)
-        there = await _look(client, roots, wanted)
-    lost = _lost(importer, _lacks(settings, wanted, there))
+        there = await _read_existing(client, roots, wanted)
+    lost = _lost(importer, _missing_keys(settings, wanted, there))
     kept = len(others) if settings.if_absent else 0
     return _report(context, settings, importer, already, kept, expired, lost)
 
@@ -164,7 +164,7 @@ def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
         names = ((moved(key, head.key, settings.to), entry) for key, entry in kept.items())
         kept = {key: entry for key, entry in names if key != "/"}
     # A directory comes before its content, also in an edited file.
-    return head, {key: kept[key] for key in sorted(kept, key=place_of)}, expired
+    return head, {key: kept[key] for key in sorted(kept, key=sort_key)}, expired
 
 
 def _lines(file: IO[bytes]) -> Iterable[bytes]:
@@ -190,8 +190,8 @@ def _converted(first: bytes, file: IO[bytes], encoding: str) -> Iterator[bytes]:
     yield (rest + decoder.decode(b"", final=True)).encode()
 
 
-async def _look(client: Client, roots: Sequence[str], wanted: Tree) -> There:
-    there: There = {}
+async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> ExistingKeys:
+    there: ExistingKeys = {}
 
     def take(entries: Iterable[tuple[str, Entry]]) -> None:
         for key, entry in entries:
@@ -217,13 +217,13 @@ def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
     return roots
 
 
-def _refuse(settings: Settings, there: There, others: Sequence[str]) -> None:
+def _check_conflicts(settings: Settings, there: ExistingKeys, others: Sequence[str]) -> None:
     """Raise Trouble if something else is in the place of wanted keys, and may not be replaced."""
     if not others or settings.if_absent:
         return
     if not settings.overwrite:
         raise CommandFailed(
-            f"the server holds something else in {amount(len(others), 'key')} of the file, "
+            f"the server holds something else in {plural(len(others), 'key')} of the file, "
             f"{others[0]} is the first; say --overwrite to replace, or --if-absent to keep "
             "what is there (nothing was written)"
         )
@@ -235,7 +235,7 @@ def _refuse(settings: Settings, there: There, others: Sequence[str]) -> None:
         )
 
 
-def _lacks(settings: Settings, wanted: Tree, there: There) -> Iterator[Lack]:
+def _missing_keys(settings: Settings, wanted: Tree, there: ExistingKeys) -> Iterator[MissingKey]:
     """The keys to write; with --if-absent none that the server holds otherwise, or below that."""
     kept: set[str] = set()
     for key, entry in wanted.items():
@@ -245,30 +245,32 @@ def _lacks(settings: Settings, wanted: Tree, there: There) -> Iterator[Lack]:
         if settings.if_absent and other:
             kept.add(key)
         elif not (kept and any(parent in kept for parent in parents_of(key))):
-            yield Lack(key, entry, other)
+            yield MissingKey(key, entry, other)
 
 
-def _show_plan(context: Context, settings: Settings, wanted: Tree, there: There) -> None:
+def _show_plan(context: Context, settings: Settings, wanted: Tree, there: ExistingKeys) -> None:
     for verb, other in (("replace", True), ("create", False)):
-        for lack in _lacks(settings, wanted, there):
-            if lack.other is other:
-                context.stdout.write(f"{verb} {lack.key} {shortened(lack.entry.value)}\n")
+        for missing in _missing_keys(settings, wanted, there):
+            if missing.other is other:
+                context.stdout.write(f"{verb} {missing.key} {shortened(missing.entry.value)}\n")
 
 
-def _say_broken_off(context: Context, importer: Importer, count: int) -> None:
-    say(
+def _report_interruption(context: Context, importer: Importer, count: int) -> None:
+    print_line(
         context.stderr,
         f"kvraftctl import-json: broken off: {importer.written} of {count} keys written; "
         "to go on, give the same command again",
     )
 
 
-def _lost(importer: Importer, lacks: Iterator[Lack]) -> list[str]:
+def _lost(importer: Importer, missing_keys: Iterator[MissingKey]) -> list[str]:
     """Keys that are missing in the end, but have neither expired nor been changed by others."""
     now = time.monotonic()
     skipped = set(importer.skipped)
     return [
-        key for key, entry, _ in lacks if (entry.expires_at or now + 1) > now and key not in skipped
+        key
+        for key, entry, _ in missing_keys
+        if (entry.expires_at or now + 1) > now and key not in skipped
     ]
 
 
@@ -281,7 +283,7 @@ def _report(
     expired: int,
     lost: Sequence[str],
 ) -> int:
-    parts = [f"{amount(importer.written, 'key')} written"]
+    parts = [f"{plural(importer.written, 'key')} written"]
     for count, text in (
         (already + importer.there, "there already"),
         (kept, "left alone"),
@@ -293,9 +295,9 @@ def _report(
             parts.append(f"{count} {text}")
     wrong = [*([] if settings.if_absent else importer.skipped), *lost]
     if wrong or not settings.quiet:
-        say(context.stderr, "imported: " + ", ".join(parts))
+        print_line(context.stderr, "imported: " + ", ".join(parts))
     if wrong:
-        say(
+        print_line(
             context.stderr,
             f"kvraftctl import-json: {wrong[0]} is not as in the file; somebody else writes there: "
             "give the same command again when that has ended",

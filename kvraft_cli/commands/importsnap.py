@@ -37,15 +37,15 @@ Show = Callable[[Directory | Key], None]
 
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    path = flags.string("snap")
+    path = flags.text("snap")
     workers = flags.number("c")
     snapshot = _read(context, path)
     if snapshot is None:
         return BAD_ARGUMENTS
-    sessions = [context.api.twin() for _ in range(max(workers, 1))]
+    sessions = [context.api.clone() for _ in range(max(workers, 1))]
     context.stdout.write(f"starting to import snapshot {path} with {workers} clients\n")
     context.stdout.flush()
-    job = SnapshotImport(snapshot, flags.strings("hidden"), datetime.now(UTC))
+    job = SnapshotImport(snapshot, flags.items("hidden"), datetime.now(UTC))
     with _display(context, job) as show:
         try:
             job.run(list(map(_writer, sessions)), show)
@@ -133,8 +133,8 @@ def _writer(session: Session) -> Write:
         if key.ttl_s > 0:
             fields.insert(0, ("ttl", str(key.ttl_s)))
         body = encode_form(fields).encode("ascii")
-        reply = session.request("PUT", PREFIX + key.path, body, FORM, limited=False)
-        read_answer(reply.status, "", reply.body)
+        response = session.request("PUT", PREFIX + key.path, body, FORM, limited=False)
+        read_answer(response.status, "", response.body)
 
     return write
 
@@ -159,10 +159,10 @@ def _display(context: Context, job: SnapshotImport) -> Iterator[Show]:
     """Show progress in lines on stderr, or in a bar on a terminal."""
     if not context.stderr.isatty():
 
-        def tell(item: Directory | Key) -> None:
+        def show_progress(item: Directory | Key) -> None:
             context.stderr.write("".join(map(stamped, _lines(item))))
 
-        yield tell
+        yield show_progress
         return
     import signal
 

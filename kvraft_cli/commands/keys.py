@@ -27,10 +27,10 @@ _UINT64 = (1 << 64) - 1
 
 def get(context: Context, flags: Flags, arguments: list[str]) -> int:
     api = context.api
-    answer = _ask(api, "GET", _key(arguments), reading(flags, recursive=False), None)
-    if answer.node.dir:
-        raise Failure(f"{answer.node.key}: is a directory\n", BAD_ARGUMENTS)
-    return _print(context, answer)
+    result = _request(api, "GET", _key(arguments), reading(flags, recursive=False), None)
+    if result.node.dir:
+        raise Failure(f"{result.node.key}: is a directory\n", BAD_ARGUMENTS)
+    return _print(context, result)
 
 
 def set_(context: Context, flags: Flags, arguments: list[str]) -> int:
@@ -88,7 +88,7 @@ def _condition(flags: Flags, index_flag: str, value_flag: str) -> Pairs:
     query: Pairs = []
     if index := flags.number(index_flag):
         query.append(("prevIndex", str(index & _UINT64)))
-    if value := flags.string(value_flag):
+    if value := flags.text(value_flag):
         query.append(("prevValue", value))
     return query
 
@@ -124,13 +124,13 @@ def _write(
     require_utf8(key, "the key")
     require_utf8(value, "the value")
     form = encode_form([*_ttl(flags), ("value", value)])
-    return _print(context, _ask(api, method, key, query, form))
+    return _print(context, _request(api, method, key, query, form))
 
 
 def _directory(context: Context, flags: Flags, arguments: list[str], query: Pairs) -> int:
     api = context.api
     key = require_utf8(_key(arguments), "the key")
-    _ask(api, "PUT", key, [("dir", "true"), *query], encode_form(_ttl(flags)))
+    _request(api, "PUT", key, [("dir", "true"), *query], encode_form(_ttl(flags)))
     return SUCCESS
 
 
@@ -141,30 +141,30 @@ updatedir: Final = partial(_directory, query=[("prevExist", "true")])
 
 
 def _remove(context: Context, api: Session, key: str, query: Pairs) -> int:
-    answer = _ask(api, "DELETE", key, query, None)
-    return SUCCESS if answer.node.dir else _print(context, answer)
+    result = _request(api, "DELETE", key, query, None)
+    return SUCCESS if result.node.dir else _print(context, result)
 
 
 def path_of(key: str) -> str:
     return f"{PREFIX}/{key.removeprefix('/')}" if key else PREFIX
 
 
-def _ask(api: Session, method: str, key: str, query: Pairs, form: str | None) -> Answer:
+def _request(api: Session, method: str, key: str, query: Pairs, form: str | None) -> Answer:
     try:
-        reply = api.request(
+        response = api.request(
             method,
             path_of(key),
             None if form is None else form.encode(),
             None if form is None else FORM,
             query=query,
         )
-        return read_answer(reply.status, reply.headers.get("x-etcd-index", ""), reply.body)
+        return read_answer(response.status, response.headers.get("x-etcd-index", ""), response.body)
     except RequestError as error:
         raise command_failure(error) from None
 
 
-def _print(context: Context, answer: Answer) -> int:
-    text = rendered(answer, context.output)
+def _print(context: Context, result: Answer) -> int:
+    text = rendered(result, context.output)
     if text is None:
         context.stderr.write(unsupported(context.output))
     else:

@@ -33,7 +33,7 @@ from kvraft.lib.program.supervisor import (
     catch,
     exit_as,
 )
-from kvraft_cli.extracommand import CommandFailed, Parser, Settings, add_value, parse_key, say
+from kvraft_cli.extracommand import CommandFailed, Parser, Settings, add_value, parse_key, print_line
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
 if TYPE_CHECKING:
@@ -134,7 +134,7 @@ class _Job:
             with self._receiving_signals():
                 return await self._run_locked()
         except asyncio.CancelledError:
-            self._say("interrupted")
+            self._report("interrupted")
             return -(self._interrupted_by or signal.SIGINT)  # asyncio handles it at first
         except Unauthorized as error:
             paths = [] if self._settings.claim is None else [self._lock.directory]
@@ -184,7 +184,7 @@ class _Job:
 
     async def _is_due(self) -> bool:
         period = self._settings.once_per
-        return not period or await begins(self._client, self._once_key, self._once_mark, period)
+        return not period or await claim_period(self._client, self._once_key, self._once_mark, period)
 
     async def _acquire(self) -> bool:
         lock, wait_s = self._lock, self._settings.wait
@@ -193,13 +193,13 @@ class _Job:
             return True
         if self._stderr.isatty():
             waiting = "" if wait_s == 0 else "; waiting"
-            self._say(f"{lock.directory} is held by {await self._holder()}{waiting}")
+            self._report(f"{lock.directory} is held by {await self._holder()}{waiting}")
         if wait_s == 0:
             return False
         try:
             await lock.acquire(timeout_s=wait_s)
         except LockTimeout:
-            self._say(f"timed out after {wait_s:g}s waiting for {lock.directory}")
+            self._report(f"timed out after {wait_s:g}s waiting for {lock.directory}")
             return False
         return True
 
@@ -226,7 +226,7 @@ class _Job:
             lost.cancel()
             if not supervisor.expired:
                 return status
-        self._say(f"{lock.directory} was lost, and COMMAND ended")
+        self._report(f"{lock.directory} was lost, and COMMAND ended")
         return LOST
 
     def _update_deadline(self) -> float:
@@ -249,12 +249,12 @@ class _Job:
             self._interrupted_by = number
             task.cancel()
 
-    def _say(self, text: str) -> None:
+    def _report(self, text: str) -> None:
         with contextlib.suppress(OSError):  # the terminal may be gone
-            say(self._stderr, f"{_NAME}: {text}")
+            print_line(self._stderr, f"{_NAME}: {text}")
 
 
-async def begins(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:
+async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:
     """Whether no other machine has begun within the TTL; then the key gets the mark of this one."""
     while True:
         try:

@@ -19,7 +19,7 @@ from kvraft.lib.cli.exitcodes import SUCCESS
 from kvraft.lib.cli.sanitize import on_one_line
 from kvraft_cli.answers import EmptyBody, read_answer, whole_text
 from kvraft_cli.commands.keys import path_of, reading
-from kvraft_cli.jsonstream import CLOSES, Reader, Unusual, plain
+from kvraft_cli.jsonstream import CLOSES, NotStreamable, Reader, unescape
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -60,22 +60,22 @@ class _Listing:
         self._reader, self._at_top, self._received = Reader(), True, False
         return self._take
 
-    def end(self, reply: Response) -> None:
+    def end(self, response: Response) -> None:
         """Raises RequestError if the answer was no listing."""
-        if reply.status not in (200, 201):
-            read_answer(reply.status, "", reply.body)
+        if response.status not in (200, 201):
+            read_answer(response.status, "", response.body)
         if not self._received:
             raise EmptyBody(EMPTY_BODY)
         try:
             self._reader.end()
-        except Unusual:
+        except NotStreamable:
             raise BadResponse(INVALID_JSON) from None
 
     def _take(self, data: bytes) -> None:
         self._received = True
         try:
             lines = list(self._lines(data))
-        except Unusual:
+        except NotStreamable:
             raise BadResponse(INVALID_JSON) from None
         if lines:
             self._printed = True
@@ -92,7 +92,7 @@ class _Listing:
                     continue
             name = key or ""
             if "\\" in name:
-                name = whole_text(plain(name))
+                name = whole_text(unescape(name))
             if self._terminal:
                 name = on_one_line(name)
             yield f"{name}/\n" if directory and self._mark else f"{name}\n"

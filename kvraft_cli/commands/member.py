@@ -41,8 +41,8 @@ def list_(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     with bare_failures():
         found = members(api)
     try:
-        answer = request(api, "GET", f"{MEMBERS}/leader", explained=())
-        leader_id = member_of(document_of(answer)).id
+        response = request(api, "GET", f"{MEMBERS}/leader", explained=())
+        leader_id = member_of(document_of(response)).id
     except RequestError as error:
         raise _failure(f"Failed to get leader:  {error.text}\n", error) from error
     context.stdout.write("".join(_line(member, leader_id) for member in found))
@@ -56,8 +56,8 @@ def add(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     api = context.api
     document = {"peerURLs": _urls([url])}
     with bare_failures():
-        answer = request(api, "POST", MEMBERS, document, good=(201,), explained=(409,))
-        new = member_of(document_of(answer))
+        response = request(api, "POST", MEMBERS, document, good=(201,), explained=(409,))
+        new = member_of(document_of(response))
         context.stdout.write(f"Added member named {name} with ID {new.id} to cluster\n")
         context.stdout.write(_settings(name, new.id, members(api)))
     return SUCCESS

@@ -30,13 +30,13 @@ from kvraft_cli.extracommand import (
     add_seconds,
     add_side,
     add_switch,
-    amount,
+    bulk_writer_of,
     connect_side,
     explain,
-    lanes_of,
+    for_argument,
     login_at,
-    naming,
-    say,
+    plural,
+    print_line,
 )
 from kvraft_cli.mirror.coverage import WELL_KNOWN, find_hidden, left_behind, undetectable
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
@@ -127,15 +127,15 @@ async def run(context: Context, settings: Settings) -> int:
     async with (
         connect_side(context, settings, "source", logins["source"]) as source,
         connect_side(context, settings, "target", logins["target"]) as target,
-        lanes_of(target, logins["target"]) as lanes,
+        bulk_writer_of(target, logins["target"]) as bulk_writer,
     ):
-        await _refuse_a_loop(source, target, settings)
+        await _check_distinct_clusters(source, target, settings)
         for side, client in (("SOURCE", source), ("TARGET", target)):
             with suppress(KeyNotFound, NotADirectory):  # name the side that we may not read
-                await naming(side, client.get(settings.prefix, quorum=True))
+                await for_argument(side, client.get(settings.prefix, quorum=True))
         roots = [settings.prefix, *settings.hidden]
         if not settings.no_auto_hidden:
-            hidden = await naming("SOURCE", find_hidden(source, roots))
+            hidden = await for_argument("SOURCE", find_hidden(source, roots))
             # There may be too many discovery tokens to watch each: `_settle` adds their keys.
             is_live = not (settings.once or settings.dry_run)
             roots += [key for key in hidden if key in WELL_KNOWN or not is_live]
@@ -146,7 +146,7 @@ async def run(context: Context, settings: Settings) -> int:
             poll_s=settings.ttl_poll,
             check_s=settings.check,
         )
-        mirror = Mirror(source, target, how, time.monotonic, lanes)
+        mirror = Mirror(source, target, how, time.monotonic, bulk_writer)
         found = await mirror.survey()
         if (settings.once or settings.dry_run) and not (
             settings.prefix == "/" or mirror.status.keys or mirror.status.target_keys
@@ -156,11 +156,11 @@ async def run(context: Context, settings: Settings) -> int:
         if settings.dry_run:
             omitted = await left_behind(source, target, roots)
             for text in omitted + await undetectable(source, settings.prefix):
-                say(context.stdout, f"not copied: {text}")
+                print_line(context.stdout, f"not copied: {text}")
             _show_plan(context, settings, found)
             return 0
         if mirror.status.target_keys:
-            _refuse_a_stranger(settings, found)
+            _check_no_foreign_keys(settings, found)
         del found  # there may be very many
         return await _SyncRun(context, settings, mirror, source, target).run()
 
@@ -168,19 +168,19 @@ async def run(context: Context, settings: Settings) -> int:
 # --- before anything is written ---------------------------------------------------------
 
 
-async def _refuse_a_loop(source: Client, target: Client, settings: Settings) -> None:
+async def _check_distinct_clusters(source: Client, target: Client, settings: Settings) -> None:
     """A mirror from a cluster to itself would prolong its own TTLs for ever."""
     if settings.same_ids:
         return
     try:
         ours, theirs = await asyncio.gather(
-            naming("SOURCE", source.members()), naming("TARGET", target.members())
+            for_argument("SOURCE", source.members()), for_argument("TARGET", target.members())
         )
-    except CommandFailed as trouble:
+    except CommandFailed as error:
         for side, client in (("SOURCE", source), ("TARGET", target)):
-            await naming(side, client.get("/"))
+            await for_argument(side, client.get("/"))
         raise CommandFailed(
-            f"{trouble}; so nobody can tell whether both are one cluster: say --same-ids if they "
+            f"{error}; so nobody can tell whether both are one cluster: say --same-ids if they "
             "are two"
         ) from None
     same = {member.id for member in ours} & {member.id for member in theirs}
@@ -193,7 +193,7 @@ async def _refuse_a_loop(source: Client, target: Client, settings: Settings) -> 
         )
 
 
-def _refuse_a_stranger(settings: Settings, found: Sequence[Difference]) -> None:
+def _check_no_foreign_keys(settings: Settings, found: Sequence[Difference]) -> None:
     """Keys that only the target has may be in use there."""
     if settings.merge:
         return
@@ -202,7 +202,7 @@ def _refuse_a_stranger(settings: Settings, found: Sequence[Difference]) -> None:
     ]
     if foreign:
         raise CommandFailed(
-            f"TARGET: it is not empty: {amount(len(foreign), 'key')} below {settings.prefix} "
+            f"TARGET: it is not empty: {plural(len(foreign), 'key')} below {settings.prefix} "
             f"{'is' if len(foreign) == 1 else 'are'} not as at the source, {foreign[0]} is the "
             "first; look at them with --dry-run, then say --merge to overwrite what differs "
             "(with --delete also to remove what only the target has)"
@@ -211,19 +211,19 @@ def _refuse_a_stranger(settings: Settings, found: Sequence[Difference]) -> None:
 
 def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) -> None:
     status = mirror.status
-    say(
+    print_line(
         context.stdout,
-        f"source: {amount(status.keys, 'key')}, target: "
-        f"{amount(status.target_keys, 'key')}, different: {len(found)}",
+        f"source: {plural(status.keys, 'key')}, target: "
+        f"{plural(status.target_keys, 'key')}, different: {len(found)}",
     )
     if status.replaced:
-        say(
+        print_line(
             context.stderr,
-            f"kvraftctl sync: warning: {amount(status.replaced, 'key')} with bytes that are "
+            f"kvraftctl sync: warning: {plural(status.replaced, 'key')} with bytes that are "
             "no UTF-8, which the API does not show: those copies will not be exact",
         )
     if hidden := [key for key in mirror.roots if key in WELL_KNOWN]:
-        say(context.stdout, f"including the hidden keys {', '.join(hidden)}")
+        print_line(context.stdout, f"including the hidden keys {', '.join(hidden)}")
 
 
 def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]) -> None:
@@ -237,8 +237,12 @@ def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]
         context.stdout.write(verb + line_of(difference, now)[1:] + "\n")
     context.stdout.flush()
     if kept:
-        say(context.stdout, f"{amount(kept, 'key')} only at the target would stay (--delete)")
-    say(context.stdout, f"dry run: {amount(len(found) - kept, 'change')}, nothing was written")
+        print_line(
+            context.stdout, f"{plural(kept, 'key')} only at the target would stay (--delete)"
+        )
+    print_line(
+        context.stdout, f"dry run: {plural(len(found) - kept, 'change')}, nothing was written"
+    )
 
 
 # --- while it runs ----------------------------------------------------------------------
@@ -274,14 +278,14 @@ class _SyncRun:
                 lines.insert(0, f"done: {mirror.status.line()}")
             except asyncio.CancelledError:
                 line = f"aborted: {mirror.status.line()}; give the same command again to go on"
-                say(self._context.stdout, line)
+                print_line(self._context.stdout, line)
                 return INTERRUPTED
             finally:
                 await mirror.stop()
                 showing.cancel()
                 await asyncio.gather(showing, return_exceptions=True)
         for line in lines:
-            say(self._context.stdout, line)
+            print_line(self._context.stdout, line)
         return 0 if identical else DIFFERENT
 
     async def _unless_ended(self, work: Coroutine[Any, Any, None]) -> None:
@@ -311,7 +315,7 @@ class _SyncRun:
                 omitted += await undetectable(self._source, self._settings.prefix)
                 return identical, [*(f"not copied: {text}" for text in omitted), *lines]
         except TimeoutError:
-            problem = mirror.status.trouble or "it took too long"
+            problem = mirror.status.last_error or "it took too long"
         except ClientError as error:
             problem = explain(error)
         return False, [f"NOT VERIFIED: {problem}; give the same command again to go on"]
@@ -353,9 +357,9 @@ class _SyncRun:
             return
         while True:
             await asyncio.sleep(self._settings.interval)
-            self._mirror.look_at_the_source()
+            self._mirror.update_source_error()
             stamp = time.strftime("%H:%M:%S")
-            say(self._context.stdout, f"{stamp} {self._phase}: {self._mirror.status.line()}")
+            print_line(self._context.stdout, f"{stamp} {self._phase}: {self._mirror.status.line()}")
 
     async def _show_live(self) -> None:
         from rich.console import Console
@@ -367,20 +371,20 @@ class _SyncRun:
         with Live(console=console, auto_refresh=False, transient=True) as live:
             while True:
                 with suppress(ValueError):
-                    live.update(self._picture(), refresh=True)
+                    live.update(self._render(), refresh=True)
                 await asyncio.sleep(REFRESH_S)
 
-    def _picture(self) -> RenderableType:
+    def _render(self) -> RenderableType:
         from rich.console import Group
         from rich.table import Table
         from rich.text import Text
 
         from kvraft.lib.quoting import visible
 
-        self._mirror.look_at_the_source()
+        self._mirror.update_source_error()
         status = self._mirror.status
         title = Text(visible(f"{self._settings.source} -> {self._settings.target}"))
-        state = f"{self._phase} (waiting)" if status.trouble else self._phase
+        state = f"{self._phase} (waiting)" if status.last_error else self._phase
         table = Table(box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
         table.add_column()
         table.add_column(justify="right", no_wrap=True)
@@ -389,10 +393,10 @@ class _SyncRun:
         table.add_row("difference", str(status.difference), DIFFERENCE, style=f"bold {color}")
         for name, value, meaning in status.rows():
             table.add_row(name, str(value), meaning)
-        troubles = [
+        errors = [
             Text(visible(f"{name}: {text}"), style="red")
-            for name, text in (("source", status.source_trouble), ("trouble", status.trouble))
+            for name, text in (("source", status.source_error), ("trouble", status.last_error))
             if text
         ]
         end = "end at once" if self._wanted_end.is_set() else "verify and end"
-        return Group(title, "", Text(state), table, *troubles, "", Text(f"Ctrl-C: {end}"))
+        return Group(title, "", Text(state), table, *errors, "", Text(f"Ctrl-C: {end}"))

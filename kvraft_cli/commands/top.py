@@ -15,8 +15,8 @@ from kvraft_cli.extracommand import Parser, Settings, add_seconds, add_switch, c
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 from kvraft_cli.memberstatus import (
     GAP,
-    MemberAnswers,
     MemberRow,
+    MemberSample,
     document,
     rows_of,
     summary,
@@ -53,7 +53,7 @@ examples:
 
 exit codes: 0 shown; 2 bad arguments, or no member can be reached
 """
-ASK_TIMEOUT_S: Final = 2.0
+REQUEST_TIMEOUT_S: Final = 2.0
 _DOCUMENTS: Final = (
     "/version",
     "/v2/stats/self",
@@ -76,16 +76,16 @@ async def run(context: Context, settings: Settings) -> int:
     async with pool_of(context.tls_files()) as pool:
         panel = _Panel(context, pool)
         if settings.once or settings.json or not context.stdout.isatty():
-            await panel.look()
+            await panel.poll()
             await asyncio.sleep(settings.interval)
-            rows = await panel.look()
+            rows = await panel.poll()
             if settings.json:
                 context.stdout.write(json.dumps(document(rows)) + "\n")
             else:
                 for line in (summary(rows), *table(with_own_versions(with_observers(rows)))):
                     context.stdout.write(line + "\n")
             return 0
-        rows = await panel.look()  # outside of the full screen, where an error stays
+        rows = await panel.poll()  # outside of the full screen, where an error stays
         try:
             await panel.show(rows, settings.interval)
         except asyncio.CancelledError:  # by `q` or Ctrl-C
@@ -99,12 +99,12 @@ class _Panel:
     def __init__(self, context: Context, pool: Pool) -> None:
         self._context = context
         self._pool = pool
-        self._before: dict[str, MemberAnswers] = {}
+        self._before: dict[str, MemberSample] = {}
         self._given = [str(url).rstrip("/") for url in context.endpoints()]
         self._members: list[MemberRecord] = []
         self._found: dict[str, str] = {}  # members by id that are not where they say, and their URL
 
-    async def look(self) -> list[MemberRow]:
+    async def poll(self) -> list[MemberRow]:
         """Ask all members once. Raises ClientError if no endpoint lists them."""
         try:
             async with connect(self._context, only_given=True) as client:
@@ -115,39 +115,39 @@ class _Panel:
                 raise
         now = await asyncio.gather(*map(self._find, self._members))
         rows = rows_of(now, self._before)
-        self._before = {answers.url: answers for answers in now}
+        self._before = {sample.url: sample for sample in now}
         return rows
 
-    async def _find(self, member: MemberRecord) -> MemberAnswers:
+    async def _find(self, member: MemberRecord) -> MemberSample:
         """The answers of a member. It may advertise a name that cannot be looked up from here."""
-        answers = await self._ask(member, self._found.get(member.id, member.client_urls[0]))
-        if answers.self_stats is None:
+        sample = await self._sample(member, self._found.get(member.id, member.client_urls[0]))
+        if sample.self_stats is None:
             for url in self._given:
-                told = await self._document(url, "/v2/stats/self")
-                if told is not None and told.get("id") == member.id:
+                stats = await self._document(url, "/v2/stats/self")
+                if stats is not None and stats.get("id") == member.id:
                     self._found[member.id] = url
-                    return await self._ask(member, url)
-        return answers
+                    return await self._sample(member, url)
+        return sample
 
-    async def _ask(self, member: MemberRecord, url: str) -> MemberAnswers:
-        answers = MemberAnswers(member.name or member.id, url, time.monotonic())
+    async def _sample(self, member: MemberRecord, url: str) -> MemberSample:
+        sample = MemberSample(member.name or member.id, url, time.monotonic())
         documents, metrics, keys = await asyncio.gather(
             asyncio.gather(*(self._document(url, path) for path in _DOCUMENTS)),
             self._get(url, "/metrics"),
             self._get(url, "/v2/keys/", "HEAD"),
         )
-        answers.version, answers.self_stats, answers.store_stats, *others = documents
-        answers.observer_stats, health = others
-        answers.healthy = None if health is None else str(health.get("health")).lower() == "true"
-        answers.metrics = None if metrics is None else metrics.body.decode("utf-8", "replace")
-        answers.headers = None if keys is None else keys.headers
-        return answers
+        sample.version, sample.self_stats, sample.store_stats, *others = documents
+        sample.observer_stats, health = others
+        sample.healthy = None if health is None else str(health.get("health")).lower() == "true"
+        sample.metrics = None if metrics is None else metrics.body.decode("utf-8", "replace")
+        sample.headers = None if keys is None else keys.headers
+        return sample
 
     async def _document(self, url: str, path: str) -> dict[str, Any] | None:
         """The JSON object at this path; None if the member does not answer with one."""
-        reply = await self._get(url, path)
+        response = await self._get(url, path)
         try:
-            found = None if reply is None else json.loads(reply.body)
+            found = None if response is None else json.loads(response.body)
         except (ValueError, RecursionError):
             return None
         return found if isinstance(found, dict) else None
@@ -159,7 +159,7 @@ class _Panel:
             return await self._pool.exchange(
                 url,
                 request.encode(),
-                limit_s=ASK_TIMEOUT_S,
+                limit_s=REQUEST_TIMEOUT_S,
                 max_bytes=MAX_ANSWER_BYTES,
                 head_only=method == "HEAD",
             )
@@ -174,18 +174,18 @@ class _Panel:
         """Show the status on the terminal until the task is cancelled."""
         from kvraft_cli.fullscreen import full_screen
 
-        trouble = ""
-        with full_screen(self._context, lambda *size: _picture(rows, trouble, *size)) as redraw:
+        last_error = ""
+        with full_screen(self._context, lambda *size: _render(rows, last_error, *size)) as redraw:
             while True:
                 redraw()
                 await asyncio.sleep(interval_s)
                 try:
-                    rows, trouble = await self.look(), ""
+                    rows, last_error = await self.poll(), ""
                 except ClientError as error:
-                    trouble = f"nobody answers: {error}"
+                    last_error = f"nobody answers: {error}"
 
 
-def _picture(members: list[MemberRow], trouble: str, width: int, height: int) -> RenderableType:
+def _render(members: list[MemberRow], last_error: str, width: int, height: int) -> RenderableType:
     """The cluster in one line, a row for each member and for as many observers as there is room
     for, and the way out."""
     from rich.console import Group
@@ -201,5 +201,5 @@ def _picture(members: list[MemberRow], trouble: str, width: int, height: int) ->
     for row, cells in zip(rows, lines, strict=True):
         style = _STYLES.get(row.state, "red")
         shown.add_row(*(Text(visible(cell)) for cell in cells), style=style)
-    title = Text(visible(trouble or summary(members)), style="red" if trouble else "")
+    title = Text(visible(last_error or summary(members)), style="red" if last_error else "")
     return Group(title, "", shown, "", Text("q: quit", style="dim"))

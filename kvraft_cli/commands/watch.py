@@ -32,12 +32,12 @@ def watch(context: Context, flags: Flags, arguments: list[str]) -> int:
         raise missing("key")
     end_on_interrupt()
     recursive = flags.boolean("recursive")
-    for answer in changes(api, arguments[0], recursive, wait_index(flags.number("after-index"))):
-        if answer.node.dir:
+    for result in changes(api, arguments[0], recursive, wait_index(flags.number("after-index"))):
+        if result.node.dir:
             continue
         if recursive:
-            context.stdout.write(f"[{answer.action}] {answer.node.key}\n")
-        text = rendered(answer, context.output)
+            context.stdout.write(f"[{result.action}] {result.node.key}\n")
+        text = rendered(result, context.output)
         context.stdout.write(text or "")
         context.stdout.flush()
         if text is None:
@@ -54,12 +54,12 @@ def exec_watch(context: Context, flags: Flags, arguments: list[str]) -> int:
     end_on_interrupt()
     after = flags.number("after-index")
     start = wait_index(after + 1 if after else 0)
-    for answer in changes(api, key, flags.boolean("recursive"), start):
-        if answer.node.dir:
-            context.stderr.write(f"Ignored dir {answer.node.key} change")
+    for result in changes(api, key, flags.boolean("recursive"), start):
+        if result.node.dir:
+            context.stderr.write(f"Ignored dir {result.node.key} change")
             context.stderr.flush()
             continue
-        _start(command, event_environment(answer))
+        _start(command, event_environment(result))
     return SUCCESS
 
 
@@ -81,12 +81,12 @@ def key_and_command(arguments: list[str]) -> tuple[str, list[str]]:
     raise Failure("Error:  key and command to exec required\n", BAD_ARGUMENTS)
 
 
-def event_environment(answer: Answer) -> dict[str, str]:
+def event_environment(result: Answer) -> dict[str, str]:
     return {
-        "ETCD_WATCH_ACTION": answer.action,
-        "ETCD_WATCH_MODIFIED_INDEX": str(answer.node.modified_index),
-        "ETCD_WATCH_KEY": answer.node.key,
-        "ETCD_WATCH_VALUE": answer.node.value,
+        "ETCD_WATCH_ACTION": result.action,
+        "ETCD_WATCH_MODIFIED_INDEX": str(result.node.modified_index),
+        "ETCD_WATCH_KEY": result.node.key,
+        "ETCD_WATCH_VALUE": result.node.value,
     }
 
 
@@ -99,15 +99,15 @@ def changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[Ans
             ("waitIndex", str(index)),
         ]
         try:
-            reply = api.request("GET", path_of(key), query=query, limited=False, waits=True)
-            etcd_index = reply.headers.get("x-etcd-index", "")
-            answer = read_answer(reply.status, etcd_index, reply.body)
+            response = api.request("GET", path_of(key), query=query, limited=False, waits=True)
+            etcd_index = response.headers.get("x-etcd-index", "")
+            result = read_answer(response.status, etcd_index, response.body)
         except EmptyBody:
             continue
         except RequestError as error:
             raise command_failure(error) from None
-        yield answer
-        index = answer.node.modified_index + 1
+        yield result
+        index = result.node.modified_index + 1
 
 
 def end_on_interrupt(code: int = SUCCESS) -> None:

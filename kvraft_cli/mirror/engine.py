@@ -97,9 +97,9 @@ class Mirror:
         target: KeyOperations,
         settings: MirrorSettings,
         clock: Callable[[], float],
-        lanes: BulkWriter | None = None,
+        bulk_writer: BulkWriter | None = None,
     ) -> None:
-        """`lanes` are quick ways to write at the target, if there are any."""
+        """`bulk_writer` are quick ways to write at the target, if there are any."""
         self.status: Final = MirrorStatus()
         self.failed: BaseException | None = None  # why the mirror cannot go on at all
         self._source = source
@@ -109,7 +109,7 @@ class Mirror:
         self._roots = [_Root(key) for key in settings.roots]
         self._writer = TargetWriter(
             target,
-            lanes,
+            bulk_writer,
             self._wanted,
             self.status,
             clock,
@@ -165,7 +165,7 @@ class Mirror:
         self._there = {}
         if live:
             self._start(self._poll_ttls())
-            self._start(self._check_now_and_then())
+            self._start(self._check_periodically())
 
     @property
     def roots(self) -> list[str]:
@@ -200,20 +200,20 @@ class Mirror:
         found: list[Difference] = []
         for _ in range(max(1, rounds)):
             await self.drained()
-            await self._writer.late_effects()
+            await self._writer.wait_for_late_writes()
             found = await self.check()
             if not self._writer.pending or all(each.key in self.status.conflicts for each in found):
                 break
         await self.drained()
         return found
 
-    def look_at_the_source(self) -> None:
+    def update_source_error(self) -> None:
         """Note in the status why the watches make no progress, if they do not.
 
         A source that is away sends no events, which must not pass for one where nothing happens.
         """
         problems = [str(getattr(root.watch, "problem", "")) for root in self._roots]
-        self.status.source_trouble = next(filter(None, problems), "")
+        self.status.source_error = next(filter(None, problems), "")
 
     async def source_index(self) -> int:
         first = self._roots[0]
@@ -245,7 +245,7 @@ class Mirror:
             touched = self._writer.pending.follow()
             try:
                 target, _ = await self._read_all(self._target, None)
-                self.status.trouble = ""
+                self.status.last_error = ""
                 return self._compare(target, touched)
             finally:
                 touched.close()
@@ -285,7 +285,7 @@ class Mirror:
         if self._settings.delete_extra:
             self._add(removals_between(there, tree))
         self._add(writes_between(there, tree, NEVER))
-        self._add(self._wrong_times(there, None))
+        self._add(self._wrong_ttls(there, None))
 
     def _resync(self, root: _Root, item: Resync, now: float) -> None:
         self.status.resyncs += 1
@@ -352,7 +352,7 @@ class Mirror:
             for start in range(0, len(timed), MIRROR_WORKERS):
                 batch = timed[start : start + MIRROR_WORKERS]
                 await asyncio.gather(*(self._poll_one(model, key) for key in batch))
-        self._add(self._wrong_times(None, None))
+        self._add(self._wrong_ttls(None, None))
 
     async def _poll_one(self, model: Model, key: str) -> None:
         try:
@@ -365,7 +365,7 @@ class Mirror:
             return  # another value: its event is on its way
         model.put(key, newer._replace(modified=entry.modified))
 
-    def _wrong_times(self, target: Tree | None, touched: Touched | None) -> Iterator[Step]:
+    def _wrong_ttls(self, target: Tree | None, touched: Touched | None) -> Iterator[Step]:
         """Keys whose copies would expire too early or too late.
 
         Compares with the target's tree, or else with the times that we last gave it.
@@ -378,12 +378,12 @@ class Mirror:
                     given = found.expires_at
                 else:
                     continue
-                if entry.expires_at is given is None or not self._is_wrong_time(entry, given):
+                if entry.expires_at is given is None or not self._is_wrong_ttl(entry, given):
                     continue
                 if touched is None or key not in touched:
                     yield Retime(key)
 
-    def _is_wrong_time(self, entry: Entry, given: float | None) -> bool:
+    def _is_wrong_ttl(self, entry: Entry, given: float | None) -> bool:
         wanted = entry.expires_at
         if wanted is None or given is None:
             return wanted is not given
@@ -393,7 +393,7 @@ class Mirror:
 
     # --- checks -------------------------------------------------------------------------
 
-    async def _check_now_and_then(self) -> None:
+    async def _check_periodically(self) -> None:
         """Check at intervals, and soon after the source has become quiet."""
         loop_s, clean_since = 1.0, -NEVER
         next_s = self._clock() + self._settings.check_s
@@ -427,14 +427,14 @@ class Mirror:
                     if not self._settings.delete_extra:
                         continue
                 found.append(difference)
-        self._forget_what_is_gone()
-        self._mend(found)
-        times = list(self._wrong_times(target, touched))
+        self._forget_removed_keys()
+        self._repair(found)
+        times = list(self._wrong_ttls(target, touched))
         self._add(times)
         self.status.checks += 1
         self.status.extra = extra
         self.status.target_keys = len(target)
-        self.status.mended += len(found)
+        self.status.repaired += len(found)
         if self._writer.grace_s == 0:
             found += [
                 Difference(
@@ -444,7 +444,7 @@ class Mirror:
             ]
         return found
 
-    def _mend(self, found: Sequence[Difference]) -> None:
+    def _repair(self, found: Sequence[Difference]) -> None:
         for difference in found:
             if difference.kind is DifferenceKind.EXTRA:
                 continue
@@ -458,7 +458,7 @@ class Mirror:
         extra = (difference.key for difference in found if difference.kind is DifferenceKind.EXTRA)
         self._add(removals(extra))
 
-    def _forget_what_is_gone(self) -> None:
+    def _forget_removed_keys(self) -> None:
         for key in [key for key in self._writer.given if self._wanted(key) is None]:
             del self._writer.given[key]
         for key in [key for key in self.status.conflicts if self._wanted(key) is None]:

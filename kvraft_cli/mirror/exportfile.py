@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.client.model import KeyNode
 from kvraft.client.tree import is_within
 from kvraft.errors import CallerError
-from kvraft_cli.mirror.tree import clean_key, place_of
+from kvraft_cli.mirror.tree import clean_key, sort_key
 
 FORMAT: Final = 1
 ON_PURPOSE: Final = "or say --edited if that was on purpose"
@@ -76,7 +76,7 @@ class KeyRecord(NamedTuple):
 
 def in_order(records: Iterable[KeyRecord]) -> list[KeyRecord]:
     """Sorted by key, a directory before its content, so that two exports compare well."""
-    return sorted(records, key=lambda record: place_of(record.key))
+    return sorted(records, key=lambda record: sort_key(record.key))
 
 
 def records_of(node: KeyNode) -> list[KeyRecord]:

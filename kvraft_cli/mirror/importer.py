@@ -25,7 +25,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import is_within
-from kvraft_cli.limits import LANE_WRITES, LOAD_AHEAD, LOAD_ATTEMPTS, MIRROR_MAX_BACKOFF_S
+from kvraft_cli.limits import BULK_WRITES, LOAD_AHEAD, LOAD_ATTEMPTS, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.exportfile import KeyRecord
 from kvraft_cli.mirror.lanes import put
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kvraft_cli.mirror.lanes import BulkWriter, Outcome
 
 
-class Lack(NamedTuple):
+class MissingKey(NamedTuple):
     """An entry that a server does not have as it is."""
 
     key: str
@@ -84,13 +84,13 @@ def moved(key: str, old_root: str, new_root: str | None) -> str:
     return (new_root if new_root != "/" else "") + rest or "/"
 
 
-class InOrder:
+class WriteOrder:
     """Hands out the keys to write; none below a directory before that is there."""
 
-    def __init__(self, lacks: Iterator[Lack]) -> None:
-        self._rest = lacks
-        self._free: deque[Lack] = deque()
-        self._below: dict[str, list[Lack]] = {}  # by directories that are not there yet
+    def __init__(self, missing_keys: Iterator[MissingKey]) -> None:
+        self._rest = missing_keys
+        self._free: deque[MissingKey] = deque()
+        self._below: dict[str, list[MissingKey]] = {}  # by directories that are not there yet
         self._waiting = 0
         self._running = 0
 
@@ -99,33 +99,33 @@ class InOrder:
         """Nothing is left, and nothing runs that could set something free."""
         return not (self._running or self._free)
 
-    def take(self) -> Lack | None:
+    def take(self) -> MissingKey | None:
         """The next one, which counts as running; None if there is none for now."""
         found = self._free.popleft() if self._free else self._next()
         self._running += found is not None
         return found
 
-    def done(self, lack: Lack) -> None:
+    def done(self, missing: MissingKey) -> None:
         """The key has been written, or cannot be."""
         self._running -= 1
-        if lack.entry.is_dir:
-            below = self._below.pop(lack.key)
+        if missing.entry.is_dir:
+            below = self._below.pop(missing.key)
             self._waiting -= len(below)
             self._free.extend(below)
 
-    def _next(self) -> Lack | None:
+    def _next(self) -> MissingKey | None:
         while self._waiting < LOAD_AHEAD:
-            lack = next(self._rest, None)
-            if lack is None:
+            missing = next(self._rest, None)
+            if missing is None:
                 return None
             above = None
             if self._below:
-                above = next((key for key in parents_of(lack.key) if key in self._below), None)
-            if lack.entry.is_dir:
-                self._below[lack.key] = []
+                above = next((key for key in parents_of(missing.key) if key in self._below), None)
+            if missing.entry.is_dir:
+                self._below[missing.key] = []
             if above is None:
-                return lack
-            self._below[above].append(lack)
+                return missing
+            self._below[above].append(missing)
             self._waiting += 1
         return None
 
@@ -134,24 +134,26 @@ class Importer:
     """Writes many keys at the same time; by lanes if there are any."""
 
     def __init__(
-        self, server: KeyOperations, lanes: BulkWriter | None, clock: Callable[[], float]
+        self, server: KeyOperations, bulk_writer: BulkWriter | None, clock: Callable[[], float]
     ) -> None:
         self.written = 0
         self.there = 0  # another client had written the same meanwhile
         self.skipped: list[str] = []  # another client had written something else
         self.retries = 0
         self._server = server
-        self._lanes = lanes
+        self._bulk_writer = bulk_writer
         self._clock = clock
         self._changed = asyncio.Event()
 
-    async def run(self, lacks: Iterator[Lack], writes: int, report: Callable[[int], None]) -> None:
+    async def run(
+        self, missing_keys: Iterator[MissingKey], writes: int, report: Callable[[int], None]
+    ) -> None:
         """Write all keys, `writes` at the same time, and `report` how many are done.
 
         Raises an error that no repetition helps against.
         """
-        order = InOrder(lacks)
-        size = min(LANE_WRITES, writes) if self._lanes else 1
+        order = WriteOrder(missing_keys)
+        size = min(BULK_WRITES, writes) if self._bulk_writer else 1
         done = 0
 
         async def work() -> None:
@@ -165,8 +167,8 @@ class Importer:
                     await self._changed.wait()
                     continue
                 await self._write_all(batch)
-                for lack in batch:
-                    order.done(lack)
+                for missing in batch:
+                    order.done(missing)
                 self._changed.set()
                 done += len(batch)
                 report(done)
@@ -176,28 +178,28 @@ class Importer:
                 for _ in range(math.ceil(writes / size)):
                     group.create_task(work())
         finally:
-            self.written += self._lanes.unclaimed if self._lanes else 0
+            self.written += self._bulk_writer.unclaimed if self._bulk_writer else 0
 
-    async def _write_all(self, batch: list[Lack]) -> None:
+    async def _write_all(self, batch: list[MissingKey]) -> None:
         """Write these keys by the lanes, and the rest by the client."""
-        if self._lanes is None:
+        if self._bulk_writer is None:
             outcomes: list[Outcome] = [False] * len(batch)
         else:
             now = self._clock()
-            outcomes = await self._lanes.write(
+            outcomes = await self._bulk_writer.write(
                 [put(key, entry, entry.ttl_s(now), new=not other) for key, entry, other in batch]
             )
         self.written += outcomes.count(True)
-        for lack, outcome in zip(batch, outcomes, strict=True):
+        for missing, outcome in zip(batch, outcomes, strict=True):
             if outcome is not True:
-                await self._write(lack, outcome or None)
+                await self._write(missing, outcome or None)
 
-    async def _write(self, lack: Lack, problem: ClientError | None) -> None:
+    async def _write(self, missing: MissingKey, problem: ClientError | None) -> None:
         """Write one key, and look at it until its outcome is known.
 
         `problem`: why the outcome of an earlier attempt is unknown.
         """
-        key, wanted = lack.key, lack.entry
+        key, wanted = missing.key, missing.entry
         ours = problem is not None  # an unanswered write of ours may have happened
         for attempt in range(LOAD_ATTEMPTS):
             if attempt:
@@ -206,13 +208,13 @@ class Importer:
             try:
                 if attempt or problem is None:
                     try:
-                        await self._write_once(lack)
+                        await self._write_once(missing)
                         self.written += 1
                         return
                     except (KeyExists, OutcomeUnknown) as error:
                         problem = error
                         ours = ours or isinstance(error, OutcomeUnknown)
-                found = await self._look(key)
+                found = await self._read_existing(key)
                 if found is not None and found.value == wanted.value:
                     self.written += ours
                     self.there += not ours
@@ -228,17 +230,17 @@ class Importer:
         assert problem is not None
         raise problem
 
-    async def _write_once(self, lack: Lack) -> None:
-        key, wanted = lack.key, lack.entry
+    async def _write_once(self, missing: MissingKey) -> None:
+        key, wanted = missing.key, missing.entry
         ttl_s = wanted.ttl_s(self._clock())
-        if lack.other:
+        if missing.other:
             await targetwrites.write(self._server, key, wanted, ttl_s)
         elif wanted.value is None:
             await self._server.make_dir(key, ttl=ttl_s)
         else:
             await self._server.create(key, wanted.value, ttl=ttl_s)
 
-    async def _look(self, key: str) -> Entry | None:
+    async def _read_existing(self, key: str) -> Entry | None:
         try:
             result = await self._server.get(key, quorum=True)
         except KeyNotFound:

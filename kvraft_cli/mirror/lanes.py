@@ -19,7 +19,7 @@ from kvraft.client.requests import KEYS, key_target
 from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
 from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 from kvraft_cli import loadgen
-from kvraft_cli.limits import LANE_END_S, LANE_WAIT_S
+from kvraft_cli.limits import BULK_DRAIN_S, BULK_TIMEOUT_S
 from kvraft_cli.mirror.tree import Entry
 
 Outcome: TypeAlias = OutcomeUnknown | bool
@@ -29,8 +29,8 @@ _DONE: Final = b'{"action":'  # how the answer to a write begins
 # Most keys and values are sent as they are, which is quickly seen.
 _PLAIN_KEY: Final = re.compile(r"(?:/[\w:@-][\w:@.-]*+)+", re.ASCII).fullmatch
 _PLAIN_VALUE: Final = re.compile(r"[\w.~-]*+", re.ASCII).fullmatch
-_REFUSALS: Final = 400
-_REDIRECTS: Final = range(300, _REFUSALS)
+_FIRST_ERROR: Final = 400
+_REDIRECTS: Final = range(300, _FIRST_ERROR)
 _QUERIES: Final = {
     (False, False): "",
     (False, True): "?prevExist=false",
@@ -65,7 +65,7 @@ def refresh(key: str, ttl_s: int) -> Put:
     return Put(key, "?prevExist=true&refresh=true", f"ttl={ttl_s}")
 
 
-class _Asked:
+class _PendingWrite:
     """A write that was sent: an `ResponseHandler` that counts down the rest of its batch."""
 
     __slots__ = ("_batch", "_body", "_key", "_status", "connection", "outcome")
@@ -89,40 +89,40 @@ class _Asked:
             self._body += data
         if complete:
             if self._status in (200, 201) and self._body.startswith(_DONE):
-                self._ends(True)
+                self._finish(True)
             else:
-                self._ends(self._judged())
+                self._finish(self._classify())
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self._ends(False if isinstance(error, ConnectError) else self._unknown(str(error)))
+        self._finish(False if isinstance(error, ConnectError) else self._unknown(str(error)))
 
-    def gives_up(self) -> None:
+    def time_out(self) -> None:
         sent = self.connection is not None
         self.outcome = self._unknown("no answer in time") if sent else False
 
-    def _judged(self) -> Outcome:
+    def _classify(self) -> Outcome:
         if self._status in _REDIRECTS:
             return False
-        if self._status < _REFUSALS:
+        if self._status < _FIRST_ERROR:
             return self._unknown("the answer makes no sense")
-        verdict, text = classify(self._status, self._body)
-        return self._unknown(text) if verdict is Disposition.UNKNOWN else False
+        disposition, text = classify(self._status, self._body)
+        return self._unknown(text) if disposition is Disposition.UNKNOWN else False
 
     def _unknown(self, reason: str) -> OutcomeUnknown:
         return OutcomeUnknown(f"PUT {self._key} may have been executed: {reason}")
 
-    def _ends(self, outcome: Outcome) -> None:
+    def _finish(self, outcome: Outcome) -> None:
         self.outcome = outcome
         self._batch.left -= 1
-        if not self._batch.left and not self._batch.over.done():
-            self._batch.over.set_result(None)
+        if not self._batch.left and not self._batch.finished.done():
+            self._batch.finished.set_result(None)
 
 
 class _Batch:
     """Writes with one future for all of them."""
 
-    def __init__(self, over: asyncio.Future[None], left: int) -> None:
-        self.over = over
+    def __init__(self, finished: asyncio.Future[None], left: int) -> None:
+        self.finished = finished
         self.left = left
 
 
@@ -138,22 +138,22 @@ class BulkWriter:
         """Make these writes at the same time. Returns the outcome of each."""
         server = self._server()
         batch = _Batch(self._loop.create_future(), len(puts))
-        asked = [_Asked(batch, put.key) for put in puts]
-        for each, (key, query, form) in zip(asked, puts, strict=True):
+        writes = [_PendingWrite(batch, put.key) for put in puts]
+        for each, (key, query, form) in zip(writes, puts, strict=True):
             target = KEYS + key if _PLAIN_KEY(key) else key_target(key)
             request = loadgen.put(server, target + query, form.encode("ascii"))
-            server.pool.ask(server.url, each, request, safe=False)
+            server.pool.send(server.url, each, request, safe=False)
         try:
-            await asyncio.wait((batch.over,), timeout=LANE_WAIT_S)
+            await asyncio.wait((batch.finished,), timeout=BULK_TIMEOUT_S)
         except asyncio.CancelledError:
             # The server may still carry out the sent writes.
-            await asyncio.wait((batch.over,), timeout=LANE_END_S)
-            self.unclaimed += sum(each.outcome is True for each in asked)
+            await asyncio.wait((batch.finished,), timeout=BULK_DRAIN_S)
+            self.unclaimed += sum(each.outcome is True for each in writes)
             raise
         finally:
             if batch.left:
-                for each in asked:
+                for each in writes:
                     if each.outcome is None:
-                        each.gives_up()
-                        server.pool.give_up(each)
-        return [each.outcome or False for each in asked]
+                        each.time_out()
+                        server.pool.cancel(each)
+        return [each.outcome or False for each in writes]

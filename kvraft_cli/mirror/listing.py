@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kvraft_cli.jsonstream import CLOSES, Reader, plain
+from kvraft_cli.jsonstream import CLOSES, Reader, unescape
 from kvraft_cli.mirror.exportfile import KeyRecord
 from kvraft_cli.mirror.tree import Entry
 
@@ -17,7 +17,7 @@ class Listing(Reader):
 
     def __init__(self) -> None:
         super().__init__()
-        self._answered: float | None = None  # when the first piece came
+        self._first_piece_s: float | None = None  # when the first piece came
 
     def entries(self, data: bytes, now: float) -> list[tuple[str, Entry]]:
         """The entries that are complete with this piece, which has come `now`.
@@ -25,17 +25,17 @@ class Listing(Reader):
         TTLs count from the first piece: the server has looked at its clock before that, and a long
         answer may take longer than many a key lives.
         """
-        if self._answered is None:
-            self._answered = now
-        answered = self._answered
+        if self._first_piece_s is None:
+            self._first_piece_s = now
+        first_piece_s = self._first_piece_s
         entries: list[tuple[str, Entry]] = []
         for key, value, directory, expiration, ttl, _, modified, _ in self.feed(data):
             if key:
                 expires_at = None
                 if expiration is not None:
-                    expires_at = answered + max(0, int(ttl or 0))
-                text = None if directory else plain(value or "")
-                entries.append((plain(key), Entry(text, expires_at, int(modified or 0))))
+                    expires_at = first_piece_s + max(0, int(ttl or 0))
+                text = None if directory else unescape(value or "")
+                entries.append((unescape(key), Entry(text, expires_at, int(modified or 0))))
         return entries
 
 
@@ -59,10 +59,10 @@ class RecordListing(Reader):
                 continue
             record = None
             if key:
-                text = None if directory else plain(value or "")
+                text = None if directory else unescape(value or "")
                 ttl_s = None if expiration is None else int(ttl or 0)
                 record = KeyRecord(
-                    plain(key), text, ttl_s, expiration, modified_index, created_index
+                    unescape(key), text, ttl_s, expiration, modified_index, created_index
                 )
             if nodes:
                 self._open.append(record)

@@ -21,7 +21,7 @@ from kvraft_cli.mirror.tree import (
     compare,
     entry_of,
     is_hidden,
-    place_of,
+    sort_key,
 )
 
 
@@ -146,7 +146,7 @@ def removals_between(before: Tree, wanted: Tree) -> Iterator[Remove]:
 def removals(keys: Iterable[str]) -> Iterator[Remove]:
     """As few as remove all these keys."""
     gone: list[str] = []
-    for key in sorted(keys, key=place_of):
+    for key in sorted(keys, key=sort_key):
         if gone and not is_within(key, gone[0]):
             yield Remove(gone[0], tuple(gone))
             gone.clear()

@@ -30,10 +30,10 @@ class MirrorStatus:
     retries: int = 0  # steps that failed and were tried again
     unknown: int = 0  # retries of steps that may have happened
     checks: int = 0  # comparisons of both trees
-    mended: int = 0  # keys that the checks found to differ, without a reason
+    repaired: int = 0  # keys that the checks found to differ, without a reason
     replaced: int = 0  # keys of the source with bytes that are no UTF-8
-    trouble: str = ""  # why nothing gets through at present
-    source_trouble: str = ""  # why no events come from the source
+    last_error: str = ""  # why nothing gets through at present
+    source_error: str = ""  # why no events come from the source
 
     @property
     def difference(self) -> int:
@@ -41,7 +41,7 @@ class MirrorStatus:
 
     def note(self, error: Exception) -> None:
         """Nothing gets through at present, for this reason."""
-        self.trouble = str(error) or type(error).__name__
+        self.last_error = str(error) or type(error).__name__
 
     def rows(self) -> list[tuple[str, int, str]]:
         """Name, value and meaning of each number beside the difference."""
@@ -53,7 +53,7 @@ class MirrorStatus:
             ("ttl", self.retimes, "TTLs set anew there"),
             ("resyncs", self.resyncs, "times that the whole source had to be read again"),
             ("checks", self.checks, "comparisons of both sides"),
-            ("mended", self.mended, "keys that these found to differ"),
+            ("mended", self.repaired, "keys that these found to differ"),
         )
         unless_zero = (
             ("retries", self.retries, "writes that failed and were tried again"),
@@ -66,8 +66,8 @@ class MirrorStatus:
     def line(self) -> str:
         text = f"difference {self.difference}"
         text += "".join(f", {name} {value}" for name, value, _ in self.rows())
-        text += f" (no events: {self.source_trouble})" if self.source_trouble else ""
-        return text + (f" ({self.trouble})" if self.trouble else "")
+        text += f" (no events: {self.source_error})" if self.source_error else ""
+        return text + (f" ({self.last_error})" if self.last_error else "")
 
     def verdict(
         self, found: Sequence[Difference], before: int, after: int, is_complete: bool = True

@@ -21,7 +21,7 @@ from kvraft.client.errors import (
     Unauthorized,
 )
 from kvraft.client.operations import KeyOperations
-from kvraft_cli.limits import LANE_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
+from kvraft_cli.limits import BULK_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.lanes import BulkWriter, Put, put, refresh
 from kvraft_cli.mirror.model import Remove, Retime, Step, Write
@@ -38,7 +38,7 @@ class TargetWriter:
     def __init__(
         self,
         target: KeyOperations,
-        lanes: BulkWriter | None,
+        bulk_writer: BulkWriter | None,
         wanted: Callable[[str], Entry | None],
         status: MirrorStatus,
         clock: Callable[[], float],
@@ -52,7 +52,7 @@ class TargetWriter:
         self.grace_s = grace_s
         self.changed: Final = asyncio.Event()
         self._target = target
-        self._lanes = lanes
+        self._bulk_writer = bulk_writer
         self._wanted = wanted
         self._status = status
         self._clock = clock
@@ -78,7 +78,7 @@ class TargetWriter:
                 await self._wait_for_work()
                 continue
             try:
-                problems = await self._write_quickly(steps)
+                problems = await self._write_in_bulk(steps)
                 while steps:
                     if steps[0] not in problems:
                         self._succeeded(steps.pop(0))
@@ -96,7 +96,7 @@ class TargetWriter:
         """Steps that one worker may carry out at the same time."""
         if self._clock() < self._backoff_until:
             return []
-        return list(islice(self.pending.ready(), LANE_WRITES if self._lanes else 1))
+        return list(islice(self.pending.ready(), BULK_WRITES if self._bulk_writer else 1))
 
     async def _try(self, step: Step, problem: OutcomeUnknown | None) -> None:
         """Carry out one step by the client, unless the outcome of an earlier attempt is a
@@ -107,7 +107,7 @@ class TargetWriter:
         try:
             if problem is not None:
                 raise problem
-            await self._carry_out(step)
+            await self._execute(step)
         except (Unauthorized, AuthError):
             raise
         except NotAFile:
@@ -126,11 +126,11 @@ class TargetWriter:
     def _succeeded(self, step: Step) -> None:
         self.pending.done(step)
         self._status.conflicts.pop(step.key, None)
-        self._backoff_s, self._status.trouble = FIRST_BACKOFF_S, ""
+        self._backoff_s, self._status.last_error = FIRST_BACKOFF_S, ""
 
-    async def _write_quickly(self, steps: Sequence[Step]) -> dict[Step, OutcomeUnknown | None]:
+    async def _write_in_bulk(self, steps: Sequence[Step]) -> dict[Step, OutcomeUnknown | None]:
         """Carry out steps by the lanes. Returns those left to the client, with unknown outcomes."""
-        if self._lanes is None:
+        if self._bulk_writer is None:
             return dict.fromkeys(steps)
         problems: dict[Step, OutcomeUnknown | None] = {}
         puts: dict[Step, Put] = {}
@@ -139,14 +139,14 @@ class TargetWriter:
             if entry is None:
                 problems[step] = None
                 continue
-            ttl_s = self._give_time(step.key, entry)
+            ttl_s = self._assign_ttl(step.key, entry)
             if isinstance(step, Write):
                 puts[step] = put(step.key, entry, ttl_s, new=False)
             elif ttl_s is not None:
                 puts[step] = refresh(step.key, ttl_s)
             else:
                 problems[step] = None
-        outcomes = await self._lanes.write(list(puts.values())) if puts else []
+        outcomes = await self._bulk_writer.write(list(puts.values())) if puts else []
         for step, outcome in zip(puts, outcomes, strict=True):
             if outcome is not True:
                 problems[step] = outcome or None
@@ -156,7 +156,7 @@ class TargetWriter:
                 self._status.retimes += 1
         return problems
 
-    async def _carry_out(self, step: Step) -> None:
+    async def _execute(self, step: Step) -> None:
         key = step.key
         if isinstance(step, Remove):
             await targetwrites.remove(self._target, key)
@@ -166,7 +166,7 @@ class TargetWriter:
         entry = self._wanted(key)
         if entry is None:
             return  # removed at the source meanwhile; that is a step of its own
-        ttl_s = self._give_time(key, entry)
+        ttl_s = self._assign_ttl(key, entry)
         if isinstance(step, Retime):
             await targetwrites.retime(self._target, key, entry, ttl_s)
             self._status.retimes += 1
@@ -174,7 +174,7 @@ class TargetWriter:
             await targetwrites.write(self._target, key, entry, ttl_s)
             self._status.writes += 1
 
-    def _give_time(self, key: str, entry: Entry) -> int | None:
+    def _assign_ttl(self, key: str, entry: Entry) -> int | None:
         """The TTL that the target's copy gets now."""
         ttl_s = entry.ttl_s(self._clock())
         if ttl_s is None:
@@ -221,7 +221,7 @@ class TargetWriter:
             self._backoff_s = min(2 * self._backoff_s, MIRROR_MAX_BACKOFF_S)
         self._status.note(error)
 
-    async def late_effects(self) -> None:
+    async def wait_for_late_writes(self) -> None:
         """Wait until a step with an unknown outcome can no longer happen."""
         left = self._last_unknown + MIRROR_LATE_S - self._clock()
         if left > 0:

@@ -12,7 +12,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound, NotADirectory, NotAFile
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
-from kvraft_cli.jsonstream import Unusual
+from kvraft_cli.jsonstream import NotStreamable
 from kvraft_cli.mirror.listing import Listing
 from kvraft_cli.mirror.tree import Entry, Tree, flatten
 
@@ -74,7 +74,7 @@ async def scan(
             return index
         except (KeyNotFound, NotADirectory) as error:
             return error.index
-        except Unusual:
+        except NotStreamable:
             pass  # it has to be read as a whole
     node, index = await read(server, key)
     if node is not None:

@@ -63,7 +63,7 @@ def clean_key(key: str) -> str:
     return "/" + "/".join(part for part in key.split("/") if part not in ("", "."))
 
 
-def place_of(key: str) -> str:
+def sort_key(key: str) -> str:
     """A sort key that puts the content of a directory right behind it."""
     return key.replace("/", "\0")
 

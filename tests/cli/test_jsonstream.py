@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft_cli.jsonstream import CLOSES, Reader, Unusual, plain
+from kvraft_cli.jsonstream import CLOSES, NotStreamable, Reader, unescape
 
 NUMBERS = st.integers(0, 1 << 40)
 NAMES = {"key": st.text(max_size=5)}
@@ -59,7 +59,7 @@ def said(part):
     key, value, directory, expiration, ttl, nodes, modified, created = part
     if nodes == CLOSES:
         return "the end", int(modified), int(created)
-    texts = [None if text is None else plain(text) for text in (key, value)]
+    texts = [None if text is None else unescape(text) for text in (key, value)]
     seconds = None if ttl is None else int(ttl)
     return *texts, directory and True, expiration, seconds, None if nodes else int(modified)
 
@@ -85,7 +85,7 @@ def test_any_form_of_json_says_the_same(node, size, spaces, shuffled, seed):
     )
     try:
         found = [said(part) for part in parts(text.encode(), size)]
-    except Unusual:
+    except NotStreamable:
         assert shuffled  # a directory told something behind its content
     else:
         assert found == list(expected(node))
@@ -110,7 +110,7 @@ def test_any_form_of_json_says_the_same(node, size, spaces, shuffled, seed):
 )
 @pytest.mark.parametrize("size", [3, 1000])
 def test_invalid_listings_are_noticed(text, size):
-    with pytest.raises(Unusual):
+    with pytest.raises(NotStreamable):
         parts(text.encode(), size)
 
 

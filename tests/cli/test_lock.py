@@ -267,11 +267,11 @@ def test_no_server():
 @VIRTUAL
 async def test_one_machine_begins_with_any_outcome_of_its_request(fault):
     keys = FakeKeys({1: fault})
-    assert await lock.begins(keys, "/once", "one", 3600)
-    assert not await lock.begins(keys, "/once", "other", 3600)
+    assert await lock.claim_period(keys, "/once", "one", 3600)
+    assert not await lock.claim_period(keys, "/once", "other", 3600)
     await keys.settle()
     await asyncio.sleep(3605)
-    assert await lock.begins(keys, "/once", "other", 3600)
+    assert await lock.claim_period(keys, "/once", "other", 3600)
 
 
 @pytest.mark.parametrize(("held_s", "deadline"), [(30, (25, 29)), (4, (-1, 3)), (0, (-5, 2))])

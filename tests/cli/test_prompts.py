@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from kvraft_cli.prompts import ask
+from kvraft_cli.prompts import read_password
 
 
 @pytest.mark.parametrize(
@@ -24,13 +24,13 @@ from kvraft_cli.prompts import ask
 )
 def test_one_line_without_surrounding_space(typed, password):
     shown = io.StringIO()
-    assert ask("Password: ", io.BytesIO(typed), shown) == password
+    assert read_password("Password: ", io.BytesIO(typed), shown) == password
     assert shown.getvalue() == "Password: \n"
 
 
 def test_only_the_first_line_is_read():
     stdin = io.BytesIO(b"secret\nthe value\n")
-    assert ask("", stdin, io.StringIO()) == "secret"
+    assert read_password("", stdin, io.StringIO()) == "secret"
     assert stdin.read() == b"the value\n"
 
 
@@ -39,7 +39,7 @@ def test_a_terminal_shows_nothing_and_shows_again_afterwards():
     try:
         with open(theirs, "rb", buffering=0, closefd=False) as raw:
             shown = _Typist(ours)
-            assert ask("Password: ", io.BufferedReader(raw), shown) == "secret"
+            assert read_password("Password: ", io.BufferedReader(raw), shown) == "secret"
             assert shown.echoing is False
         assert termios.tcgetattr(theirs)[3] & termios.ECHO
         os.set_blocking(ours, False)

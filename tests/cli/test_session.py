@@ -121,7 +121,7 @@ def test_the_detail_is_numbered():
         "client: etcd cluster is unavailable or misconfigured\n"
         f"error #0: {refused(one)}\nerror #1: {refused(two)}\n"
     )
-    assert caught.value.nobody_there
+    assert caught.value.all_unreachable
 
 
 def slow(_):

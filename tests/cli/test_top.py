@@ -7,7 +7,7 @@ import signal
 from kvraft_cli.main import run
 from kvraft_cli.memberstatus import (
     HEAD,
-    MemberAnswers,
+    MemberSample,
     document,
     metric_values,
     rows_of,
@@ -37,7 +37,7 @@ process_resident_memory_bytes 4.2e+07
 
 
 def answers(name, **what):
-    return MemberAnswers(name, f"http://{name}", 10.0, **what)
+    return MemberSample(name, f"http://{name}", 10.0, **what)
 
 
 def ours(name, state="StateFollower", sets=50):

@@ -93,9 +93,9 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
     ],
 )
 def test_what_an_answer_says_about_its_request(
-    status: int, body: bytes, verdict: Disposition
+    status: int, body: bytes, disposition: Disposition
 ) -> None:
-    assert classify(status, body)[0] is verdict
+    assert classify(status, body)[0] is disposition
 
 
 def test_some_failures_are_answers_on_their_route() -> None:
@@ -106,8 +106,8 @@ def test_some_failures_are_answers_on_their_route() -> None:
 
 @given(st.integers(100, 599), BODIES)
 def test_judging_never_fails(status: int, body: bytes) -> None:
-    verdict, text = classify(status, body)
-    assert (verdict is Disposition.FINAL) or text
+    disposition, text = classify(status, body)
+    assert (disposition is Disposition.FINAL) or text
 
 
 @given(st.integers(300, 599), BODIES, st.sampled_from(["", "auth", "members"]))

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvraft.client.claim import Claim, Outranks, nobody
+from kvraft.client.claim import Claim, Outranks, outranks_none
 from kvraft.client.errors import LockLost
 from kvraft.testing.fakekeys import FakeKeys
 from kvraft.testing.virtual import now
@@ -17,7 +17,7 @@ TTL = 3
 KEY = "/roles/boss"
 
 
-def claim_on(keys: FakeKeys, value: str, outranks: Outranks = nobody) -> Claim:
+def claim_on(keys: FakeKeys, value: str, outranks: Outranks = outranks_none) -> Claim:
     return Claim(keys, KEY, value, ttl=TTL, outranks=outranks, clock=now)
 
 

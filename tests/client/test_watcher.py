@@ -501,9 +501,9 @@ async def test_a_watch_goes_on_when_its_member_leaves_in_order(leaves: Callable[
     ):
         for number in range(2):
             waiting = asyncio.ensure_future(value_of(events))
-            while events._feed is None:  # noqa: ASYNC110 - there is no event for it
+            while events._poll is None:  # noqa: ASYNC110 - there is no event for it
                 await asyncio.sleep(0.001)
-            (node,) = [each for each in cluster.nodes if each.client_url == events._feed.url]
+            (node,) = [each for each in cluster.nodes if each.client_url == events._poll.url]
             if leaves is Node.stop:
                 await node.stop()
             else:

@@ -24,7 +24,7 @@ from kvraft.layers.cloudinit.executor import RootDirectory
 from kvraft.layers.cloudinit.plan import BadContent, Call, NotApplied, Step, Write, encode, gunzip
 from kvraft.layers.cloudinit.validator import Finding
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
-from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpWanted, flags_of
+from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpRequested, flags_of
 from kvraft.lib.quoting import visible
 
 _WRONG_USE: Final = 2
@@ -70,7 +70,7 @@ def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
     flags = FlagSet(flags_of(CloudinitSettings._field_defaults))
     try:
         left = flags.parse(argv)
-    except HelpWanted:
+    except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
         return Exit(_WRONG_USE, f"{error}\n{USAGE}")

@@ -23,10 +23,10 @@ from kvraft.lib.program.flags import (
     FlagSet,
     FlagSyntaxError,
     FlagValueError,
-    HelpWanted,
+    HelpRequested,
     flags_of,
     read_time,
-    refuse,
+    reject_removed,
 )
 from kvraft.lib.quoting import quote
 
@@ -141,7 +141,7 @@ def parse(
         exec_kill_after=_read_seconds,
         interval=read_time("s"),
     )
-    flags = FlagSet([*known, Flag("secret-keyring", refuse("secret-keyring"), "")])
+    flags = FlagSet([*known, Flag("secret-keyring", reject_removed("secret-keyring"), "")])
     try:
         left = flags.parse(argv)
         if flags.boolean("version"):
@@ -149,7 +149,7 @@ def parse(
         if left:
             advice = "a boolean takes its value as in -noop=true"
             raise FlagSyntaxError(f"unexpected argument: {left[0]} ({advice})")
-    except HelpWanted:
+    except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
         return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")

@@ -19,11 +19,11 @@ from kvraft.lib.program.flags import (
     FlagSet,
     FlagSyntaxError,
     FlagValueError,
-    HelpWanted,
+    HelpRequested,
     flags_of,
     read_text,
     read_time,
-    refuse,
+    reject_removed,
 )
 from kvraft.lib.program.logs import LogLine
 
@@ -115,7 +115,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | 
         flags.read_environment(environ, PREFIX)
         lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
         return _checked(FlannelSettings(**flags.fields(FlannelSettings._fields, lines=lines)))
-    except HelpWanted:
+    except HelpRequested:
         return Exit(0, USAGE)
     except FlagSyntaxError as error:
         return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
@@ -134,8 +134,8 @@ def known_flags() -> list[Flag]:
             subnet_lease_renew_margin=read_time("m"),
         ),
         *(Flag(name, read_text, "", ignored=True) for name in ("vmodule", "log_backtrace_at")),
-        Flag("kube-subnet-mgr", refuse("kube-subnet-mgr"), False, boolean=True),
-        *(Flag(name, refuse(name), "") for name in ("kube-api-url", "kubeconfig-file")),
+        Flag("kube-subnet-mgr", reject_removed("kube-subnet-mgr"), False, boolean=True),
+        *(Flag(name, reject_removed(name), "") for name in ("kube-api-url", "kubeconfig-file")),
     ]
 
 

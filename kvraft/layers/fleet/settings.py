@@ -23,7 +23,7 @@ from kvraft.lib.program.flags import (
     FlagSet,
     FlagSyntaxError,
     FlagValueError,
-    HelpWanted,
+    HelpRequested,
     flags_of,
     read_choice,
     read_text,
@@ -145,7 +145,7 @@ def parse(
         _read_file(flags, load)
         lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
         return _checked(FleetSettings(**flags.fields(FleetSettings._fields, lines=lines)))
-    except HelpWanted:
+    except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
         return Exit(1, f"{error}\n{USAGE}")

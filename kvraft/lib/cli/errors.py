@@ -93,11 +93,11 @@ class ClusterUnavailable(RequestError):
         return self.text + "\n" + "".join(lines)
 
     @property
-    def refusals(self) -> list[str]:
+    def unavailable_reasons(self) -> list[str]:
         return [error.text for error in self.attempts if isinstance(error, MemberUnavailable)]
 
     @property
-    def nobody_there(self) -> bool:
+    def all_unreachable(self) -> bool:
         """No endpoint even accepted a connection."""
         return all(error.dialing for error in self.attempts)
 
@@ -127,8 +127,8 @@ def command_failure(error: RequestError, code: int = SERVER_ERROR) -> Failure:
 
 def bare_failure(error: RequestError, code: int = BAD_ARGUMENTS) -> Failure:
     """The bare text, as member, user, role and auth end; and what etcd has no words for."""
-    refusals = error.refusals if isinstance(error, ClusterUnavailable) else []
-    return Failure("\n".join([error.text, *refusals, ""]), code, error)
+    unavailable_reasons = error.unavailable_reasons if isinstance(error, ClusterUnavailable) else []
+    return Failure("\n".join([error.text, *unavailable_reasons, ""]), code, error)
 
 
 def missing(what: str) -> Failure:
@@ -159,14 +159,14 @@ class Usage(Exception):
     """Text for stdout instead of running a command.
 
     The rest is for hints: `unknown` is the unknown command, `problem` says what is wrong with the
-    flags, and `about` is the question, if it is about the whole program.
+    flags, and `topic` is the question, if it is about the whole program.
     """
 
     def __init__(
-        self, text: str, *, unknown: str = "", problem: str = "", about: Topic | None = None
+        self, text: str, *, unknown: str = "", problem: str = "", topic: Topic | None = None
     ) -> None:
         super().__init__(text)
         self.text = text
         self.unknown = unknown
         self.problem = problem
-        self.about = about
+        self.topic = topic

@@ -48,12 +48,12 @@ class Flags:
         assert isinstance(value, int), name
         return value
 
-    def string(self, name: str) -> str:
+    def text(self, name: str) -> str:
         value = self._values[name]
         assert isinstance(value, str), name
         return value
 
-    def strings(self, name: str) -> list[str]:
+    def items(self, name: str) -> list[str]:
         """Every value of a flag that may be repeated, in order."""
         value = self._values[name]
         assert isinstance(value, list), name

@@ -64,7 +64,7 @@ class Transport:
         self._found: dict[tuple[str, int], tuple[Sequence[AddrInfoType], float]] = {}
         self._looked_up_s = 0.0
 
-    def twin(self) -> Transport:
+    def clone(self) -> Transport:
         """Another one with the same settings, and connections of its own."""
         other = Transport(self._tls, self._connect_timeout_s, self._dial_instead)
         other._found = dict(self._found)
@@ -108,8 +108,8 @@ class Transport:
             first = min((each for each in (deadline, begins) if each is not None), default=None)
             connection = connection or self._dial(url, first)
             try:
-                connection.ask(_request_bytes(method, url, headers, body), self._left_s(first))
-                reply = self._reply(connection, deadline, receive)
+                connection.send(_request_bytes(method, url, headers, body), self._left_s(first))
+                response = self._reply(connection, deadline, receive)
             except BaseException:
                 connection.close()
                 raise
@@ -133,11 +133,11 @@ class Transport:
                     raise HeaderTimeout(text, unsent=unsent) from None
             text = str(error)
             raise TransportError(text, dialing=text.startswith("dial "), unsent=unsent) from None
-        if connection.answer.keep_alive:
+        if connection.response.keep_alive:
             self._kept[url.scheme, url.host] = connection
         else:
             connection.close()
-        return reply
+        return response
 
     def _left_s(self, moment: float | None) -> float | None:
         return None if moment is None else max(moment - self.now_s(), 0.001)
@@ -185,7 +185,7 @@ class Transport:
     def _reply(
         self, connection: Connection, deadline: float | None, receive: Receive | None
     ) -> Response:
-        answer, body = connection.answer, b""
+        answer, body = connection.response, b""
         if receive is None or answer.status >= _NOT_GOOD:
             body = connection.read_all(self._left_s(deadline), MAX_ANSWER_BYTES)
         else:

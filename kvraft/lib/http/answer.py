@@ -65,20 +65,20 @@ class ResponseParser:
     def __init__(self) -> None:
         self._head_only = False
         self._new_parser()
-        self._forget()
+        self._reset()
 
     def begin(self, *, head_only: bool = False) -> None:
         """Get ready for the next answer; that to a HEAD request has no body."""
         if self._head_only:
             self._new_parser()  # this one still waits for a body
         self._head_only = head_only
-        self._forget()
+        self._reset()
 
     def _new_parser(self) -> None:
         self._parser = HttpResponseParser(self)
         self._feed = self._parser.feed_data
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self.fields: Fields = []
         self.reason = b""
         self.body: list[bytes] = []  # what has come and was not taken yet
@@ -173,6 +173,6 @@ class ResponseParser:
     def on_message_complete(self) -> None:
         """All of it is here, unless it only announces the answer."""
         if self._parser.get_status_code() < 200:
-            self._forget()
+            self._reset()
         else:
             self.complete = True

@@ -1,6 +1,6 @@
 """HTTP over a plain socket, for programs without an event loop, `kvraftctl` above all.
 
-Failures are those of `answer`, which tell whether the request may have been executed. Their texts
+Failures are those of `response`, which tell whether the request may have been executed. Their texts
 are Go's, as users of etcdctl know them. Loads as few modules as possible: a program that asks once
 spends more time on loading than on asking.
 
@@ -34,19 +34,19 @@ if TYPE_CHECKING:
 
 
 class Connection:
-    """Takes one request at a time; `answer` is that to the last one. Useless after a failure."""
+    """Takes one request at a time; `response` is that to the last one. Useless after a failure."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self._send_error: OSError | None = None
         self._begun = False  # something of the answer has come
         self._reused = False  # it has served an earlier request
-        self.answer = ResponseParser()
+        self.response = ResponseParser()
 
-    def ask(self, request: bytes, limit_s: float | None) -> ResponseParser:
+    def send(self, request: bytes, limit_s: float | None) -> ResponseParser:
         """Send a request, and read its answer as far as the end of the head. Raises Broken."""
         deadline_s = _deadline(limit_s)
-        self.answer.begin()
+        self.response.begin()
         self._reused, self._begun = self._begun, False
         try:
             self._socket.settimeout(limit_s)
@@ -55,16 +55,16 @@ class Connection:
             if _is_our_timeout(error):
                 raise ReadTimeout("i/o timeout") from None
             self._send_error = error  # the server may have answered before it had read everything
-        while not self.answer.has_head:
+        while not self.response.has_head:
             self._receive(deadline_s)
-        return self.answer
+        return self.response
 
     def read(self, limit_s: float | None) -> bytes:
         """The next part of the body, as soon as there is any; empty at its end. Raises Broken."""
         deadline_s = _deadline(limit_s)
-        while not self.answer.body and not self.answer.complete:
+        while not self.response.body and not self.response.complete:
             self._receive(deadline_s)
-        return self.answer.take_body()
+        return self.response.take_body()
 
     def read_all(self, limit_s: float | None, max_bytes: int) -> bytes:
         """The rest of the body. Raises Broken, also if that is longer."""
@@ -86,7 +86,7 @@ class Connection:
     def close(self) -> None:
         """The parts of the answer that were read stay, but for its status."""
         self._socket.close()
-        self.answer.close()
+        self.response.close()
 
     def _receive(self, deadline_s: float | None) -> None:
         try:
@@ -95,15 +95,15 @@ class Connection:
         except OSError as error:
             raise self._lost(error) from error
         if not data:
-            if not self.answer.end():
+            if not self.response.end():
                 raise self._ended_early()
             return
         self._begun = True
         try:
-            self.answer.feed(data)
+            self.response.feed(data)
         except MalformedResponse as error:
-            self.answer.keep_alive = False
-            if not self.answer.complete:  # data after a complete answer belongs to no request
+            self.response.keep_alive = False
+            if not self.response.complete:  # data after a complete answer belongs to no request
                 raise ConnectionLost(_malformed(data)) from error
 
     def _ended_early(self, text: str = "") -> ConnectionLost:
@@ -152,7 +152,7 @@ def get(
         *headers,
     ]
     try:
-        connection.ask("\r\n".join([*lines, "", ""]).encode(), limit_s)
+        connection.send("\r\n".join([*lines, "", ""]).encode(), limit_s)
     except BaseException:
         connection.close()
         raise

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 # Nearly all answers are small ones about keys, whose heads members write like this. Go's order of
 # what its server adds is not that of what a proxy passes on.
-_USUAL_ANSWER: Final = re.compile(
+_COMMON_RESPONSE: Final = re.compile(
     rb"HTTP/1\.1 ((?:20[01]|4\d\d|500) [^\r\n]+)\r\n(Content-Type: [^\r\n]+\r\n)"
     rb"(X-Etcd-Cluster-Id: \w+\r\nX-Etcd-Index: \d+\r\n"
     rb"(?:X-Raft-Index: \d+\r\nX-Raft-Term: \d+\r\n)?)"
@@ -64,7 +64,7 @@ class Connection(asyncio.Protocol):
     """See the module's description."""
 
     __slots__ = (
-        "_asker",
+        "_handler",
         "_begun",
         "_ended",
         "_fresh",
@@ -74,7 +74,7 @@ class Connection(asyncio.Protocol):
         "_loop",
         "_paused",
         "_pool",
-        "_reader",
+        "_parser",
         "_repeatable",
         "_since_s",
         "_used",
@@ -90,7 +90,7 @@ class Connection(asyncio.Protocol):
         self.endpoint = endpoint
         self._pool = pool
         self._loop = loop
-        self._asker: ResponseHandler | None = None
+        self._handler: ResponseHandler | None = None
         self._limit_s: float | None = None
         self._since_s = loop.time()  # the last sign of the server, or the end of the last request
         self._head_only = False
@@ -100,16 +100,16 @@ class Connection(asyncio.Protocol):
         self._begun = False  # the asker has heard of the answer
         self._fresh = True  # the reader has seen nothing of the answer
         self._repeatable = b""  # a safe request on a reused connection, until the server responds
-        self._reader = ResponseParser()
+        self._parser = ResponseParser()
         self._input: select.poll | None = None
         self.loss_reason = ""  # why it is over, once it is
         self.on_end: Callable[[], None] | None = None  # for the caller that made it
 
     # --- the asker's side --------------------------------------------------------------
 
-    def ask(
+    def send(
         self,
-        asker: ResponseHandler,
+        handler: ResponseHandler,
         request: bytes,
         head_only: bool,
         limit_s: float | None,
@@ -120,11 +120,11 @@ class Connection(asyncio.Protocol):
         `repeatable`: if the connection ends without any response, send it again on a new one.
         """
         self._repeatable = request if repeatable else b""
-        self._asker = asker
-        asker.connection = self
+        self._handler = handler
+        handler.connection = self
         if head_only:
             self._head_only = True
-            self._reader.begin(head_only=True)
+            self._parser.begin(head_only=True)
         self._limit_s = limit_s
         self._since_s = self._loop.time()
         self.transport.write(request)
@@ -151,7 +151,7 @@ class Connection(asyncio.Protocol):
 
     def abort(self) -> None:
         """End at once: a server notices that its client has gone."""
-        self._asker = None
+        self._handler = None
         self._pool.forget(self)
         self.transport.abort()
 
@@ -161,7 +161,7 @@ class Connection(asyncio.Protocol):
             self._since_s = now_s  # the request is still leaving, which the kernel bounds
             return
         silent_s = now_s - self._since_s
-        if self._asker is None:
+        if self._handler is None:
             if silent_s > IDLE_CONNECTION_S:
                 self.abort()
         elif self._limit_s is not None and silent_s > self._limit_s and not self._paused:
@@ -187,80 +187,80 @@ class Connection(asyncio.Protocol):
         """Tell the asker; this may be the end of its answer."""
         self._pool.forget(self)
         self.loss_reason = _loss_reason(exc)
-        asker = self._asker
-        if asker is not None:
-            self._asker = None
-            if self._ended and self._reader.end():
-                self._tell(asker, True)
+        handler = self._handler
+        if handler is not None:
+            self._handler = None
+            if self._ended and self._parser.end():
+                self._deliver(handler, True)
             elif self._repeatable:
-                asker.connection = None
+                handler.connection = None
                 self._pool.dial(
-                    self.endpoint, asker, self._repeatable, self._head_only, self._limit_s
+                    self.endpoint, handler, self._repeatable, self._head_only, self._limit_s
                 )
             else:
                 error = ConnectionLost(self.loss_reason, reused=self._used and self._fresh)
                 error.__cause__ = exc
-                asker.on_error(error)
-        self._reader.close()
+                handler.on_error(error)
+        self._parser.close()
         if self.on_end is not None:
             self.on_end()
 
     def data_received(self, data: bytes) -> None:
         """Tell the asker what has come of its answer."""
-        asker = self._asker
-        if asker is None:
+        handler = self._handler
+        if handler is None:
             self.abort()  # there was no request
             return
         self._since_s = self._loop.time()
         self._repeatable = b""
         if self._fresh and not self._head_only:
-            usual = _USUAL_ANSWER(data)
+            usual = _COMMON_RESPONSE(data)
             if usual is not None:
                 status, kind, indices, date, length, size = usual.groups()
                 end = usual.end()
                 if len(data) == end + int(size):
-                    self._asker = None
+                    self._handler = None
                     self._used = True
                     self._pool.keep_idle(self)
                     headers = b"".join((length, kind, date, indices))
-                    asker.on_headers(status, headers, True, data[end:], True)
+                    handler.on_headers(status, headers, True, data[end:], True)
                     return
         self._fresh = False
-        reader = self._reader
+        parser = self._parser
         try:
-            reader.feed(data)
+            parser.feed(data)
         except MalformedResponse as error:
             self._fail(ConnectionLost(str(error)))
             return
-        if reader.complete:
-            self._tell(asker, True)
-        elif reader.has_head and (self._begun or not self._is_small()):
-            self._tell(asker, False)
+        if parser.complete:
+            self._deliver(handler, True)
+        elif parser.has_head and (self._begun or not self._is_small()):
+            self._deliver(handler, False)
 
-    def _tell(self, asker: ResponseHandler, complete: bool) -> None:
+    def _deliver(self, handler: ResponseHandler, complete: bool) -> None:
         """Hand on what is here. The connection is free before the asker hears of the end."""
-        reader, begun = self._reader, self._begun
-        body = reader.take_body()
-        status = b"%d %b" % (reader.status, reader.reason)
-        fields, sized = reader.fields, reader.has_length
+        parser, begun = self._parser, self._begun
+        body = parser.take_body()
+        status = b"%d %b" % (parser.status, parser.reason)
+        fields, sized = parser.fields, parser.has_length
         if complete:
-            self._asker = None
+            self._handler = None
             self._become_idle()
         else:
             self._begun = True
         if begun:
-            asker.on_body(body, complete)
+            handler.on_body(body, complete)
         else:
-            asker.on_headers(status, end_to_end(fields), sized, body, complete)
+            handler.on_headers(status, end_to_end(fields), sized, body, complete)
 
     def _become_idle(self) -> None:
         """Wait for the next request, if this answer has ended as it should."""
-        clean = self._reader.keep_alive and not self._ended
+        clean = self._parser.keep_alive and not self._ended
         self._begun = False
         self._fresh = self._used = True
         self.resume()
         if clean:
-            self._reader.begin()
+            self._parser.begin()
             self._head_only = False
             self._pool.keep_idle(self)
         else:
@@ -268,14 +268,14 @@ class Connection(asyncio.Protocol):
             self.transport.close()
 
     def _fail(self, error: ConnectionLost) -> None:
-        asker = self._asker
+        handler = self._handler
         self.abort()
-        if asker is not None:
-            asker.on_error(error)
+        if handler is not None:
+            handler.on_error(error)
 
     def _is_small(self) -> bool:
         """Whether the rest of this answer is worth waiting for."""
-        length = value_of(self._reader.fields, b"content-length")
+        length = value_of(self._parser.fields, b"content-length")
         return length is not None and int(length) <= SMALL_RESPONSE_BYTES
 
 

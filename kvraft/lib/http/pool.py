@@ -73,43 +73,43 @@ class Pool:
     ) -> Response:
         """Ask one server, and wait for the whole answer. Raises Unreachable or Broken.
 
-        See `ask` and `BufferingHandler` for the arguments.
+        See `send` and `BufferingHandler` for the arguments.
         """
-        question = BufferingHandler(self._loop.create_future(), max_bytes, receive)
-        self.ask(endpoint, question, request, safe=safe, head_only=head_only)
+        handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
+        self.send(endpoint, handler, request, safe=safe, head_only=head_only)
         try:
             async with asyncio.timeout(limit_s):
-                return await question.answer
+                return await handler.future
         except TimeoutError as error:
-            raise _late(question) from error
+            raise _timeout_error(handler) from error
         finally:
-            if not question.over:
-                self.give_up(question)
+            if not handler.finished:
+                self.cancel(handler)
 
     async def open(
         self, endpoint: str, request: bytes, limit_s: float, *, safe: bool = True
     ) -> Stream:
         """Ask one server, and wait until its answer begins. Raises Unreachable or Broken.
 
-        The caller reads the answer and closes it. See `ask` for `safe`.
+        The caller reads the answer and closes it. See `send` for `safe`.
         """
         stream = Stream(self)
-        self.ask(endpoint, stream, request, safe=safe)
+        self.send(endpoint, stream, request, safe=safe)
         try:
             async with asyncio.timeout(limit_s):
                 await stream.begun
         except BaseException as error:
-            failure = _late(stream)
+            failure = _timeout_error(stream)
             stream.close()
             if isinstance(error, TimeoutError):
                 raise failure from error
             raise
         return stream
 
-    def ask(
+    def send(
         self,
         endpoint: str,
-        asker: ResponseHandler,
+        handler: ResponseHandler,
         request: bytes,
         *,
         safe: bool = True,
@@ -125,29 +125,31 @@ class Pool:
         while idle := self._idle.get(endpoint):
             connection, _ = idle.popitem()
             if safe or not connection.has_input():
-                connection.ask(asker, request, head_only, limit_s, repeatable=safe)
+                connection.send(handler, request, head_only, limit_s, repeatable=safe)
                 return
             connection.abort()
-        self.dial(endpoint, asker, request, head_only, limit_s)
+        self.dial(endpoint, handler, request, head_only, limit_s)
 
     def dial(
         self,
         endpoint: str,
-        asker: ResponseHandler,
+        handler: ResponseHandler,
         request: bytes,
         head_only: bool,
         limit_s: float | None,
     ) -> None:
-        """Send a request on a new connection; see `Connection.ask`."""
+        """Send a request on a new connection; see `Connection.send`."""
         dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
-        self._dials[asker] = task = self._loop.create_task(dial)
-        task.add_done_callback(partial(self._dialled, endpoint, asker, request, head_only, limit_s))
+        self._dials[handler] = task = self._loop.create_task(dial)
+        task.add_done_callback(
+            partial(self._on_dialed, endpoint, handler, request, head_only, limit_s)
+        )
 
-    def give_up(self, asker: ResponseHandler) -> None:
+    def cancel(self, handler: ResponseHandler) -> None:
         """Drop the request of an asker that waits no longer, and its connection."""
-        if asker.connection is not None:
-            asker.connection.abort()
-        elif (task := self._dials.pop(asker, None)) is not None:
+        if handler.connection is not None:
+            handler.connection.abort()
+        elif (task := self._dials.pop(handler, None)) is not None:
             task.cancel()
 
     async def close(self) -> None:
@@ -191,21 +193,21 @@ class Pool:
             async with asyncio.timeout(self._dial_s):  # for all of it, the name included
                 transport, connection = await connect(address, factory, self._dial_s, context)
         except TimeoutError:
-            DNS_CACHE.doubt(address.host)
+            DNS_CACHE.mark_stale(address.host)
             raise
         enable_keepalive(transport.get_extra_info("socket"), self._write_timeout_ms)
         return connection
 
-    def _dialled(
+    def _on_dialed(
         self,
         endpoint: str,
-        asker: ResponseHandler,
+        handler: ResponseHandler,
         request: bytes,
         head_only: bool,
         limit_s: float | None,
         task: asyncio.Task[Connection],
     ) -> None:
-        waits = self._dials.pop(asker, None) is not None
+        waits = self._dials.pop(handler, None) is not None
         if task.cancelled():
             return
         error = task.exception()
@@ -215,13 +217,13 @@ class Pool:
         elif error is not None:
             failure = ConnectError(_dial_reason(error, server_address(endpoint)))
             failure.__cause__ = error
-            asker.on_error(failure)
+            handler.on_error(failure)
         elif task.result() in self.connections:
             if self._timer is None:
                 self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
-            task.result().ask(asker, request, head_only, limit_s)
+            task.result().send(handler, request, head_only, limit_s)
         else:  # the server has ended it at once: it may not like our certificate
-            asker.on_error(ConnectError(task.result().loss_reason))
+            handler.on_error(ConnectError(task.result().loss_reason))
 
     def _sweep(self) -> None:
         now_s = self._loop.time()
@@ -232,15 +234,15 @@ class Pool:
             self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
 
 
-def _late(asker: ResponseHandler) -> ConnectError | ReadTimeout:
+def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:
     """The error of an answer that did not come in time."""
-    return ConnectError("timeout") if asker.connection is None else ReadTimeout("timeout")
+    return ConnectError("timeout") if handler.connection is None else ReadTimeout("timeout")
 
 
 def _dial_reason(error: BaseException, address: ServerAddress) -> str:
     """Why there is no connection: some errors have no text of their own."""
-    if said := remote_alert(error):
-        return said
+    if alert := remote_alert(error):
+        return alert
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"tls: the certificate of {address.host} is not good: {error.verify_message}"
     if isinstance(error, TimeoutError) and not error.errno:

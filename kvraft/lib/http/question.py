@@ -12,7 +12,7 @@ from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
 
 Receive = Callable[[bytes], object]
 
-_REFUSALS: Final = 300  # the first status that does not bring what was asked for
+_FIRST_NON_SUCCESS: Final = 300  # the first status that does not bring what was asked for
 
 
 class Response(NamedTuple):
@@ -37,17 +37,17 @@ class BufferingHandler:
         "_receive",
         "_size",
         "_status",
-        "answer",
-        "over",
+        "future",
+        "finished",
         "connection",
     )
 
     def __init__(
-        self, answer: asyncio.Future[Response], max_bytes: int, receive: Receive | None = None
+        self, future: asyncio.Future[Response], max_bytes: int, receive: Receive | None = None
     ) -> None:
         self.connection: Connection | None = None
-        self.answer = answer
-        self.over = False  # the connection will say no more
+        self.future = future
+        self.finished = False  # the connection will say no more
         self._max_bytes = max_bytes
         self._receive = receive
         self._status = 0
@@ -63,28 +63,28 @@ class BufferingHandler:
         self.on_body(body, complete)
 
     def on_body(self, data: bytes, complete: bool) -> None:
-        self.over = complete
-        if self.answer.done():
+        self.finished = complete
+        if self.future.done():
             return
-        good = self._status < _REFUSALS
+        good = self._status < _FIRST_NON_SUCCESS
         if good and self._receive is not None:
             try:
                 self._receive(data)
             except Exception as error:
-                self.answer.set_exception(error)
+                self.future.set_exception(error)
                 return
         else:
             self._pieces.append(data)
             self._size += len(data)
         if good and self._size > self._max_bytes:
             text = f"the answer has more than {self._max_bytes} bytes"
-            self.answer.set_exception(ConnectionLost(text))
+            self.future.set_exception(ConnectionLost(text))
         elif complete or (not good and self._size > MAX_ERROR_BODY_BYTES):
-            self.answer.set_result(
+            self.future.set_result(
                 Response(self._status, Headers(self._headers), b"".join(self._pieces))
             )
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self.over = True
-        if not self.answer.done():
-            self.answer.set_exception(error)
+        self.finished = True
+        if not self.future.done():
+            self.future.set_exception(error)

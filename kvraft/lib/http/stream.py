@@ -28,10 +28,10 @@ class Stream:
         self._unread = bytearray()
         self._ended = False
         self._error: ConnectError | ConnectionLost | None = None
-        self._news = asyncio.Event()
+        self._readable = asyncio.Event()
 
     @property
-    def is_silent(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether nothing has come that was not read; the end of the answer counts as something."""
         return not self._unread and not self._ended
 
@@ -40,13 +40,13 @@ class Stream:
 
         May be cancelled without a loss.
         """
-        await self._news.wait()
+        await self._readable.wait()
         if not self._unread and self._error is not None:
             raise self._error
         data = bytes(self._unread)
         self._unread.clear()
         if not self._ended:
-            self._news.clear()
+            self._readable.clear()
             if self.connection is not None:
                 self.connection.resume()
         return data
@@ -54,8 +54,8 @@ class Stream:
     def close(self) -> None:
         if not self._ended:
             self._ended = True
-            self._pool.give_up(self)
-        self._news.set()
+            self._pool.cancel(self)
+        self._readable.set()
 
     # --- see `ResponseHandler` --------------------------------------------------------------------
 
@@ -72,13 +72,13 @@ class Stream:
         self._unread += data
         self._ended = complete
         if data or complete:
-            self._news.set()
+            self._readable.set()
         if not complete and len(self._unread) > UNREAD_BYTES and self.connection is not None:
             self.connection.pause()
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self._ended = True
         self._error = error
-        self._news.set()
+        self._readable.set()
         if not self.begun.done():
             self.begun.set_exception(error)

@@ -36,7 +36,7 @@ class _Attempts:
     def __init__(self) -> None:
         self.open: dict[int, tuple[socket.socket, tuple[Any, ...]]] = {}
         self.failure: NoConnection | None = None
-        self._answers = select.poll()
+        self._poller = select.poll()
 
     def begin(self, info: AddrInfoType) -> None:
         address = info[4]
@@ -55,13 +55,13 @@ class _Attempts:
             self._failed(error.errno, address)
             return
         self.open[sock.fileno()] = sock, address
-        self._answers.register(sock, select.POLLOUT)
+        self._poller.register(sock, select.POLLOUT)
 
-    def answered(self, wait_s: float | None) -> socket.socket | None:
+    def connected(self, wait_s: float | None) -> socket.socket | None:
         """The first that is connected within this time; those that were refused are dropped."""
-        for handle, _ in self._answers.poll(None if wait_s is None else max(0, wait_s * 1000)):
+        for handle, _ in self._poller.poll(None if wait_s is None else max(0, wait_s * 1000)):
             sock, address = self.open.pop(handle)
-            self._answers.unregister(handle)
+            self._poller.unregister(handle)
             number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if not number:
                 return sock
@@ -95,7 +95,7 @@ def connect_first(addresses: Sequence[AddrInfoType], limit_s: float | None) -> s
                 continue
             stagger_s = DIAL_STAGGER_S if more else None
             waits = [limit for limit in (left_s, stagger_s) if limit is not None]
-            sock = attempts.answered(min(waits, default=None))
+            sock = attempts.connected(min(waits, default=None))
             if sock is not None:
                 sock.setblocking(True)
                 return sock

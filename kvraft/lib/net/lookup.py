@@ -24,13 +24,13 @@ def look_up(host: str, port: int, timeout_s: float | None) -> Addresses:
     """
     found: list[Addresses | OSError] = []
 
-    def ask() -> None:
+    def resolve() -> None:
         try:
             found.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
         except (OSError, UnicodeError) as error:
             found.append(error if isinstance(error, OSError) else OSError(str(error)))
 
-    thread = threading.Thread(target=ask, daemon=True)
+    thread = threading.Thread(target=resolve, daemon=True)
     thread.start()
     thread.join(timeout_s)
     if not found:

@@ -4,7 +4,7 @@ The system's resolver cannot be interrupted, and takes 5 s and more for each nam
 name server is dead. So no look-up counts towards the time that connecting may take; there is one
 per name at a time for all clients; and old addresses stay in use while the name servers fail, but
 not once the name is reported to be gone: its address may belong to another host (RFC 8767).
-A client that fails to connect casts `doubt` on a name: a host may have moved.
+A client that fails to connect casts `mark_stale` on a name: a host may have moved.
 
 `DNS_CACHE` serves all threads and event loops of the process.
 """
@@ -39,27 +39,27 @@ def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
 
 
-class _Kept(NamedTuple):
+class _CacheEntry(NamedTuple):
     addresses: list[AddrInfoType]
     found_s: float
-    doubted: bool = False
+    stale: bool = False
 
 
 class DnsCache:
     """See the module's description."""
 
     def __init__(
-        self, ask: Resolve = resolve_with_system, now_s: Callable[[], float] = time.monotonic
+        self, resolve: Resolve = resolve_with_system, now_s: Callable[[], float] = time.monotonic
     ) -> None:
-        self._ask = ask
+        self._resolve = resolve
         self._now_s = now_s
-        self._kept: dict[str, _Kept] = {}
+        self._entries: dict[str, _CacheEntry] = {}
         self.forget_threads()
 
     def forget_threads(self) -> None:
         """Start without running lookups; a fork inherits them, but not their threads."""
         self._lock = threading.Lock()
-        self._asked: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not answered yet
+        self._running: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not answered yet
         self._waiting: deque[str] = deque()  # those of them that no thread has taken
         self._threads = 0
 
@@ -80,31 +80,31 @@ class DnsCache:
         except OSError:
             return
 
-    def doubt(self, host: str) -> None:
+    def mark_stale(self, host: str) -> None:
         """Note that no address answered: the name is looked up again before its next use."""
         with self._lock:
-            if kept := self._kept.get(host):
-                self._kept[host] = kept._replace(doubted=True)
+            if kept := self._entries.get(host):
+                self._entries[host] = kept._replace(stale=True)
 
     def _fresh(self, host: str) -> list[AddrInfoType] | None:
-        kept = self._kept.get(host)
-        if kept is None or kept.doubted or self._now_s() - kept.found_s >= limits.NAME_FRESH_S:
+        kept = self._entries.get(host)
+        if kept is None or kept.stale or self._now_s() - kept.found_s >= limits.NAME_FRESH_S:
             return None
         return kept.addresses
 
     async def _looked_up(self, host: str) -> list[AddrInfoType]:
         """The answer to a new question; the old one if that takes long, or fails."""
-        kept = self._kept.get(host)
+        kept = self._entries.get(host)
         if kept is not None and self._now_s() - kept.found_s >= limits.NAME_KEPT_S:
             kept = None
-        answer = asyncio.wrap_future(self._question(host))
+        future = asyncio.wrap_future(self._start_lookup(host))
         try:
             await asyncio.wait(
-                [answer], timeout=None if kept is None else limits.NAME_REFRESH_WAIT_S
+                [future], timeout=None if kept is None else limits.NAME_REFRESH_WAIT_S
             )
-            found = answer.result() if answer.done() else None
+            found = future.result() if future.done() else None
         finally:
-            answer.cancel()  # this loop may end before the thread does
+            future.cancel()  # this loop may end before the thread does
         if isinstance(found, list):
             return found
         if kept is not None and not is_no_such_host(found):
@@ -114,20 +114,20 @@ class DnsCache:
 
     # --- the threads ----------------------------------------------------------------------
 
-    def _question(self, host: str) -> Future[list[AddrInfoType] | OSError]:
+    def _start_lookup(self, host: str) -> Future[list[AddrInfoType] | OSError]:
         """The question that is being asked about this name, or a new one."""
         with self._lock:
-            if host in self._asked:
-                return self._asked[host]
-            answer: Future[list[AddrInfoType] | OSError] = Future()
+            if host in self._running:
+                return self._running[host]
+            future: Future[list[AddrInfoType] | OSError] = Future()
             if (fresh := self._fresh(host)) is not None:  # it has come since the caller looked
-                answer.set_result(fresh)
-                return answer
-            self._asked[host] = answer
-            answer.set_running_or_notify_cancel()  # nobody cancels it for others
+                future.set_result(fresh)
+                return future
+            self._running[host] = future
+            future.set_running_or_notify_cancel()  # nobody cancels it for others
             self._waiting.append(host)
             if self._threads >= limits.NAME_THREADS:
-                return answer
+                return future
             self._threads += 1
         # Outside the lock: under gevent the worker runs in this thread, before `start` returns.
         try:
@@ -135,7 +135,7 @@ class DnsCache:
             threading.Thread(target=self._work, name="names", daemon=True).start()
         except RuntimeError:  # Python 3.12 starts no threads in atexit handlers
             self._work()
-        return answer
+        return future
 
     def _work(self) -> None:
         while True:
@@ -144,26 +144,26 @@ class DnsCache:
                     self._threads -= 1
                     return
                 host = self._waiting.popleft()
-            found = self._answer(host)
+            found = self._try_resolve(host)
             with self._lock:
-                answer = self._asked.pop(host)
+                future = self._running.pop(host)
                 if isinstance(found, list):
                     self._keep(host, found)
                 elif is_no_such_host(found):
-                    self._kept.pop(host, None)
-            answer.set_result(found)
+                    self._entries.pop(host, None)
+            future.set_result(found)
 
-    def _answer(self, host: str) -> list[AddrInfoType] | OSError:
+    def _try_resolve(self, host: str) -> list[AddrInfoType] | OSError:
         try:
-            return self._ask(host)
+            return self._resolve(host)
         except OSError as error:
             return error
 
     def _keep(self, host: str, found: list[AddrInfoType]) -> None:
-        self._kept.pop(host, None)
-        self._kept[host] = _Kept(found, self._now_s())
-        if len(self._kept) > limits.NAMES_KEPT:
-            del self._kept[next(iter(self._kept))]  # the one that was looked up longest ago
+        self._entries.pop(host, None)
+        self._entries[host] = _CacheEntry(found, self._now_s())
+        if len(self._entries) > limits.NAMES_KEPT:
+            del self._entries[next(iter(self._entries))]  # the one that was looked up longest ago
 
 
 DNS_CACHE: Final = DnsCache()

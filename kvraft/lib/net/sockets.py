@@ -47,7 +47,7 @@ async def connect(
                 factory, sock=sock, ssl=context, server_hostname=name
             )
     except OSError:
-        DNS_CACHE.doubt(address.host)
+        DNS_CACHE.mark_stale(address.host)
         raise
 
 

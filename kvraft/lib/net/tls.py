@@ -132,13 +132,13 @@ _WEAKNESSES: Final = {
 
 
 def _no_password(path: str) -> Callable[[], str]:
-    def ask() -> str:
+    def reject() -> str:
         raise TlsError(
             f"tls: failed to parse private key: the key in {path} is encrypted, and there is "
             "nobody to ask for the word; write it without one: openssl pkey -in OLD -out NEW"
         )
 
-    return ask
+    return reject
 
 
 def _pair_reason(error: OSError, cert_file: str, key_file: str) -> str:
@@ -229,8 +229,8 @@ def remote_alert(error: BaseException) -> str:
 
 def is_certificate_rejected(error: BaseException) -> bool:
     """Whether the other side refused our certificate: it has not looked at the request then."""
-    said = remote_alert(error)
-    return any(word in said for word in _OF_CERTIFICATES)
+    alert = remote_alert(error)
+    return any(word in alert for word in _OF_CERTIFICATES)
 
 
 def is_not_tls(error: BaseException) -> bool:
@@ -248,8 +248,8 @@ def reason(error: OSError) -> str:
 
 def describe(error: OSError, host: str) -> str:
     """Why a connection with TLS failed, in its handshake or after it, in Go's words."""
-    if said := remote_alert(error):
-        return said
+    if alert := remote_alert(error):
+        return alert
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _UNKNOWN_AUTHORITY:
             return "x509: certificate signed by unknown authority"

@@ -48,7 +48,7 @@ class FlagSyntaxError(Exception):
     """The command line cannot be read; the text is the line to print."""
 
 
-class HelpWanted(Exception):
+class HelpRequested(Exception):
     """`-h` or `--help` was found."""
 
 
@@ -172,7 +172,7 @@ class FlagSet:
         flag = self._flags.get(name)
         if flag is None:
             if name in ("h", "help"):
-                raise HelpWanted
+                raise HelpRequested
             raise FlagSyntaxError(f"flag provided but not defined: -{name}")
         if not equals:
             if flag.boolean:
@@ -313,7 +313,7 @@ def read_ip_port(text: str) -> str:
     return join_host_port(str(address), port)
 
 
-def refuse(name: str) -> Callable[[str], str]:
+def reject_removed(name: str) -> Callable[[str], str]:
     """For a flag that is known only to be gone."""
 
     def read(_text: str) -> str:

@@ -133,14 +133,14 @@ class DiscoveryClient:
 
     async def size(self) -> int:
         """The size of the cluster."""
-        _, document = await self._ask("GET", "/_config/size", _READ)
+        _, document = await self._request("GET", "/_config/size", _READ)
         text = _node(document).get("value", "")
         if type(text) is not str or not _GO_SIZE(text) or int(text) < 1:
             raise RequestFailed("discovery: size key is bad")
         return int(text)
 
     async def listing(self) -> Listing:
-        index, document = await self._ask("GET", "", _READ)
+        index, document = await self._request("GET", "", _READ)
         node = _node(document)
         children = node.get("nodes") or []
         if type(children) is not list or len(children) > limits.DISCOVERY_MAX_REGISTRATIONS:
@@ -153,7 +153,7 @@ class DiscoveryClient:
         """Take a place; the index of that change. Raises RequestRefused if the id has one."""
         body = urlencode({"value": value})
         try:
-            _, document = await self._ask("PUT", f"/{id_hex}", "prevExist=false", body)
+            _, document = await self._request("PUT", f"/{id_hex}", "prevExist=false", body)
         except ServiceUnreachable:
             # The place may be taken, and a second try would find it taken by this member.
             raise RequestFailed(UNAVAILABLE) from None
@@ -161,7 +161,7 @@ class DiscoveryClient:
 
     async def wait_for_own(self, id_hex: str, index: int) -> None:
         """Return once the member that answers reads has seen the registration at `index`."""
-        await self._ask("GET", f"/{id_hex}", f"recursive=false&wait=true&waitIndex={index}")
+        await self._request("GET", f"/{id_hex}", f"recursive=false&wait=true&waitIndex={index}")
 
     async def wait(self, index: int) -> Event | None:
         """The first event at or after `index`; None if the service ended the wait without one."""
@@ -185,7 +185,7 @@ class DiscoveryClient:
 
     # --- sending -----------------------------------------------------------------------
 
-    async def _ask(
+    async def _request(
         self, method: str, path: str, query: str, body: str | None = None
     ) -> tuple[int, dict[str, Any]]:
         """The store's index and the document of an answer."""
@@ -204,21 +204,21 @@ class DiscoveryClient:
         """Status, index and body of an answer that is no server's error. Raises TimeoutError."""
         url = f"{self.base}{escape(self._prefix, safe='/%~:@!$&()*+,;=')}{path}?{query}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
-        reply = await self._exchange(method, url, body, limit_s)
+        response = await self._exchange(method, url, body, limit_s)
         for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
             # A redirected PUT has no body any more, so follow redirects of GET only.
-            if reply.status not in _REDIRECTS or method != "GET":
+            if response.status not in _REDIRECTS or method != "GET":
                 break
             try:
-                url = redirect_url(url, reply.headers.get("Location", ""))
+                url = redirect_url(url, response.headers.get("Location", ""))
             except ValueError as error:
                 raise ServiceUnreachable(str(error)) from None
-            reply = await self._exchange(method, url, body, limit_s)
-        if HTTPStatus.MULTIPLE_CHOICES <= reply.status < HTTPStatus.BAD_REQUEST:
+            response = await self._exchange(method, url, body, limit_s)
+        if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
-        if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            raise ServiceUnreachable(self._trouble(reply.status))
-        return reply.status, reply.headers.get("X-Etcd-Index", ""), _unpacked(reply)
+        if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise ServiceUnreachable(self._trouble(response.status))
+        return response.status, response.headers.get("X-Etcd-Index", ""), _unpacked(response)
 
     async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Response:
         """Never repeats a PUT: it would find its own key, and take it for another member's."""
@@ -241,7 +241,7 @@ class DiscoveryClient:
                 raise RequestFailed(BAD_ENDPOINT)
 
         try:
-            reply = await self._pool.exchange(
+            response = await self._pool.exchange(
                 endpoint, request, limit_s=limit_s, max_bytes=0, safe=body is None, receive=receive
             )
         except (ConnectError, ConnectionLost) as error:
@@ -249,7 +249,7 @@ class DiscoveryClient:
             if late and (isinstance(error, ReadTimeout) or limit_s == self._limit_s):
                 raise TimeoutError from None
             raise ServiceUnreachable(_reason(error, endpoint)) from None
-        return reply._replace(body=bytes(pieces) or reply.body)
+        return response._replace(body=bytes(pieces) or response.body)
 
     async def _dial_by_proxy(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
         """Connect with the proxy, or through it with a server that speaks TLS. Raises OSError."""
@@ -258,15 +258,15 @@ class DiscoveryClient:
         if endpoint == self._proxy:
             return (await connect(proxy, factory, limits.DISCOVERY_REQUEST_S, context))[1]
         transport, reader = await connect(
-            proxy, _ConnectAnswer, limits.DISCOVERY_REQUEST_S, context
+            proxy, _ConnectResponse, limits.DISCOVERY_REQUEST_S, context
         )
         try:
             login = _login(self._proxy, "Proxy-Authorization")
             head = f"CONNECT {address.header} HTTP/1.1\r\nHost: {address.header}\r\n{login}\r\n"
             transport.write(head.encode("latin-1"))
-            answer = await reader.answer
-            if answer.split()[1:2] != ["200"]:
-                raise OSError(f"the proxy does not connect with {address.header}: {answer}")
+            status_line = await reader.status_line
+            if status_line.split()[1:2] != ["200"]:
+                raise OSError(f"the proxy does not connect with {address.header}: {status_line}")
             connection = factory()
             secured = await asyncio.get_running_loop().start_tls(
                 transport, connection, default_context(), server_hostname=address.certified
@@ -288,21 +288,21 @@ class DiscoveryClient:
         return f"client: etcd member {self.base} returns server error [{phrase}]"
 
 
-class _ConnectAnswer(asyncio.Protocol):
+class _ConnectResponse(asyncio.Protocol):
     """Reads the answer of a proxy to CONNECT."""
 
     def __init__(self) -> None:
-        self.answer: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self.status_line: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
         self._head += data
-        if b"\r\n\r\n" in self._head and not self.answer.done():
-            self.answer.set_result(self._head.decode("latin-1").splitlines()[0])
+        if b"\r\n\r\n" in self._head and not self.status_line.done():
+            self.status_line.set_result(self._head.decode("latin-1").splitlines()[0])
 
     def connection_lost(self, _error: Exception | None) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(OSError("the proxy has closed the connection"))
+        if not self.status_line.done():
+            self.status_line.set_exception(OSError("the proxy has closed the connection"))
 
 
 def _login(url: str, header: str = "Authorization") -> str:
@@ -311,12 +311,12 @@ def _login(url: str, header: str = "Authorization") -> str:
     return f"{header}: Basic {base64.b64encode(unquote(user).encode()).decode()}\r\n" if at else ""
 
 
-def _unpacked(reply: Response) -> bytes:
-    if reply.headers.get("Content-Encoding") != "gzip":
-        return reply.body
+def _unpacked(response: Response) -> bytes:
+    if response.headers.get("Content-Encoding") != "gzip":
+        return response.body
     try:
         unpacking = zlib.decompressobj(zlib.MAX_WBITS | 16)
-        return unpacking.decompress(reply.body, limits.DISCOVERY_MAX_ANSWER_BYTES)
+        return unpacking.decompress(response.body, limits.DISCOVERY_MAX_ANSWER_BYTES)
     except zlib.error:
         raise RequestFailed(BAD_ENDPOINT) from None
 

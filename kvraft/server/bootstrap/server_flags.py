@@ -309,7 +309,7 @@ def new_flag_set() -> FlagSet:
     known = [flag for _title, group in _GROUPS for flag in group]
     known += _EXPERIMENTAL
     known += (Flag(name, flags.read_ip_port, "") for name in _OLD_ADDRESSES)
-    known += (Flag(name, flags.refuse(name), "") for name in _GONE)
+    known += (Flag(name, flags.reject_removed(name), "") for name in _GONE)
     known += (Flag(name, flags.read_text, "", boolean=True, ignored=True) for name in _IGNORED)
     return FlagSet(known)
 

@@ -18,7 +18,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
 from kvraft.lib.net.urls import MAX_PORT, UrlError, address, parse_urls, resolve_host, same_urls
-from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpWanted
+from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpRequested
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
@@ -127,7 +127,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
     flags = serverflags.new_flag_set()
     try:
         left = flags.parse(argv)
-    except HelpWanted:
+    except HelpRequested:
         return Exit(0, stdout=serverflags.help_text())
     except FlagSyntaxError as error:
         return Exit(2, stderr=f"{error}\n{serverflags.USAGE}", lines=tuple(flags.lines))

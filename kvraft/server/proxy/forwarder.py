@@ -91,7 +91,7 @@ class ForwardedRequest:
         body = exchange.body
         length = b"Content-Length: %d\r\n" % len(body) if body or not safe else b""
         target = exchange.target
-        parts.upstream.ask(
+        parts.upstream.send(
             endpoint,
             self,
             b"".join(

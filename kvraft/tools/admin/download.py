@@ -76,7 +76,7 @@ def download(
             if written:  # a second backup would be appended to the beginning of the first
                 break
         else:
-            left_out = value_of(connection.answer.fields, b"x-kvraft-left-out") or b""
+            left_out = value_of(connection.response.fields, b"x-kvraft-left-out") or b""
             return state.info, left_out.decode("latin-1")
     raise DownloadFailed("; ".join(reasons))
 
@@ -88,7 +88,7 @@ def _open(endpoint: str, source: BackupSource) -> Connection:
         headers.append(f"Authorization: Basic {word}")
     target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
     connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
-    if (status := connection.answer.status) != 200:
+    if (status := connection.response.status) != 200:
         with closing(connection):
             body = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
         raise DownloadFailed(_explain(status, body, user))

@@ -269,8 +269,8 @@ def _get(url: str) -> str:
     while True:
         try:
             with closing(get(url, url[url.index("/", len("http://")) :], BOOT_S)) as connection:
-                if connection.answer.status >= 300:
-                    raise ConnectionLost(f"{url} answers with status {connection.answer.status}")
+                if connection.response.status >= 300:
+                    raise ConnectionLost(f"{url} answers with status {connection.response.status}")
                 return connection.read_all(BOOT_S, MAX_ERROR_BODY_BYTES).decode()
         except (ConnectError, ConnectionLost):
             if time.monotonic() > deadline_s:

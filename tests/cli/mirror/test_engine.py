@@ -137,7 +137,7 @@ async def test_changes_are_followed(pair):
         await pair.source.create_in_order("/queue", "5")
         await pair.until_same()
         assert await pair.mirror.settle(5) == []
-        assert pair.mirror.status.mended == 0
+        assert pair.mirror.status.repaired == 0
 
 
 async def test_a_key_that_is_kept_alive_at_the_source_stays_at_the_target(pair):
@@ -191,14 +191,14 @@ async def test_changes_by_others_at_the_target_are_found_and_mended(pair):
         await pair.target.set("/empty", "a file")
         await pair.target.set("/mine", "stays")
 
-        async def mended():
+        async def repaired():
             await pair.mirror.check()
             await pair.mirror.drained()
             return [each.key for each in await pair.differences(100)] == ["/mine"]
 
-        await pair.until(mended)
+        await pair.until(repaired)
         assert pair.mirror.status.extra == 1
-        assert pair.mirror.status.mended >= 4
+        assert pair.mirror.status.repaired >= 4
 
 
 async def test_extra_keys_go_only_when_that_is_asked_for(pair):
@@ -290,10 +290,10 @@ async def test_a_refusal_that_cannot_be_helped_is_told(pair):
 async def test_a_source_that_is_away_is_told(pair):
     async with pair.live():
         (watch,) = pair.source.watches
-        pair.mirror.look_at_the_source()
+        pair.mirror.update_source_error()
         assert "no events" not in pair.mirror.status.line()
         watch.problem = "connection refused"
-        pair.mirror.look_at_the_source()
+        pair.mirror.update_source_error()
         assert pair.mirror.status.line().endswith("(no events: connection refused)")
 
 
@@ -365,7 +365,7 @@ async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed
         faults.on = False
         assert await pair.mirror.settle(6) == []
         assert pair.mirror.status.retries > 0
-        assert pair.mirror.status.mended == 0
+        assert pair.mirror.status.repaired == 0
         assert await pair.differences(3.0) == []
 
 

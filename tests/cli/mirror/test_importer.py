@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft_cli.mirror.exportfile import KeyRecord
-from kvraft_cli.mirror.importer import Importer, Lack, entries_of, moved, without_expired
+from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.mirror.server import Server
 
@@ -56,7 +56,7 @@ async def test_unknown_outcomes_are_looked_at_and_counted_once(monkeypatch):
             raise OutcomeUnknown("lost on the way back")
 
     wanted = {"/d": Entry(None), **{f"/d/{number}": Entry(str(number)) for number in range(40)}}
-    lacks = (Lack(key, entry, other=False) for key, entry in wanted.items())
+    lacks = (MissingKey(key, entry, other=False) for key, entry in wanted.items())
     async with Server() as server:
         server.before, server.after = before, after
         importer = Importer(server, None, time.monotonic)

@@ -114,7 +114,7 @@ async def test_doubtful_answers_leave_the_outcome_unknown(act):
 async def test_a_server_that_is_silent_or_away(monkeypatch):
     async with lanes_to(closed_url()) as lanes:
         assert await lanes.write([PUT]) == [False]
-    monkeypatch.setattr("kvraft_cli.mirror.lanes.LANE_WAIT_S", 0.05)
+    monkeypatch.setattr("kvraft_cli.mirror.lanes.BULK_TIMEOUT_S", 0.05)
     silent = asyncio.Event()
 
     async def waits(*_):

@@ -12,7 +12,7 @@ from kvraft.client.client import Client
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from kvraft_cli.jsonstream import Unusual
+from kvraft_cli.jsonstream import NotStreamable
 from kvraft_cli.mirror import targetwrites
 from kvraft_cli.mirror.exportfile import in_order, records_of
 from kvraft_cli.mirror.listing import Listing, RecordListing
@@ -86,7 +86,7 @@ LISTING = {"action": "get", "node": {"key": "/a", "value": "x"}}
     ],
 )
 def test_incomplete_listings_are_noticed(text):
-    with pytest.raises(Unusual):
+    with pytest.raises(NotStreamable):
         in_pieces(text.encode(), 7)
 
 

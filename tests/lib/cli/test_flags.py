@@ -59,7 +59,7 @@ def test_flags_and_arguments(words, ttl, swap, arguments):
     parsed = after_command(*words.split())
     assert parsed.error is None
     assert parsed.flags.number("ttl") == ttl
-    assert parsed.flags.string("swap-with-value") == swap
+    assert parsed.flags.text("swap-with-value") == swap
     assert parsed.arguments == arguments.split()
 
 
@@ -92,8 +92,8 @@ def test_a_switch_takes_no_word_after_it():
 
 def test_a_list_collects_and_splits_nothing():
     parsed = after_command("--roles", "a,b", "-roles=c", "u")
-    assert parsed.flags.strings("roles") == ["a,b", "c"]
-    assert after_command("u").flags.strings("roles") == []
+    assert parsed.flags.items("roles") == ["a,b", "c"]
+    assert after_command("u").flags.items("roles") == []
 
 
 def test_two_names_of_one_flag():
@@ -107,7 +107,7 @@ def test_two_names_of_one_flag():
 
 def test_defaults():
     flags = parse(FLAGS, []).flags
-    assert flags.string("output") == "simple"
+    assert flags.text("output") == "simple"
     assert flags.seconds("timeout") == 1.0
     assert not flags.boolean("help")
 
@@ -253,10 +253,10 @@ def test_every_spelling_says_the_same(settings, arguments, rng, behind):
     assert parsed.arguments == arguments
     last = dict(settings)
     assert parsed.flags.number("ttl") == int(last.get("ttl", "0"))
-    assert parsed.flags.string("swap-with-value") == last.get("swap-with-value", "")
-    assert parsed.flags.string("output") == last.get("output", "simple")
+    assert parsed.flags.text("swap-with-value") == last.get("swap-with-value", "")
+    assert parsed.flags.text("output") == last.get("output", "simple")
     assert parsed.flags.boolean("in-order") == (last.get("in-order") == "true")
-    assert parsed.flags.strings("roles") == [v for name, v in settings if name == "roles"]
+    assert parsed.flags.items("roles") == [v for name, v in settings if name == "roles"]
 
 
 @given(st.lists(st.text(max_size=6), max_size=6))

@@ -112,7 +112,7 @@ def test_no_limit_counts_a_look_up(transport, monkeypatch):
             assert get(transport, url, header_timeout_s=60, deadline=deadline).body == b"here"
             transport.close()
     assert transport.now_s() < deadline
-    assert transport.twin().now_s() < deadline
+    assert transport.clone().now_s() < deadline
     assert asked == ["slow.invalid"]
 
 

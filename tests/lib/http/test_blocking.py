@@ -35,8 +35,8 @@ def failing(call, kind):
 def test_a_request_and_its_answer():
     with Stub(lambda _: answer(404, "none", X="5")) as stub:
         connection = blocking.get(stub.url, "/a?b=c", LIMIT_S, ["A: b"])
-        assert connection.answer.status == 404
-        assert (b"X", b"5") in connection.answer.fields
+        assert connection.response.status == 404
+        assert (b"X", b"5") in connection.response.fields
         assert body_of(connection) == b"none"
     (asked,) = stub.seen
     assert str(asked) == "GET /a?b=c"
@@ -86,10 +86,10 @@ def test_a_connection_takes_one_request_after_another():
         with closing(Connection(sock)) as connection:
             for target in ("/a", "/b"):
                 assert not connection.is_stale()
-                connection.ask(f"GET {target} HTTP/1.1\r\n\r\n".encode(), LIMIT_S)
+                connection.send(f"GET {target} HTTP/1.1\r\n\r\n".encode(), LIMIT_S)
                 assert connection.read(LIMIT_S) == target.encode()
                 assert connection.read(LIMIT_S) == b""
-                assert connection.answer.keep_alive
+                assert connection.response.keep_alive
     assert stub.connections == 1
 
 
@@ -106,7 +106,7 @@ def test_a_refusal_before_everything_is_sent_is_heard():
     thread.start()
     connection = Connection(ours)
     try:
-        connection.ask(b"x" * (8 << 20), LIMIT_S)
+        connection.send(b"x" * (8 << 20), LIMIT_S)
         assert body_of(connection) == b"too much"
     finally:
         thread.join()
@@ -201,5 +201,5 @@ def test_reasons_for_a_failed_connection(number, words, monkeypatch):
 def test_a_connection_that_is_lost_while_waiting(number, words, monkeypatch):
     monkeypatch.setattr(Failing, "failure", OSError(number, "x"))
     with closing(Connection(Failing())) as connection:
-        text = failing(lambda: connection.ask(b"x", LIMIT_S), ConnectionLost)
+        text = failing(lambda: connection.send(b"x", LIMIT_S), ConnectionLost)
     assert text == f"read tcp ?: read: {words}"

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio
 REQUEST = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
-class ResponseHandler:
+class RecordingHandler:
     """Notes what it hears."""
 
     def __init__(self):
@@ -62,10 +62,10 @@ async def pool(response_timeout_ms=0):
 async def test_only_a_watch_may_take_longer_than_members_do(member):
     member.act = say_nothing
     async with pool(response_timeout_ms=50) as opened:
-        watch, read = ResponseHandler(), ResponseHandler()
-        opened.ask(member.url, watch, REQUEST, open_ended=True)
+        watch, read = RecordingHandler(), RecordingHandler()
+        opened.send(member.url, watch, REQUEST, open_ended=True)
         await until(lambda: bool(member.seen))
-        opened.ask(member.url, read, REQUEST, open_ended=False)
+        opened.send(member.url, read, REQUEST, open_ended=False)
         with pytest.raises(ReadTimeout, match="no answer in the time"):
             await read.end()
         assert not watch.over.is_set(), "it began before the other request"
@@ -85,9 +85,9 @@ async def test_connections_are_used_again_after_a_whole_answer(member, raw, body
     member.act = sends(raw)
     async with pool() as opened:
         for _ in range(2):
-            asker = ResponseHandler()
-            opened.ask(member.url, asker, REQUEST)
-            assert await asker.end() == body
+            handler = RecordingHandler()
+            opened.send(member.url, handler, REQUEST)
+            assert await handler.end() == body
     assert member.connections == connections
 
 
@@ -109,15 +109,15 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
 
     member.act = script
     async with pool() as opened:
-        whole, halves = ResponseHandler(), ResponseHandler()
-        opened.ask(member.url, whole, REQUEST.replace(b"/a", b"/whole"))
+        whole, halves = RecordingHandler(), RecordingHandler()
+        opened.send(member.url, whole, REQUEST.replace(b"/a", b"/whole"))
         assert await whole.end() == b"{}\n"
-        opened.ask(member.url, halves, REQUEST)
+        opened.send(member.url, halves, REQUEST)
         await until(lambda: halves.connection is not None and not halves.connection._fresh)
         more.set()
         assert await halves.end() == b"{}\n"
         assert whole.head == halves.head
-        opened.ask(member.url, again := ResponseHandler(), REQUEST.replace(b"/a", b"/whole"))
+        opened.send(member.url, again := RecordingHandler(), REQUEST.replace(b"/a", b"/whole"))
         assert await again.end() == b"{}\n"
     assert member.connections == 1
 
@@ -125,10 +125,10 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
 async def test_an_answer_may_last_until_the_connection_ends(member):
     member.act = breaks(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request")
     async with pool() as opened:
-        asker = ResponseHandler()
-        opened.ask(member.url, asker, REQUEST)
-        assert await asker.end() == b"400 Bad Request"
-        assert asker.head == (b"400 Bad Request", b"", False)
+        handler = RecordingHandler()
+        opened.send(member.url, handler, REQUEST)
+        assert await handler.end() == b"400 Bad Request"
+        assert handler.head == (b"400 Bad Request", b"", False)
 
 
 @pytest.mark.parametrize(
@@ -147,10 +147,10 @@ async def test_an_answer_may_last_until_the_connection_ends(member):
 async def test_incomplete_answers_are_broken(member, raw):
     member.act = breaks(raw)
     async with pool() as opened:
-        asker = ResponseHandler()
-        opened.ask(member.url, asker, REQUEST)
+        handler = RecordingHandler()
+        opened.send(member.url, handler, REQUEST)
         with pytest.raises(ConnectionLost):
-            await asker.end()
+            await handler.end()
 
 
 @pytest.mark.parametrize("size", [SMALL_RESPONSE_BYTES, SMALL_RESPONSE_BYTES + 1])
@@ -165,36 +165,36 @@ async def test_only_a_small_answer_is_awaited_whole(member, size):
 
     member.act = script
     async with pool() as opened:
-        asker = ResponseHandler()
-        opened.ask(member.url, asker, REQUEST)
+        handler = RecordingHandler()
+        opened.send(member.url, handler, REQUEST)
         if size > SMALL_RESPONSE_BYTES:
-            await until(lambda: asker.pieces == [b"ab"])
+            await until(lambda: handler.pieces == [b"ab"])
             more.set()
-            assert len(await asker.end()) == size
+            assert len(await handler.end()) == size
         else:
-            assert len(await asker.end()) == size
-            assert len(asker.pieces) == 1
+            assert len(await handler.end()) == size
+            assert len(handler.pieces) == 1
 
 
 async def test_a_write_does_not_take_a_connection_that_has_ended(member):
     async with pool() as opened:
-        asker = ResponseHandler()
-        opened.ask(member.url, asker, REQUEST)
-        await asker.end()
+        handler = RecordingHandler()
+        opened.send(member.url, handler, REQUEST)
+        await handler.end()
         for writer in member.serving.values():
             writer.transport.get_extra_info("socket").shutdown(2)
-        again = ResponseHandler()  # in the same turn of the loop, which so has not heard of it
-        opened.ask(member.url, again, REQUEST, safe=False)
+        again = RecordingHandler()  # in the same turn of the loop, which so has not heard of it
+        opened.send(member.url, again, REQUEST, safe=False)
         assert await again.end() == b"{}"
     assert member.connections == 2
 
 
 async def test_a_request_given_up_while_connecting_is_not_sent(member):
     async with pool() as opened:
-        gone, asker = ResponseHandler(), ResponseHandler()
-        opened.ask(member.url, gone, REQUEST)
-        opened.give_up(gone)
-        opened.ask(member.url, asker, REQUEST)
-        await asker.end()
+        gone, handler = RecordingHandler(), RecordingHandler()
+        opened.send(member.url, gone, REQUEST)
+        opened.cancel(gone)
+        opened.send(member.url, handler, REQUEST)
+        await handler.end()
         assert not gone.over.is_set()
     assert len(member.seen) == 1

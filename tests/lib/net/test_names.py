@@ -113,12 +113,12 @@ async def test_an_old_answer_is_used_while_a_newer_one_does_not_come(names, reso
 
 async def test_a_doubted_name_is_asked_for_at_once(names, resolver, monkeypatch):
     """A pod has moved: with a name server that works, the next attempt finds it."""
-    names.doubt("m0")
+    names.mark_stale("m0")
     resolver.at_once["m0"] = "10.0.0.1"
     assert await found(names, "m0") == "10.0.0.1"
     resolver.at_once["m0"] = "10.0.0.2"
     assert await found(names, "m0") == "10.0.0.1"
-    names.doubt("m0")
+    names.mark_stale("m0")
     monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 30)
     assert await found(names, "m0") == "10.0.0.2"
 

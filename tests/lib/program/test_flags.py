@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.lib.program import flags
-from kvraft.lib.program.flags import Flag, FlagSet, FlagSyntaxError, FlagValueError, HelpWanted
+from kvraft.lib.program.flags import Flag, FlagSet, FlagSyntaxError, FlagValueError, HelpRequested
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
 
@@ -20,7 +20,7 @@ def _flag_set():
             Flag("debug", flags.read_boolean, False, boolean=True),
             Flag("urls", flags.read_urls, ()),
             Flag("v", flags.read_text, "", boolean=True, ignored=True),
-            Flag("peers", flags.refuse("peers"), ""),
+            Flag("peers", flags.reject_removed("peers"), ""),
         ]
     )
 
@@ -103,7 +103,7 @@ def test_syntax_errors(argv, error):
 
 @pytest.mark.parametrize("word", ["-h", "--h", "-help", "--help", "--help=x"])
 def test_help(word):
-    with pytest.raises(HelpWanted):
+    with pytest.raises(HelpRequested):
         _flag_set().parse(["--debug", word, "--nope"])
 
 

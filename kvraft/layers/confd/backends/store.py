@@ -200,7 +200,7 @@ def get_once(url: str, target: str) -> ApiResponse | None:
     try:
         with closing(blocking.get(url, target, QUICK_READ_S)) as connection:
             body = connection.read_all(QUICK_READ_S, MAX_RESPONSE_BYTES)
-            answer = connection.answer
+            answer = connection.response
             return ApiResponse(answer.status, Headers(end_to_end(answer.fields)), body, url)
     except (ConnectError, ConnectionLost):
         return None

@@ -70,8 +70,8 @@ def print_list(
 
     Nothing is read for a list that cannot be printed. Raises Failure.
     """
-    names = _chosen(flags.string("fields"), columns)
-    kind = flags.string("output")
+    names = _chosen(flags.text("fields"), columns)
+    kind = flags.text("output")
     if kind not in ("table", "json"):
         raise Failure(f"Unknown output {quote(kind)}: it is table or json\n", BAD_ARGUMENTS)
     rows = read()

@@ -94,9 +94,9 @@ def connect(options: Flags, warn: Callable[[str], None]) -> Driver:
 
     `warn` prints what people should know about the fleet.
     """
-    endpoint = options.string("endpoint")
+    endpoint = options.text("endpoint")
     try:
-        kind = options.string("driver") or _kind_of(endpoint)
+        kind = options.text("driver") or _kind_of(endpoint)
         if kind.lower() == "api":
             return _api(options, endpoint)
         if kind.lower() == "etcd":
@@ -149,12 +149,12 @@ def _store(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Drive
         cert_file=files.cert or None,
         key_file=files.key or None,
     )
-    return StoreDriver(client, Keys(options.string("etcd-key-prefix")), warn, tunnel)
+    return StoreDriver(client, Keys(options.text("etcd-key-prefix")), warn, tunnel)
 
 
 def _tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel | None:
     """The tunnel to the first endpoint if --tunnel is given. Raises Failure."""
-    if not options.string("tunnel"):
+    if not options.text("tunnel"):
         return None
     from kvraft.layers.fleet.ctl.ssh import Unreachable
     from kvraft.layers.fleet.ctl.tunnel import Tunnel, access
@@ -180,7 +180,7 @@ def tls_files(options: Flags) -> TlsFiles:
 
     names = ("ca", "cert", "key")
     return TlsFiles(
-        *(options.string(f"{name}-file") or options.string(f"etcd-{name}file") for name in names)
+        *(options.text(f"{name}-file") or options.text(f"etcd-{name}file") for name in names)
     )
 
 

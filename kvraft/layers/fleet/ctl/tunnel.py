@@ -29,18 +29,18 @@ STDOUT: Final = 1
 def access(options: Flags) -> ssh.Access:
     """The global options about ssh; the directory of known hosts is made, as ssh makes none."""
     strict = options.boolean("strict-host-key-checking")
-    known_hosts = os.path.expanduser(options.string("known-hosts-file"))
+    known_hosts = os.path.expanduser(options.text("known-hosts-file"))
     if strict and known_hosts:
         try:
             os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)
         except OSError:
             pass  # ssh says that it cannot write there, and goes on
     return ssh.Access(
-        options.string("ssh-username"),
+        options.text("ssh-username"),
         options.seconds("ssh-timeout"),
         strict,
         known_hosts,
-        options.string("tunnel"),
+        options.text("tunnel"),
     )
 
 

@@ -123,7 +123,7 @@ class OutputReader:
         """The fleetd that the options name, then that of the machine."""
         yield self._context.driver
         # With a tunnel, the machine's address may lead somewhere else from here.
-        url = machine.api_url if machine and not self._flags.string("tunnel") else ""
+        url = machine.api_url if machine and not self._flags.text("tunnel") else ""
         if url and (driver := fleetd_at(self._flags, url)):
             with closing(driver):
                 yield driver

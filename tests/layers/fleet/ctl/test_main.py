@@ -27,7 +27,7 @@ def test_variables_count_unless_a_flag_is_given():
     environ = {"FLEETCTL_ENDPOINT": "http://one", "FLEETCTL_REQUEST_TIMEOUT": "7", "X": "y"}
 
     def connect(options, _warn):
-        asked.append((options.string("endpoint"), options.seconds("request-timeout")))
+        asked.append((options.text("endpoint"), options.seconds("request-timeout")))
         return FakeFleet()
 
     for words in (["list-units"], ["list-units", "--endpoint", "http://two"]):

@@ -47,7 +47,7 @@ _ENDED: Final = re.compile(r"Main PID: .*\(code=(exited|killed|dumped), (?:statu
 
 
 def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    word = flags.string("for")
+    word = flags.text("for")
     if word not in STATES:
         raise Failure(f"--for {word}: it is one of {', '.join(sorted(STATES))}\n", OWN_USAGE)
     if not arguments:

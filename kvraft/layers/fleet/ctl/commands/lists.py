@@ -87,7 +87,7 @@ def units(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
 
 
 def unit_files(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
-    if "tmachine" in flags.string("fields").split(","):
+    if "tmachine" in flags.text("fields").split(","):
         context.warn('WARNING: The "tmachine" field is deprecated. Use "target" instead')
 
     def read() -> list[_Known]:

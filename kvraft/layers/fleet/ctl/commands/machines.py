@@ -31,7 +31,7 @@ Reader = Callable[["Write"], int]
 
 
 def ssh(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    by_machine, by_unit = flags.string("machine"), flags.string("unit")
+    by_machine, by_unit = flags.text("machine"), flags.text("unit")
     if by_machine and by_unit:
         text = "Both machine and unit flags provided, please specify only one."
         raise Failure(text + "\n", BAD_ARGUMENTS)
@@ -82,7 +82,7 @@ def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     follow = flags.boolean("follow")
     query = {
         "lines": str(flags.number("lines")),
-        "output": flags.string("output"),
+        "output": flags.text("output"),
         "follow": str(follow).lower(),
     }
     sudo = flags.boolean("sudo")
@@ -105,7 +105,7 @@ def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
     found = copies(fleet, unit_in(fleet, name))
     if not found:
         raise Failure(nowhere.format(name) + "\n", BAD_ARGUMENTS)
-    if not (word := flags.string("machine")):
+    if not (word := flags.text("machine")):
         return found
     try:
         machine = ssh_commands.machine_by_id(fleet, word).id
