@@ -7,8 +7,7 @@ from typing import cast
 
 import pytest
 
-from kvraft.embedded.limits import PIPE_HIGH_WATER_BYTES
-from kvraft.embedded.pipe import PipeEnd, connect_protocols
+from kvraft.embedded.pipe import PIPE_HIGH_WATER_BYTES, PipeEnd, connect_protocols
 
 pytestmark = pytest.mark.asyncio
 
