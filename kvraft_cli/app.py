@@ -46,7 +46,7 @@ def _run_group(group: Group, words: Sequence[str], make_context: MakeContext, fl
     parsed = parse((HELP,), words)
     name, *rest = parsed.arguments or [""]
     if parsed.two_forms or parsed.error or parsed.wants_help or not parsed.arguments:
-        from kvraft_cli.helptext import group_help
+        from kvraft_cli.help_text import group_help
 
         text = group_help(group)
         if parsed.two_forms:
@@ -68,7 +68,7 @@ def _run_command(
 ) -> int:
     assert isinstance(command, Command)
     if command in EXTRA:
-        from kvraft_cli import extracommand
+        from kvraft_cli import extra_command as extracommand
 
         return extracommand.run(command, make_context(flags), words)
     parsed = _parse_command(command, group, words)
@@ -83,7 +83,7 @@ def _parse_command(command: Command, group: Group | None, words: Sequence[str]) 
     parsed = parse((*command.flags, HELP), rearrange(words))
     if not (parsed.error or parsed.two_forms or parsed.wants_help):
         return parsed
-    from kvraft_cli.helptext import command_help
+    from kvraft_cli.help_text import command_help
 
     text = command_help(command, group)
     if parsed.error:
@@ -93,7 +93,7 @@ def _parse_command(command: Command, group: Group | None, words: Sequence[str]) 
 
 def _help(words: Sequence[str], group: Group | None = None) -> Usage:
     """The answer to `help` and `help NAME`, for the program or for one group."""
-    from kvraft_cli import helptext
+    from kvraft_cli import help_text as helptext
 
     parsed = _parse_command(helptext.HELP_COMMAND, group, words)
     if not parsed.arguments:
@@ -107,7 +107,7 @@ def _help(words: Sequence[str], group: Group | None = None) -> Usage:
     if isinstance(command, Group):
         return Usage(helptext.group_stub(command))
     if command in EXTRA:
-        from kvraft_cli import extracommand
+        from kvraft_cli import extra_command as extracommand
 
         return Usage(extracommand.parser_of(command).format_help())
     return Usage(helptext.command_help(command, group))
@@ -120,12 +120,12 @@ def _find(commands: Sequence[Command | Group], name: str) -> Command | Group:
             return command
     if name:
         raise Usage(f"No help topic for '{name}'\n", unknown=name)
-    from kvraft_cli import helptext
+    from kvraft_cli import help_text as helptext
 
     raise Usage(helptext.overview(COMMANDS))
 
 
 def _application_help() -> str:
-    from kvraft_cli import helptext
+    from kvraft_cli import help_text as helptext
 
     return helptext.application_help(COMMANDS)

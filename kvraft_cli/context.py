@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     import ssl
 
     from kvraft.client.client import Client
-    from kvraft.lib.cli.endpoints import Url
     from kvraft.lib.cli.http import Transport
     from kvraft.lib.cli.tls import TlsFiles
+    from kvraft.lib.cli.url import Url
     from kvraft_cli.session import Session
 
 
@@ -95,7 +95,7 @@ class Context:
 
     def endpoints(self) -> list[Url]:
         """The endpoints as given by flags, variables or the DNS. Raises ConfigError."""
-        from kvraft.lib.cli.endpoints import with_scheme
+        from kvraft.lib.cli.url import with_scheme
 
         try:
             _, urls = options.endpoints(self.flags.text, self.environ)
@@ -133,7 +133,7 @@ class Context:
         if self._credentials is None:
             given = self.flags.text("username")
             if given and ":" not in given:
-                from kvraft_cli.prompts import read_password
+                from kvraft_cli.terminal import read_password
 
                 given = f"{given}:{read_password('Password: ', self.stdin.buffer, self.prompts)}"
             self._credentials = given

@@ -24,7 +24,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.flags import BOOL, is_flag, parse
 from kvraft.lib.quoting import without_credentials
-from kvraft_cli.helptext import aligned
+from kvraft_cli.help_text import aligned
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, Command, Group
 
 _BY_CODE = {

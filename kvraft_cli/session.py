@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvraft.client.cleartext import has_password, is_downgrade, without_downgrades
-from kvraft.lib.cli.endpoints import PORTS, Url, UrlError, clean_path, encode_form, parse_url
+from kvraft.client.codec import has_password, is_downgrade, without_downgrades
 from kvraft.lib.cli.errors import (
     BadResponse,
     ClusterUnavailable,
@@ -27,6 +26,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.exitcodes import BAD_CONNECTION
 from kvraft.lib.cli.http import Receive, Response, Transport, basic
+from kvraft.lib.cli.url import PORTS, Url, UrlError, clean_path, encode_form, parse_url
 from kvraft_cli.limits import MAX_REDIRECTS
 
 MEMBERS: Final = "/v2/members"
@@ -302,7 +302,7 @@ def _server_error(endpoint: Url, response: Response) -> ServerError:
     """The error that etcdctl makes of the status, unless the member gives another reason."""
     from http import HTTPStatus
 
-    from kvraft.client.answers import unavailable_reason
+    from kvraft.client.responses import unavailable_reason
 
     status = response.status
     if refusal := unavailable_reason(status, response.body):

@@ -21,7 +21,7 @@ class Command(NamedTuple):
 
     Those in COMMANDS keep to etcdctl in their flags, help and errors. They are called as
     `function(context, flags, arguments)`, and return the exit code. A new command belongs to EXTRA:
-    `kvraft_cli.extracommand` says what its module consists of.
+    `kvraft_cli.extra_command` says what its module consists of.
     """
 
     name: str

@@ -30,7 +30,7 @@ SOURCES: Final = sorted(
 EVALUATED: Final = frozenset(
     Path(name)
     for name in (
-        "kvraft/lib/cli/endpoints.py",
+        "kvraft/lib/cli/url.py",
         "kvraft/lib/cli/flags.py",
         "kvraft_cli/answers.py",
         "kvraft_cli/table.py",

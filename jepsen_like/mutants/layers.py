@@ -6,7 +6,7 @@ import math
 from typing import Any, Final
 
 from jepsen_like.mutants.mutant import LayerRuns, Mutant, Patch
-from kvraft.client.lockqueue import QueueEntry
+from kvraft.client.lock_queue import QueueEntry
 from kvraft.client.refresher import Refresher
 from kvraft.layers.confd import watcher
 from kvraft.layers.confd.watcher import after_run

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from kvraft.client import answers, requests
-from kvraft.client.answers import ApiResponse, parsing
+from kvraft.client import requests
+from kvraft.client import responses as answers
 from kvraft.client.errors import AuthError
 from kvraft.client.requests import Request, name_target
+from kvraft.client.responses import ApiResponse, parsing
 
 _ENABLE: Final = "/v2/auth/enable"
 _USERS: Final = "/v2/auth/users"

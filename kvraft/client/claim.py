@@ -26,7 +26,7 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
-from kvraft.client.heldlock import Exclusive
+from kvraft.client.held_lock import Exclusive
 from kvraft.client.lease import Lease
 from kvraft.client.limits import QUEUE_LEAVE_S, QUEUE_PAUSE_S
 from kvraft.client.model import KeyNode, Result, Resync

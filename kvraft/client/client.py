@@ -21,19 +21,20 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
 
-from kvraft.client import answers, requests
-from kvraft.client.answers import ApiResponse, parsing
+from kvraft.client import requests
+from kvraft.client import responses as answers
 from kvraft.client.auth import Auth
-from kvraft.client.cleartext import without_downgrades
+from kvraft.client.codec import without_downgrades
 from kvraft.client.dispatch import Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints, normal_url, origin_of
 from kvraft.client.errors import ClientError, ReadFailed, fork_problem, reject_fork
 from kvraft.client.http import Http, basic
-from kvraft.client.keymethods import KeyMethods
+from kvraft.client.key_methods import KeyMethods
 from kvraft.client.limits import ROUNDS, SYNC_INTERVAL_S
 from kvraft.client.model import MemberRecord, Result
 from kvraft.client.outage import Outage
 from kvraft.client.requests import Receiver, Request
+from kvraft.client.responses import ApiResponse, parsing
 from kvraft.client.watcher import Watch, parse_result
 from kvraft.lib.net.tls import TlsError, client_context
 
@@ -345,7 +346,9 @@ class Client(KeyMethods):
         """Makes connections in another way than over TCP; None: over TCP."""
         if self._connector is None:
             return None
-        from kvraft.client.foreign import connector_dialer  # loads aiohttp, which takes 0.3 s
+        from kvraft.client.aiohttp_connector import (
+            connector_dialer,  # loads aiohttp, which takes 0.3 s
+        )
 
         return connector_dialer(self._connector, self._tls, self._timeouts.connect_timeout_s)
 

@@ -12,12 +12,12 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from kvraft.client.answers import ApiResponse, Disposition, classify
 from kvraft.client.endpoints import Endpoints, share_s, summary
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import AttemptFailed, Http
 from kvraft.client.limits import ROUND_PAUSE_S, ROUNDS
 from kvraft.client.requests import Request
+from kvraft.client.responses import ApiResponse, Disposition, classify
 
 
 class Timeouts(NamedTuple):

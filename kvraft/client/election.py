@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from kvraft.client.errors import KeyNotFound
-from kvraft.client.heldlock import Held
-from kvraft.client.lockqueue import QueueEntry, index_of, queue_directory, queued
+from kvraft.client.held_lock import Held
+from kvraft.client.lock_queue import QueueEntry, index_of, queue_directory, queued
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time

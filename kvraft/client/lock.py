@@ -27,8 +27,8 @@ import socket
 import time
 import uuid
 
-from kvraft.client.heldlock import Exclusive
-from kvraft.client.lockqueue import QueueEntry, queue_directory
+from kvraft.client.held_lock import Exclusive
+from kvraft.client.lock_queue import QueueEntry, queue_directory
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 

@@ -36,7 +36,7 @@ from typing import (
     overload,
 )
 
-from kvraft.client.backgroundloop import BackgroundLoop
+from kvraft.client.background_loop import BackgroundLoop
 
 P = ParamSpec("P")
 T = TypeVar("T")

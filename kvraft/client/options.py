@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kvraft.client.cleartext import without_downgrades
+from kvraft.client.codec import without_downgrades
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 # Flag and variable of each name, the newest first: the first that is not empty counts.
@@ -52,7 +52,7 @@ def look_up_service(domain: str) -> list[str]:
 
     Raises LookupError if neither kind of record can be resolved.
     """
-    from kvraft.lib.net.services import look_up
+    from kvraft.lib.net.srv import look_up
 
     urls: list[str] = []
     errors: list[str] = []

@@ -22,7 +22,7 @@ from kvraft.client.auth import Auth
 from kvraft.client.claim import Outranks, outranks_none
 from kvraft.client.client import DEFAULT_ENDPOINT, Client
 from kvraft.client.election import ELECTIONS
-from kvraft.client.keymethods import KeyMethods
+from kvraft.client.key_methods import KeyMethods
 from kvraft.client.lock import LOCKS
 from kvraft.client.loopthread import Iteration, Portal, SyncProxy, ThreadOwner, blocking
 from kvraft.client.model import Resync, WatchEvent

@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 
 from kvraft.client.election import Election, Leader, LeaderChanges
 from kvraft.client.errors import ClientError, reject_fork
-from kvraft.client.heldlock import CALLING_THREAD, Exclusive, Held
+from kvraft.client.held_lock import CALLING_THREAD, Exclusive, Held
 from kvraft.client.lease import Lease
 from kvraft.client.loopthread import Iteration, Portal, SyncProxy, blocking
 from kvraft.client.mapping import SharedMapping

@@ -33,15 +33,8 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Self
 
-from kvraft.client import answers, requests
-from kvraft.client.answers import (
-    ApiResponse,
-    Disposition,
-    InvalidResponse,
-    classify,
-    error_of,
-    future,
-)
+from kvraft.client import requests
+from kvraft.client import responses as answers
 from kvraft.client.dispatch import Dispatcher
 from kvraft.client.errors import (
     DidNotHappen,
@@ -69,6 +62,14 @@ from kvraft.client.limits import (
 )
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.outage import Outage
+from kvraft.client.responses import (
+    ApiResponse,
+    Disposition,
+    InvalidResponse,
+    classify,
+    error_of,
+    future,
+)
 from kvraft.lib.http.connection import ConnectionLost
 from kvraft.lib.http.stream import Stream
 

@@ -21,7 +21,7 @@ from kvraft.client.errors import (
     ReadFailed,
     etcd_error,
 )
-from kvraft.client.keymethods import KeyMethods
+from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import Result
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError

@@ -33,7 +33,7 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
-from kvraft.client.keymethods import KeyMethods
+from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.requests import KEYS, Request, Value
 from kvraft.testing.virtual import now

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.lib.cli.errors import Failure, RequestError
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
-from kvraft_cli.adminapi import (
+from kvraft_cli.admin_api import (
     ANY_STATUS,
     AdminError,
     bare_failures,
@@ -21,7 +21,7 @@ from kvraft_cli.adminapi import (
     request,
     text_of,
 )
-from kvraft_cli.prompts import read_password
+from kvraft_cli.terminal import read_password
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

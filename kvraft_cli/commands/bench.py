@@ -16,7 +16,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft_cli import limits
-from kvraft_cli.extracommand import (
+from kvraft_cli.extra_command import (
     DIFFERENT,
     CommandFailed,
     Parser,
@@ -32,7 +32,7 @@ from kvraft_cli.extracommand import (
     print_line,
     split_user,
 )
-from kvraft_cli.loadgen import (
+from kvraft_cli.load_generator import (
     KINDS,
     NAMES,
     PERCENTILES,

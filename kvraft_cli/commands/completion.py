@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.lib.cli.flags import BOOL, Flag
-from kvraft_cli.extracommand import Parser, Settings, add_value, parser_of
+from kvraft_cli.extra_command import Parser, Settings, add_value, parser_of
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, Command
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvraft_cli.extracommand import (
+from kvraft_cli.extra_command import (
     DIFFERENT,
     CommandFailed,
     Parser,
@@ -25,7 +25,7 @@ from kvraft_cli.extracommand import (
     print_line,
     shortened,
 )
-from kvraft_cli.mirror import targetwrites
+from kvraft_cli.mirror import store_io as targetwrites
 from kvraft_cli.mirror.coverage import find_hidden, left_behind
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
 

@@ -15,7 +15,7 @@ from kvraft import __version__
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.lib.output_file import OutputError, OutputFile
-from kvraft_cli.extracommand import (
+from kvraft_cli.extra_command import (
     CommandFailed,
     Parser,
     Settings,
@@ -27,9 +27,9 @@ from kvraft_cli.extracommand import (
     plural,
     print_line,
 )
-from kvraft_cli.jsonstream import NotStreamable
+from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror.coverage import find_hidden, left_behind
-from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode, in_order, records_of
+from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode, in_order, records_of
 from kvraft_cli.mirror.listing import RecordListing
 from kvraft_cli.mirror.tree import REPLACEMENT
 from kvraft_cli.progress import Progress

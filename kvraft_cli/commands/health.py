@@ -10,7 +10,6 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.cli.endpoints import parse_url
 from kvraft.lib.cli.errors import (
     ConfigError,
     Failure,
@@ -19,8 +18,9 @@ from kvraft.lib.cli.errors import (
     command_failure,
 )
 from kvraft.lib.cli.exitcodes import SERVER_ERROR, SUCCESS, UNHEALTHY
+from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
-from kvraft_cli.adminapi import document_of, members
+from kvraft_cli.admin_api import document_of, members
 from kvraft_cli.answers import health_reason
 from kvraft_cli.commands.watch import end_on_interrupt
 from kvraft_cli.limits import HEALTH_TIMEOUT_S
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from kvraft.lib.cli.flags import Flags
     from kvraft.lib.cli.http import Response
-    from kvraft_cli.adminapi import Member
+    from kvraft_cli.admin_api import Member
     from kvraft_cli.context import Context
 
 _PAUSE_S: Final = 10

@@ -20,7 +20,7 @@ from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
 from kvraft.client.limits import QUEUE_PAUSE_S
 from kvraft.client.lock import LOCKS
-from kvraft.client.lockqueue import queued
+from kvraft.client.lock_queue import queued
 from kvraft.client.readmodifywrite import rewrite
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.limits import GRACE_S
@@ -33,12 +33,12 @@ from kvraft.lib.program.supervisor import (
     catch,
     exit_as,
 )
-from kvraft_cli.extracommand import CommandFailed, Parser, Settings, add_value, parse_key, print_line
+from kvraft_cli.extra_command import CommandFailed, Parser, Settings, add_value, parse_key, print_line
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
-    from kvraft.client.heldlock import Exclusive
+    from kvraft.client.held_lock import Exclusive
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 

@@ -19,7 +19,7 @@ from kvraft.lib.cli.exitcodes import SUCCESS
 from kvraft.lib.cli.sanitize import on_one_line
 from kvraft_cli.answers import EmptyBody, read_answer, whole_text
 from kvraft_cli.commands.keys import path_of, reading
-from kvraft_cli.jsonstream import CLOSES, NotStreamable, Reader, unescape
+from kvraft_cli.json_stream import CLOSES, NotStreamable, Reader, unescape
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,7 +8,7 @@ from kvraft.lib.cli.errors import Failure, RequestError
 from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
 from kvraft.lib.net.urls import UrlError, parse_urls
 from kvraft.lib.quoting import quote
-from kvraft_cli.adminapi import (
+from kvraft_cli.admin_api import (
     MEMBERS,
     Member,
     bare_failures,

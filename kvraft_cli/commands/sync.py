@@ -19,7 +19,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
 from kvraft.lib.go.durations import parse_whole
 from kvraft_cli.commands.diff import line_of
-from kvraft_cli.extracommand import (
+from kvraft_cli.extra_command import (
     DIFFERENT,
     INTERRUPTED,
     CommandFailed,

@@ -11,9 +11,9 @@ from kvraft.client.errors import ClientError
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft.lib.quoting import visible
-from kvraft_cli.extracommand import Parser, Settings, add_seconds, add_switch, connect, pool_of
+from kvraft_cli.extra_command import Parser, Settings, add_seconds, add_switch, connect, pool_of
 from kvraft_cli.limits import MAX_ANSWER_BYTES
-from kvraft_cli.memberstatus import (
+from kvraft_cli.member_status import (
     GAP,
     MemberRow,
     MemberSample,
@@ -172,7 +172,7 @@ class _Panel:
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:
         """Show the status on the terminal until the task is cancelled."""
-        from kvraft_cli.fullscreen import full_screen
+        from kvraft_cli.full_screen import full_screen
 
         last_error = ""
         with full_screen(self._context, lambda *size: _render(rows, last_error, *size)) as redraw:

@@ -32,8 +32,8 @@ from kvraft.client.errors import ClientError, EtcdError, KeyNotFound, NotADirect
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft_cli.limits import MIRROR_CHECK_SHARE, MIRROR_INDIVIDUAL_TTLS, MIRROR_WORKERS
-from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.lanes import BulkWriter
+from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror.bulk_writer import BulkWriter
 from kvraft_cli.mirror.model import (
     Model,
     Remove,
@@ -46,7 +46,7 @@ from kvraft_cli.mirror.model import (
 )
 from kvraft_cli.mirror.pending import Touched
 from kvraft_cli.mirror.status import MirrorStatus
-from kvraft_cli.mirror.targetwriter import TargetWriter
+from kvraft_cli.mirror.target_writer import TargetWriter
 from kvraft_cli.mirror.tree import (
     Difference,
     DifferenceKind,

@@ -26,14 +26,14 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import is_within
 from kvraft_cli.limits import BULK_WRITES, LOAD_AHEAD, LOAD_ATTEMPTS, MIRROR_MAX_BACKOFF_S
-from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.exportfile import KeyRecord
-from kvraft_cli.mirror.lanes import put
-from kvraft_cli.mirror.targetwriter import FIRST_BACKOFF_S
+from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror.bulk_writer import put
+from kvraft_cli.mirror.export_file import KeyRecord
+from kvraft_cli.mirror.target_writer import FIRST_BACKOFF_S
 from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 
 if TYPE_CHECKING:
-    from kvraft_cli.mirror.lanes import BulkWriter, Outcome
+    from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
 
 
 class MissingKey(NamedTuple):

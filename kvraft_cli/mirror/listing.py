@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kvraft_cli.jsonstream import CLOSES, Reader, unescape
-from kvraft_cli.mirror.exportfile import KeyRecord
+from kvraft_cli.json_stream import CLOSES, Reader, unescape
+from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.tree import Entry
 
 

@@ -11,7 +11,7 @@ import pytest
 from kvraft.lib.cli.flags import parse
 from kvraft_cli import app
 from kvraft_cli.context import Context
-from kvraft_cli.helptext import application_help, command_help, group_help
+from kvraft_cli.help_text import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
 from tests.cli.conftest import Stream, kvraftctl
 

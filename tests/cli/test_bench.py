@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from kvraft_cli.loadgen import histogram, percentile
+from kvraft_cli.load_generator import histogram, percentile
 from tests.cli.conftest import kvraftctl
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
+from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode
 from tests.cli.conftest import Ran, interrupt
 
 

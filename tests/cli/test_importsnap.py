@@ -9,11 +9,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvraft.lib.cli.errors import BadResponse, RequestError
-from kvraft_cli.commands.importsnap import SnapshotImport
-from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
-from kvraft_cli.snapshot04 import Snapshot
+from kvraft_cli.commands.import_snapshot import SnapshotImport
+from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode
+from kvraft_cli.snapshot_04 import Snapshot
 from tests.cli.conftest import Ran, kvraftctl
-from tests.cli.test_snapshot04 import NOW, directory, file
+from tests.cli.test_snapshot_04 import NOW, directory, file
 from tests.support.scripted import Stub, answer
 
 STAMP = re.compile(r"^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} I \| ", re.MULTILINE)

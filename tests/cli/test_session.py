@@ -5,7 +5,6 @@ import time
 
 import pytest
 
-from kvraft.lib.cli.endpoints import parse_url
 from kvraft.lib.cli.errors import (
     ClusterUnavailable,
     DeadlineExceeded,
@@ -14,6 +13,7 @@ from kvraft.lib.cli.errors import (
     bare_failure,
 )
 from kvraft.lib.cli.http import FORM, Transport
+from kvraft.lib.cli.url import parse_url
 from kvraft_cli.session import Session
 from tests.cli.conftest import closed_url
 from tests.lib.cli.test_http import no_tls

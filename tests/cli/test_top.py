@@ -5,7 +5,7 @@ import os
 import signal
 
 from kvraft_cli.main import run
-from kvraft_cli.memberstatus import (
+from kvraft_cli.member_status import (
     HEAD,
     MemberSample,
     document,

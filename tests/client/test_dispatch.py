@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from kvraft import Client, Result
-from kvraft.client.answers import ApiResponse
 from kvraft.client.dispatch import Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints
 from kvraft.client.errors import (
@@ -23,7 +22,8 @@ from kvraft.client.errors import (
     Unauthorized,
 )
 from kvraft.client.requests import Request, read
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.client.responses import ApiResponse
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from tests.client.conftest import InOrder
 from tests.conftest import Run
 from tests.support.scripted import SUCCESS, Act, Scripted, Seen, breaks, head, resets, says, sends

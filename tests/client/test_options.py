@@ -8,7 +8,7 @@ from kvraft.client import options
 from kvraft.client.options import DEFAULT_ENDPOINTS
 from kvraft.lib.cli.errors import ConfigError
 from kvraft.lib.cli.flags import parse
-from kvraft.lib.net.services import Service
+from kvraft.lib.net.srv import Service
 from kvraft_cli.context import Context
 from kvraft_cli.table import GLOBAL_FLAGS
 
@@ -63,7 +63,7 @@ def test_service_records(failing, monkeypatch):
             raise LookupError(f"lookup {name}: no such host")
         return [Service(f"{service}.{domain}.", 2379, 1, 1)]
 
-    monkeypatch.setattr("kvraft.lib.net.services.look_up", look_up)
+    monkeypatch.setattr("kvraft.lib.net.srv.look_up", look_up)
     if " " in failing:
         with pytest.raises(ConfigError) as caught:
             Context(parse(GLOBAL_FLAGS, ["-D", "d.e"]).flags, {}, None, None, None).endpoints()

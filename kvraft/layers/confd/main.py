@@ -243,7 +243,7 @@ def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Back
 
 def _members(given: ConfdSettings) -> tuple[str, ...]:
     """The URLs that the DNS has for the store's members."""
-    from kvraft.lib.net.services import ServicesUnknown, look_up
+    from kvraft.lib.net.srv import ServicesUnknown, look_up
 
     try:
         found = look_up(given.srv_record)
@@ -253,7 +253,7 @@ def _members(given: ConfdSettings) -> tuple[str, ...]:
 
 
 def _client(given: ConfdSettings, nodes: tuple[str, ...]) -> Client:
-    from kvraft.client.from_settings import StoreAccess  # loads the client library, see `Store`
+    from kvraft.client.store_access import StoreAccess  # loads the client library, see `Store`
 
     files = given.client_ca_keys, given.client_cert, given.client_key
     return StoreAccess(nodes, *files, given.username, given.password).client()

@@ -141,7 +141,7 @@ class LocalHost:
 
     def services(self, service: str, protocol: str, name: str) -> list[Service]:
         # takes longer to load than most templates take to render, and few ask for services
-        from kvraft.lib.net.services import ServicesUnknown, look_up
+        from kvraft.lib.net.srv import ServicesUnknown, look_up
 
         try:
             found = look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)

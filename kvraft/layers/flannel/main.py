@@ -15,7 +15,7 @@ import sys
 from functools import partial
 
 from kvraft.client.client import Client
-from kvraft.client.from_settings import InvalidStoreSettings
+from kvraft.client.store_access import InvalidStoreSettings
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel import diagnostics, settings
 from kvraft.layers.flannel.daemon import Daemon

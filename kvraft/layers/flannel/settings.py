@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kvraft import __version__
-from kvraft.client.from_settings import StoreAccess
+from kvraft.client.store_access import StoreAccess
 from kvraft.layers.flannel import network_config as networkconfig
 from kvraft.layers.flannel.network_config import ConfigError
 from kvraft.lib.program.flags import (

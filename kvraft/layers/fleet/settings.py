@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from kvraft import __version__
-from kvraft.client.from_settings import StoreAccess
+from kvraft.client.store_access import StoreAccess
 from kvraft.layers.fleet import limits
 from kvraft.layers.fleet.backend import BackendKind
 from kvraft.lib.go.durations import parse_seconds, read_duration

@@ -14,11 +14,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.cli.endpoints import MAX_PORT, Url
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
-from kvraft.lib.http.answer import ConnectError, ConnectionLost, ReadTimeout
+from kvraft.lib.cli.url import MAX_PORT, Url
 from kvraft.lib.http.blocking import Connection, addresses_of, connect, reason, start_tls
 from kvraft.lib.http.fields import Headers, end_to_end
+from kvraft.lib.http.message import ConnectError, ConnectionLost, ReadTimeout
 from kvraft.lib.net.limits import NAME_FRESH_S
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 

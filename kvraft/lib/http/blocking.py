@@ -16,14 +16,14 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kvraft.lib.http.answer import (
+from kvraft.lib.http.limits import RECEIVE_BYTES, TCP_PROBE_S, TCP_PROBES
+from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,
     MalformedResponse,
     ReadTimeout,
     ResponseParser,
 )
-from kvraft.lib.http.limits import RECEIVE_BYTES, TCP_PROBE_S, TCP_PROBES
 from kvraft.lib.net.blocking import NoConnection, connect_first
 from kvraft.lib.net.limits import LOOKUP_S
 

@@ -18,7 +18,7 @@ from kvraft.lib.http.limits import LONGEST_DIAL_S, POOL_SWEEP_S
 from kvraft.lib.http.question import BufferingHandler, Receive, Response
 from kvraft.lib.http.stream import Stream
 from kvraft.lib.net.addresses import ServerAddress, server_address
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import remote_alert
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from kvraft.lib.net import limits
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.dns_cache import DNS_CACHE
 
 if TYPE_CHECKING:
     import socket

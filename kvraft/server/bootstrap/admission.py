@@ -26,7 +26,7 @@ from kvraft.client.errors import (
     ReadFailed,
     Unauthorized,
 )
-from kvraft.client.from_settings import StoreAccess
+from kvraft.client.store_access import StoreAccess
 from kvraft.core.ids import IdError, format_id, parse_id
 from kvraft.core.storage import Identity
 from kvraft.core.store.request import Op, Request

@@ -20,7 +20,7 @@ from kvraft.lib.net.urls import UrlError
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap import discovery_errors as errors
 from kvraft.server.bootstrap import limits
-from kvraft.server.bootstrap.discoveryclient import (
+from kvraft.server.bootstrap.discovery_client import (
     HISTORY_CLEARED,
     KEY_EXISTS,
     DiscoveryClient,

@@ -29,7 +29,7 @@ from kvraft.core.replica import membership
 from kvraft.core.replica.membership import ChangeContext
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.lib.net.addresses import server_address
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap.limits import PROBE_BODY_BYTES
 from kvraft.server.bootstrap.peer_documents import LEADER_PATH, fetch

@@ -15,8 +15,8 @@ import socket
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
-from kvraft.lib.net import services
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net import srv as services
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.urls import address, join_host_port
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LogLine

@@ -24,7 +24,7 @@ from kvraft.lib.http.pool import Pool
 from kvraft.lib.http.question import Response
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import address
 from kvraft.lib.program import logs

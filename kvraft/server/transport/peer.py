@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvraft.lib.net.addresses import server_address
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import remote_alert
 from kvraft.server.transport import limits

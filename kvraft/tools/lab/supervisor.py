@@ -24,9 +24,9 @@ from typing import Any, Final
 
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process.processes import descendants
-from kvraft.lib.http.answer import ConnectError, ConnectionLost
 from kvraft.lib.http.blocking import get
 from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
+from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove

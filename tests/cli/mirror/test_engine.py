@@ -12,7 +12,7 @@ import pytest_asyncio
 from kvraft.client.errors import DidNotHappen, EtcdError, KeyNotFound, OutcomeUnknown, Unauthorized
 from kvraft.core.store.request import Op
 from kvraft.core.store.request import Request as StoreRequest
-from kvraft_cli.mirror import targetwrites
+from kvraft_cli.mirror import store_io as targetwrites
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
 from tests.cli.mirror.server import Server
@@ -347,9 +347,9 @@ class Faults:
 
 @pytest.mark.parametrize("seed", range(5))
 async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed, monkeypatch):
-    monkeypatch.setattr("kvraft_cli.mirror.targetwriter.FIRST_BACKOFF_S", 0.001)
-    monkeypatch.setattr("kvraft_cli.mirror.targetwriter.MIRROR_MAX_BACKOFF_S", 0.002)
-    monkeypatch.setattr("kvraft_cli.mirror.targetwriter.MIRROR_LATE_S", 0.0)
+    monkeypatch.setattr("kvraft_cli.mirror.target_writer.FIRST_BACKOFF_S", 0.001)
+    monkeypatch.setattr("kvraft_cli.mirror.target_writer.MIRROR_MAX_BACKOFF_S", 0.002)
+    monkeypatch.setattr("kvraft_cli.mirror.target_writer.MIRROR_LATE_S", 0.0)
     if seed % 2:  # TTLs are polled by reading the tree, at the same time as it is checked
         monkeypatch.setattr("kvraft_cli.mirror.engine.MIRROR_INDIVIDUAL_TTLS", 0)
     rng = random.Random(seed)

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
-from kvraft_cli.mirror.exportfile import KeyRecord
+from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.mirror.server import Server

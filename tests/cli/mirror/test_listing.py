@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.client.answers import ApiResponse, result_of
 from kvraft.client.client import Client
+from kvraft.client.responses import ApiResponse, result_of
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from kvraft_cli.jsonstream import NotStreamable
-from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.exportfile import in_order, records_of
+from kvraft_cli.json_stream import NotStreamable
+from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror.export_file import in_order, records_of
 from kvraft_cli.mirror.listing import Listing, RecordListing
 from kvraft_cli.mirror.tree import Entry, flatten
 from tests.support.scripted import Stub, answer

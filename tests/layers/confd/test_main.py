@@ -15,7 +15,7 @@ from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.main import open_backend
 from kvraft.layers.confd.settings import ConfdSettings
 from kvraft.layers.confd.update import RunSettings, Updater
-from kvraft.lib.net.services import Service, ServicesUnknown
+from kvraft.lib.net.srv import Service, ServicesUnknown
 from tests.layers.confd.fakes import FakeStore
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer
@@ -125,7 +125,7 @@ def test_the_members_that_the_dns_names(port, tmp_path, monkeypatch):
             raise ServicesUnknown("lookup x on 127.0.0.1:53: connection refused")
         return [Service("localhost.", port, 0, 0)]
 
-    monkeypatch.setattr("kvraft.lib.net.services.look_up", look_up)
+    monkeypatch.setattr("kvraft.lib.net.srv.look_up", look_up)
     found = secure(tmp_path, "-srv-domain=example.com", "-scheme=https")
     backend, _ = open_backend(found, {})
     assert backend.read(["/a"]).values == {"/a": "secret"}

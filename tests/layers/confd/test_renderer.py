@@ -11,8 +11,8 @@ from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.renderer import LocalHost, RenderingError, functions, render, render_jinja
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.verbs import text_of
-from kvraft.lib.net import services
-from kvraft.lib.net.services import ServicesUnknown
+from kvraft.lib.net import srv as services
+from kvraft.lib.net.srv import ServicesUnknown
 from tests.layers.confd.fakes import FakeSurroundings
 
 VALUES = Keys(

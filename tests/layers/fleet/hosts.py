@@ -15,8 +15,8 @@ from jepsen_like.cluster.members import KVRAFT, Cluster, call, free_ports, relea
 from jepsen_like.workloads.fleetmachine import FLEETD, end_units
 from kvraft.layers.fleet.ctl.apidriver import ApiDriver
 from kvraft.layers.fleet.records import Keys
-from kvraft.lib.cli.endpoints import parse_url
 from kvraft.lib.cli.http import Transport
+from kvraft.lib.cli.url import parse_url
 
 AGENT_TTL_S = 60  # no machine of a busy host is taken for lost; see `Machines.expire_key`
 WAIT_S = 60.0  # three interpreters that start together on one may need half of it

@@ -7,9 +7,9 @@ import time
 import pytest
 
 from kvraft.lib.cli import http
-from kvraft.lib.cli.endpoints import Url, parse_url
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
 from kvraft.lib.cli.http import Transport
+from kvraft.lib.cli.url import Url, parse_url
 from tests.support.scripted import Stub, answer, head
 
 

@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 import pytest
 
-from kvraft.lib.cli.endpoints import parse_url
 from kvraft.lib.cli.errors import ConfigError, TransportError
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.tls import TlsFiles, make_context
+from kvraft.lib.cli.url import parse_url
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer
 

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 
 from kvraft.lib.http import blocking
-from kvraft.lib.http.answer import ConnectError, ConnectionLost, ReadTimeout
 from kvraft.lib.http.blocking import Connection
+from kvraft.lib.http.message import ConnectError, ConnectionLost, ReadTimeout
 from tests.cli.conftest import closed_url
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer, sends

@@ -7,7 +7,7 @@ import pytest
 
 from kvraft import Client
 from kvraft.lib.http import blocking
-from kvraft.lib.http.answer import ConnectionLost
+from kvraft.lib.http.message import ConnectionLost
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import client_context
 from tests.server.transport.authority import Authority

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft import DidNotHappen, SyncClient
 from kvraft.lib.http.redirect import redirect_url
-from kvraft.server.bootstrap.discoveryclient import DiscoveryClient, ServiceUnreachable
+from kvraft.server.bootstrap.discovery_client import DiscoveryClient, ServiceUnreachable
 from tests.cli.test_session import session
 from tests.support.scripted import RESULT, Scripted, Stub, answer, says, sends
 

@@ -22,13 +22,13 @@ from kvraft.server.bootstrap.discovery import (
     join_cluster,
     proxy_url,
 )
+from kvraft.server.bootstrap.discovery_client import DiscoveryClient, RequestFailed
 from kvraft.server.bootstrap.discovery_errors import (
     ClusterFull,
     DiscoveryError,
     DiscoveryFailed,
     DuplicateId,
 )
-from kvraft.server.bootstrap.discoveryclient import DiscoveryClient, RequestFailed
 from kvraft.server.discovery import limits as discovery_limits
 from tests.server.discovery.world import World
 from tests.server.transport.authority import Authority
@@ -672,7 +672,7 @@ async def test_through_a_forward_proxy(world, said):
 async def test_through_a_forward_proxy_to_a_service_with_tls(world, tmp_path, monkeypatch):
     path = await world.new(1)
     authority = Authority(tmp_path)
-    monkeypatch.setattr("kvraft.server.bootstrap.discoveryclient.usual_context", authority.context)
+    monkeypatch.setattr("kvraft.server.bootstrap.discovery_client.usual_context", authority.context)
 
     async def script(asked, writer):
         writer.write(await handed_on(world, asked) or b"")

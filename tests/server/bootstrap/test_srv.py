@@ -5,8 +5,8 @@ import logging
 import pytest
 
 from kvraft.core import ids
-from kvraft.lib.net import services
-from kvraft.lib.net.services import Service, ServicesUnknown
+from kvraft.lib.net import srv as services
+from kvraft.lib.net.srv import Service, ServicesUnknown
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LineFormatter
 from kvraft.server.bootstrap.discovery_errors import SrvFailed

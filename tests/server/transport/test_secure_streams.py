@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvraft.core.raft.message import Heartbeat
-from kvraft.lib.net.names import DNS_CACHE, resolve_with_system
+from kvraft.lib.net.dns_cache import DNS_CACHE, resolve_with_system
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError
 from kvraft.server.transport.peer import _StreamProtocol, dial

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvraft.client.errors import KeyNotFound
-from kvraft_cli.mirror.exportfile import ExportHead, KeyRecord, encode
+from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode
 from tests.cli.conftest import Ran, kvraftctl
 from tests.server.webui.conftest import click, open_key, row
 

@@ -13,7 +13,7 @@ from kvraft.layers.fleet.settings import USAGE as FLEETD_USAGE
 from kvraft.server.bootstrap import server_flags as serverflags
 from kvraft.tools.admin import commands as tools
 from kvraft_cli import table
-from kvraft_cli.extracommand import parser_of
+from kvraft_cli.extra_command import parser_of
 from tests.system.packaging.test_files import (
     METRIC,
     PACKAGING,

@@ -15,11 +15,12 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.client import answers, requests
-from kvraft.client.answers import ApiResponse, Disposition
+from kvraft.client import requests
+from kvraft.client import responses as answers
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
 from kvraft.client.limits import MAX_RESPONSE_BYTES
 from kvraft.client.model import Result, Resync
+from kvraft.client.responses import ApiResponse, Disposition
 from kvraft.client.tree import is_within
 from kvraft.layers.confd.backends.listing import (
     BackendError,
@@ -31,8 +32,8 @@ from kvraft.layers.confd.backends.listing import (
     Read,
 )
 from kvraft.lib.http import blocking
-from kvraft.lib.http.answer import ConnectError, ConnectionLost
 from kvraft.lib.http.fields import Headers, end_to_end
+from kvraft.lib.http.message import ConnectError, ConnectionLost
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager

@@ -11,10 +11,10 @@ from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, connect
 from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, OLD_FLAGS
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.unitfile import parse
-from kvraft.lib.cli.endpoints import parse_url
 from kvraft.lib.cli.errors import TransportError
 from kvraft.lib.cli.flags import parse as parse_flags
 from kvraft.lib.cli.http import Transport
+from kvraft.lib.cli.url import parse_url
 from tests.layers.fleet.ctl.fakes import answering, run
 from tests.support.scripted import Stub, answer
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from ssl import SSLContext
 from urllib.parse import unquote
 
-from kvraft.client.cleartext import without_downgrades
 from kvraft.client.client import Client
+from kvraft.client.codec import without_downgrades
 from kvraft.errors import KvraftError
 
 

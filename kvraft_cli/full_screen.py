@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.live import Live
 
 from kvraft.lib.cli.sanitize import raw_terminal
-from kvraft_cli.prompts import no_echo
+from kvraft_cli.terminal import no_echo
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

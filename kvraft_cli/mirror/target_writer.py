@@ -22,8 +22,8 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft_cli.limits import BULK_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
-from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.lanes import BulkWriter, Put, put, refresh
+from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror.bulk_writer import BulkWriter, Put, put, refresh
 from kvraft_cli.mirror.model import Remove, Retime, Step, Write
 from kvraft_cli.mirror.pending import Pending
 from kvraft_cli.mirror.status import MirrorStatus

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft_cli.jsonstream import CLOSES, NotStreamable, Reader, unescape
+from kvraft_cli.json_stream import CLOSES, NotStreamable, Reader, unescape
 
 NUMBERS = st.integers(0, 1 << 40)
 NAMES = {"key": st.text(max_size=5)}

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from kvraft.lib.http.answer import ResponseParser
+from kvraft.lib.http.message import ResponseParser
 
 BODY = b"a\r\n b\n\n"
 

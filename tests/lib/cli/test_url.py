@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.cli.endpoints import (
+from kvraft.lib.cli.errors import ConfigError
+from kvraft.lib.cli.url import (
     UrlError,
     clean_path,
     encode_form,
@@ -14,7 +15,6 @@ from kvraft.lib.cli.endpoints import (
     parse_url,
     with_scheme,
 )
-from kvraft.lib.cli.errors import ConfigError
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from kvraft.lib.cli.flags import parse
 from kvraft.lib.cli.sanitize import sanitized
 from kvraft_cli.context import Context
-from kvraft_cli.fullscreen import full_screen
+from kvraft_cli.full_screen import full_screen
 from kvraft_cli.table import GLOBAL_FLAGS
 from tests.cli.conftest import Stream
 

@@ -10,9 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.client import answers, errors
-from kvraft.client.answers import ApiResponse, Disposition, InvalidResponse, classify
+from kvraft.client import errors
+from kvraft.client import responses as answers
 from kvraft.client.model import KeyNode, WatchEvent
+from kvraft.client.responses import ApiResponse, Disposition, InvalidResponse, classify
 
 JSON = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(), st.text()),

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kvraft_cli.snapshot04 import Directory, Key, LookupFailed, Snapshot
+from kvraft_cli.snapshot_04 import Directory, Key, LookupFailed, Snapshot
 
 NOW = datetime(2026, 11, 21, 12, 0, 0, tzinfo=UTC)
 NEVER = "0001-01-01T00:00:00Z"

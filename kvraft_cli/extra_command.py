@@ -45,7 +45,7 @@ from kvraft_cli.table import PROGRAM, Command
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
-    from kvraft_cli.mirror.lanes import BulkWriter
+    from kvraft_cli.mirror.bulk_writer import BulkWriter
 
 DIFFERENT: Final = 1
 INTERRUPTED: Final = 130
@@ -299,7 +299,7 @@ def login_at(context: Context, settings: Settings, side: str) -> Login:
     if given is None:
         given = context.credentials()
     elif ":" not in given:
-        from kvraft_cli.prompts import read_password
+        from kvraft_cli.terminal import read_password
 
         given = f"{given}:{ask(f'Password at the {side}: ', context.stdin.buffer, context.stderr)}"
     usual = context.tls_files()
@@ -376,8 +376,8 @@ async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
 @asynccontextmanager
 async def bulk_writer_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
     """Quick ways for plain writes, to the endpoint that the client would ask next."""
-    from kvraft_cli.loadgen import server_of
-    from kvraft_cli.mirror.lanes import BulkWriter
+    from kvraft_cli.load_generator import server_of
+    from kvraft_cli.mirror.bulk_writer import BulkWriter
 
     async with pool_of(login.files) as pool:
         server = functools.cache(lambda url: server_of(url, login.user, pool))

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from kvraft_cli.prompts import read_password
+from kvraft_cli.terminal import read_password
 
 
 @pytest.mark.parametrize(

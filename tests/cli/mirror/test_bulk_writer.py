@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.client.errors import OutcomeUnknown
-from kvraft_cli.extracommand import pool_of
-from kvraft_cli.loadgen import server_of
-from kvraft_cli.mirror.lanes import BulkWriter, put, refresh
+from kvraft_cli.extra_command import pool_of
+from kvraft_cli.load_generator import server_of
+from kvraft_cli.mirror.bulk_writer import BulkWriter, put, refresh
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.conftest import closed_url
 from tests.support.scripted import Scripted, breaks, says
@@ -114,7 +114,7 @@ async def test_doubtful_answers_leave_the_outcome_unknown(act):
 async def test_a_server_that_is_silent_or_away(monkeypatch):
     async with lanes_to(closed_url()) as lanes:
         assert await lanes.write([PUT]) == [False]
-    monkeypatch.setattr("kvraft_cli.mirror.lanes.BULK_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("kvraft_cli.mirror.bulk_writer.BULK_TIMEOUT_S", 0.05)
     silent = asyncio.Event()
 
     async def waits(*_):

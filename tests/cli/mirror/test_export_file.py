@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.client.model import KeyNode
-from kvraft_cli.mirror.exportfile import (
+from kvraft_cli.mirror.export_file import (
     BadExport,
     ExportHead,
     KeyRecord,

@@ -19,7 +19,7 @@ from typing import IO, TYPE_CHECKING, Final, TypeAlias
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError
 from kvraft.client.tree import is_within
-from kvraft_cli.extracommand import (
+from kvraft_cli.extra_command import (
     DIFFERENT,
     CommandFailed,
     Parser,
@@ -38,8 +38,8 @@ from kvraft_cli.extracommand import (
     shortened,
 )
 from kvraft_cli.limits import LOAD_MAX_WRITES, LOAD_WRITES, PIECE_BYTES
-from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.exportfile import BadExport, ExportHead, read
+from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror.export_file import BadExport, ExportHead, read
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
 from kvraft_cli.progress import Progress

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from kvraft.lib.net import limits
-from kvraft.lib.net.names import DnsCache
+from kvraft.lib.net.dns_cache import DnsCache
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio

@@ -9,8 +9,8 @@ import dns.resolver
 import dns.rrset
 import pytest
 
-from kvraft.lib.net import services
-from kvraft.lib.net.services import Service, ServicesUnknown
+from kvraft.lib.net import srv as services
+from kvraft.lib.net.srv import Service, ServicesUnknown
 
 pytestmark = pytest.mark.asyncio
 NAME = "_etcd-server._tcp.example.com"

@@ -21,7 +21,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.holdings import Holdings
 from kvraft.client.limits import QUEUE_PAUSE_S, QUEUE_WARN_S
-from kvraft.client.lockqueue import index_of
+from kvraft.client.lock_queue import index_of
 
 INTERRUPTED: Final = "the place was lost"  # message of the cancellation
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import LockLost, LockTimeout
-from kvraft.client.heldlock import Exclusive
+from kvraft.client.held_lock import Exclusive
 from kvraft.client.lock import Lock
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now, run

@@ -8,8 +8,8 @@ import pytest
 
 from kvraft.client.client import Client
 from kvraft.core.replica.replica import TIMED_OUT
-from kvraft_cli.mirror import targetwrites
-from kvraft_cli.mirror.exportfile import ExportHead, encode
+from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror.export_file import ExportHead, encode
 from tests.cli.conftest import Ran, closed_url, kvraftctl
 from tests.support.scripted import Stub, answer
 

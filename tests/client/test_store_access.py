@@ -1,10 +1,10 @@
-"""kvraft/client/from_settings.py: what can be seen without a store."""
+"""kvraft/client/store_access.py: what can be seen without a store."""
 
 import base64
 
 import pytest
 
-from kvraft.client.from_settings import InvalidStoreSettings, StoreAccess
+from kvraft.client.store_access import InvalidStoreSettings, StoreAccess
 from tests.support.scripted import Scripted, says
 
 pytestmark = pytest.mark.asyncio

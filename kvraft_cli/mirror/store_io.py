@@ -12,7 +12,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound, NotADirectory, NotAFile
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
-from kvraft_cli.jsonstream import NotStreamable
+from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror.listing import Listing
 from kvraft_cli.mirror.tree import Entry, Tree, flatten
 

@@ -27,7 +27,7 @@ from kvraft.lib.http.pool import Pool
 from kvraft.lib.http.question import Response
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
-from kvraft.lib.net.names import DNS_CACHE
+from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import default_context
 from kvraft.server.bootstrap import limits

@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote_plus
 
-from kvraft.client.answers import Disposition, classify
 from kvraft.client.errors import OutcomeUnknown
 from kvraft.client.requests import KEYS, key_target
+from kvraft.client.responses import Disposition, classify
 from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
 from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
-from kvraft_cli import loadgen
+from kvraft_cli import load_generator as loadgen
 from kvraft_cli.limits import BULK_DRAIN_S, BULK_TIMEOUT_S
 from kvraft_cli.mirror.tree import Entry
 
