@@ -16,9 +16,13 @@ from jepsen_like.sim.state_comparison import StateComparison, check_claim
 from jepsen_like.sim.world import Clock
 from kvraft.core.raft.message import MalformedMessage
 from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.observer.frames import SourceFrames
 from kvraft.server.observer.notices import SOURCE_SILENCE_S
-from kvraft.server.observer.replica import ClusterReplaced, ObserverState, UnusableSource
+from kvraft.server.observer.replica import (
+    ClusterReplaced,
+    ObserverState,
+    SourceFrames,
+    UnusableSource,
+)
 from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.source import DOCUMENT_TIMEOUT_S
 

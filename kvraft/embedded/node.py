@@ -26,8 +26,7 @@ from kvraft.core.replica.outcomes import (
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
-from kvraft.embedded.memberstart import join_data
-from kvraft.embedded.nodelife import Life, Sockets, Starter
+from kvraft.embedded.nodelife import Life, Sockets, Starter, join_data
 from kvraft.embedded.settings import (
     ELECTION_TICKS,
     SNAPSHOT_COUNT,

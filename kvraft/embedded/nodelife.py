@@ -9,15 +9,17 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec
 
+from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.replica.replica import ReplicaSettings
-from kvraft.core.storage import PosixFiles
+from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
 from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
 from kvraft.core.storage.memory import MemoryFiles
+from kvraft.core.storage.startcounter import next_start
 from kvraft.embedded.errors import StartFailed
-from kvraft.embedded.memberstart import InitialData, bootstrap_data, open_storage, reopen_storage
 from kvraft.embedded.settings import (
     ANY_PORT,
     MEMORY_DATA_DIR,
@@ -26,19 +28,22 @@ from kvraft.embedded.settings import (
     memory_peer_url,
 )
 from kvraft.lib.clock import SystemClock
+from kvraft.lib.files import make_dirs
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.net.urls import address, url_of
+from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.bootstrap import addresses
+from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
     cluster_mismatch_warning,
     open_member,
+    restore,
 )
 from kvraft.server.diskqueue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.http.listener import Listener, listen
@@ -50,8 +55,84 @@ from kvraft.server.webui.routes import add_web_ui
 if TYPE_CHECKING:
     import ssl
 
+    from kvraft.core.raft.entry import Entry, HardState
+    from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
+    from kvraft.core.storage import Files
     from kvraft.core.store.machine import Machine
+
+_log = logger("etcdserver")
+
+
+class InitialData(NamedTuple):
+    """The first data of a member that has none."""
+
+    identity: Identity
+    entries: list[Entry]
+    hard_state: HardState
+    founders: tuple[int, ...] = ()
+    known_members: tuple[MemberInfo, ...] = ()
+
+
+def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> InitialData:
+    """For one of the members that create a cluster: the same arguments make the same log."""
+    founding = replica_builder.new_cluster(urls, token, name)
+    entries, hard_state = replica_builder.initial_entries(founding.members)
+    founders = tuple(member.id for member in founding.members)
+    return InitialData(founding.identity, entries, hard_state, founders)
+
+
+def join_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
+    """For a member that was added to a running cluster: the leader fills its log."""
+    return InitialData(identity, [], NO_STATE, known_members=tuple(members))
+
+
+def open_storage(
+    files: Files, data_dir: str, initial: InitialData, segment_bytes: int
+) -> OpenedMember:
+    """Open the data, or create them. Raises StorageError; Locked if they are in use."""
+    if Storage.exists(files, data_dir):
+        storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes)
+        return _opened(files, data_dir, storage, recovered, (), initial.known_members)
+    make_dirs(files, data_dir)
+    identity, entries, state, founders, known_members = initial
+    storage = Storage.create(files, data_dir, identity, entries, state, segment_bytes=segment_bytes)
+    recovered = Recovered(identity, state, None, entries, [])
+    return _opened(files, data_dir, storage, recovered, founders, known_members)
+
+
+def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
+    """Open the data; None if there are none, or if the member never heard from the others.
+
+    For members that reach the others by sockets, and then ask them. Raises as `open_storage`.
+    """
+    if not Storage.exists(files, data_dir):
+        return None
+    storage, recovered = Storage.open(files, data_dir)
+    if recovered.snapshot is None and not recovered.entries:
+        storage.close()
+        return None
+    return _opened(files, data_dir, storage, recovered, (), ())
+
+
+def _opened(
+    files: Files,
+    data_dir: str,
+    storage: Storage,
+    recovered: Recovered,
+    founders: tuple[int, ...],
+    known_members: tuple[MemberInfo, ...],
+) -> OpenedMember:
+    for remark in storage.remarks:
+        _log.warning("%s", remark)
+    try:
+        store = restore(storage, recovered)
+        start = next_start(files, data_dir, int(time.time()))
+    except BaseException:
+        storage.close()
+        raise
+    return OpenedMember(storage, recovered, store, start, founders, known_members)
+
 
 MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
 

@@ -18,11 +18,11 @@ from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
 from kvraft.core.replica.rounds import ReadyLoop
+from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
 from kvraft.server.diskqueue import MakeQueue, ThreadQueue
-from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import read_chunks
 
@@ -35,6 +35,17 @@ if TYPE_CHECKING:
     from kvraft.server.observer.feeds import Feeds
     from kvraft.server.peerstats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
+
+
+async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
+    """Free removed directories and replaced stores, one slice per event loop iteration."""
+    try:
+        while True:
+            more = replica.store.reclaim(RECLAIM_SLICE_NODES)
+            await asyncio.sleep(0 if more else replica.settings.tick_ms / 1000)
+    except Exception as error:
+        on_fatal(error)
+
 
 PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the writes until then
 PAUSED_BATCHES: Final = 4096  # of frames kept for a paused member: minutes of heartbeats

@@ -8,10 +8,12 @@ anything is created or registered anywhere, so that a start that fails leaves no
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
+from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
@@ -32,14 +34,51 @@ from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import OpenedMember, open_member
 from kvraft.server.bootstrap.process_kind import ProcessKind
-from kvraft.server.collector import Collector
 from kvraft.server.diskqueue import AdaptiveQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.webui.routes import add_web_ui
 
 if TYPE_CHECKING:
+    from kvraft.core.histogram import Histogram
     from kvraft.server.bootstrap.settings import ServerSettings
+
+YOUNG_OBJECTS = 20_000
+"""Collected at once: about 2 ms."""
+CHECK_SECONDS = 0.05
+
+
+class Collector:
+    """Collects young objects in place of the automatic collector."""
+
+    def __init__(self, pauses: Histogram | None = None) -> None:
+        """`pauses`: where the seconds of each collection are counted."""
+        self._pauses = pauses
+        self._handle: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        gc.collect()
+        gc.freeze()
+        gc.disable()
+        self._schedule()
+
+    def stop(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+        gc.enable()
+
+    def _schedule(self) -> None:
+        self._handle = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check)
+
+    def _check(self) -> None:
+        if gc.get_count()[0] > YOUNG_OBJECTS:
+            began_s = monotonic()
+            gc.collect(0)
+            gc.freeze()
+            if self._pauses is not None:
+                self._pauses.observe(monotonic() - began_s)
+        self._schedule()
+
 
 DRAIN_SECONDS: Final = 0.5
 """Requests that take longer are cut off when the member stops."""

@@ -502,8 +502,8 @@ class Member:
     def feed(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
-        from kvraft.server.observer.connection import admit  # few members have observers
         from kvraft.server.observer.feeds import Feeds
+        from kvraft.server.observer.peers import admit  # few members have observers
 
         if self._driver.feeds is None:
             soon = asyncio.get_running_loop().call_soon

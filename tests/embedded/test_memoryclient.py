@@ -8,8 +8,8 @@ import pytest
 
 from kvraft.client.errors import ClientError, DidNotHappen
 from kvraft.embedded.cluster import Cluster
+from kvraft.embedded.memoryclient import PIPE_HIGH_WATER_BYTES
 from kvraft.embedded.node import Node
-from kvraft.embedded.pipe import PIPE_HIGH_WATER_BYTES
 from tests.conftest import Run
 
 

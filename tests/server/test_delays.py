@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.server.delays import DELAYS_KEPT, DelayCause, Delays
+from kvraft.server.metrics import DELAYS_KEPT, DelayCause, Delays
 
 
 @pytest.fixture

@@ -16,10 +16,9 @@ from kvraft.core.raft.ready import Persist
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.server.api.request_metrics import GET, PUT, HttpMetrics
-from kvraft.server.delays import DelayCause
 from kvraft.server.frames import FRAME_NUMBERS
 from kvraft.server.metricfamilies import message_name
-from kvraft.server.metrics import Metrics, Probe
+from kvraft.server.metrics import DelayCause, Metrics, Probe
 from tests.server.inprocess import Running, running, steady
 from tests.server.test_delays import longest
 from tests.support.loops import until

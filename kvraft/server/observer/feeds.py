@@ -23,8 +23,14 @@ from kvraft.core.raft.limits import MAX_APPEND_BYTES
 from kvraft.core.raft.log import UNKNOWN_TERM
 from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.server.observer.history import UNKNOWN, log_checksum
-from kvraft.server.observer.notices import FRAME_NUMBERS, SOURCE_SILENCE_S, Notice, NoticeKind
+from kvraft.server.observer.notices import (
+    FRAME_NUMBERS,
+    SOURCE_SILENCE_S,
+    UNKNOWN,
+    Notice,
+    NoticeKind,
+    log_checksum,
+)
 from kvraft.server.observer.tree import Branch, Tree, merge_trees
 from kvraft.server.transport.codec import FrameEncoder, record_header
 

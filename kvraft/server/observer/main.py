@@ -18,8 +18,8 @@ from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import logs
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
+from kvraft.server.driver import reclaim_regularly
 from kvraft.server.http.listener import listen
-from kvraft.server.observer.housekeeping import reclaim_regularly
 from kvraft.server.observer.peers import ObserverPeers
 from kvraft.server.observer.replica import ObserverState
 from kvraft.server.observer.search import SourceSearch

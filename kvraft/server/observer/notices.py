@@ -8,12 +8,18 @@ estimate of that clock is never ahead, and the observer never appears more curre
 from __future__ import annotations
 
 from enum import IntEnum
+from hashlib import sha256
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvraft.core.raft.entry import MAX_ID
+from kvraft.core.raft.entry import MAX_ID, EntryKind
 from kvraft.core.raft.message import MESSAGE_KINDS, MalformedMessage, from_wire
+from kvraft.core.store.request import Op, op_of
 from kvraft.server.transport.codec import Frame, record_header
+
+if TYPE_CHECKING:
+    from kvraft.core.raft.entry import Entry
+    from kvraft.core.replica.replica import Replica
 
 SOURCE_SILENCE_S: Final = 3  # a source is replaced if silent or stale: longer than an election
 
@@ -66,3 +72,38 @@ def encode_clock(now_ns: int) -> bytes:
 def decode_clock(body: bytes) -> int | None:
     """The clock reading in a piece from an observer; None for any other piece."""
     return _CLOCK.unpack(body)[0] if len(body) == _CLOCK.size and not body[0] else None
+
+
+UNKNOWN: Final = 0
+_ORIGIN: Final = 1  # before the first entry that a checksum covers
+_CHECKSUM_BYTES: Final = 8
+
+
+def log_checksum(replica: Replica, index: int) -> int:
+    """The checksum of the log up to `index`; UNKNOWN if the necessary entries are not in memory."""
+    log = replica.core.log
+    known = {0: _ORIGIN, **replica.snapshot_checksums}
+    tail: list[Entry] = []
+    while index not in known:
+        if not log.first <= index <= log.last:
+            return UNKNOWN
+        tail += log.slice(index, index)
+        index = 0 if _is_unique(tail[-1]) else index - 1
+    checksum = known[index]
+    if checksum == UNKNOWN:
+        return UNKNOWN
+    for entry in reversed(tail):
+        digest = sha256(b"%d %d %d %d " % (checksum, entry.term, entry.index, entry.kind))
+        digest.update(entry.data)
+        checksum = int.from_bytes(digest.digest()[:_CHECKSUM_BYTES], "big")
+    return checksum
+
+
+def _is_unique(entry: Entry) -> bool:
+    """False for a leader's empty first entry, and for the kinds of entries that bootstrapping and
+    `--force-new-cluster` derive from their input alone."""
+    return (
+        entry.kind == EntryKind.NORMAL
+        and bool(entry.data)
+        and op_of(entry.data) != Op.DELETE_RECORD
+    )

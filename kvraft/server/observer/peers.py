@@ -4,19 +4,65 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvraft.core.replica import membership
 from kvraft.lib.program import logs
+from kvraft.lib.program.logs import logger
 from kvraft.server.http.response import go_json
-from kvraft.server.observer.connection import admit
-from kvraft.server.observer.feeds import Feeds
+from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.listener import Document
+from kvraft.server.transport.peer import set_silence_limit
 
 if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.source import SourceFollower
     from kvraft.server.transport.handshake import Hello
+
+FEED_UNSENT_BYTES: Final = 4 << 20  # buffered for a slow observer; further entries wait in the log
+
+_log = logger("observer")
+
+
+class ObserverConnection(asyncio.Protocol):
+    """See the module's description."""
+
+    def __init__(self, feeds: Feeds, feed: Feed) -> None:
+        self._feeds = feeds
+        self._feed = feed
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's transports do not derive from asyncio's, they only behave like them.
+        link = cast("asyncio.Transport", transport)
+        link.set_write_buffer_limits(FEED_UNSENT_BYTES)
+        set_silence_limit(link)  # one that vanished must not take up room
+        self._feeds.begin(self._feed, link)
+
+    def data_received(self, data: bytes) -> None:
+        """Take its reports about itself and those that follow it."""
+        try:
+            self._feeds.receive_report(self._feed, data, asyncio.get_running_loop().time())
+        except (MalformedFrame, ValueError) as error:
+            _log.warning("closing the connection of an observer: %s", error)
+            self._feed.link.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._feeds.end(self._feed)
+
+    def pause_writing(self) -> None:
+        self._feeds.pause(self._feed)
+
+    def resume_writing(self) -> None:
+        self._feeds.resume(self._feed)
+
+
+def admit(
+    feeds: Feeds, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None
+) -> asyncio.Protocol | Sequence[str]:
+    feed = feeds.admit(index, term, urls, verify)
+    return ObserverConnection(feeds, feed) if isinstance(feed, Feed) else feed
+
 
 _log = logs.logger("observer")
 

@@ -26,9 +26,15 @@ from kvraft.lib.program.process import StartRefused
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev.console import status
 from kvraft.tools.dev.fronts import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend
-from kvraft.tools.dev.ports import default_ports, listener_at, port_is_free
 from kvraft.tools.dev.screen import Screen
-from kvraft.tools.dev.settings import DEFAULT_NODES, DevSettings, parse
+from kvraft.tools.dev.settings import (
+    DEFAULT_NODES,
+    DevSettings,
+    default_ports,
+    listener_at,
+    parse,
+    port_is_free,
+)
 
 TICK_MS: Final = 50
 """Elections within a second, and hardly any work while the cluster is idle."""

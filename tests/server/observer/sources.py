@@ -15,8 +15,7 @@ from kvraft.lib.clock import ManualClock
 from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.observer.frames import SourceFrames
-from kvraft.server.observer.replica import ObserverState
+from kvraft.server.observer.replica import ObserverState, SourceFrames
 
 
 class Turns:

@@ -4,8 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.server.observer.connection import ObserverConnection
-from kvraft.server.observer.peers import ObserverPeers
+from kvraft.server.observer.peers import ObserverConnection, ObserverPeers
 from tests.server.observer.sources import observed
 
 

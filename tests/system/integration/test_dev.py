@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster.members import call, take_port
-from kvraft.tools.dev.ports import default_ports
+from kvraft.tools.dev.settings import default_ports
 from tests.system.integration import ctl
 
 pytestmark = pytest.mark.timeout(120)

@@ -9,9 +9,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.testing.control import AsyncCluster
-from kvraft.tools.dev import keys
-from kvraft.tools.dev.console import COMMANDS, Console
-from kvraft.tools.dev.keys import Notify
+from kvraft.tools.dev import console as keys
+from kvraft.tools.dev.console import COMMANDS, Console, Notify
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio

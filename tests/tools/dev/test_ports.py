@@ -10,8 +10,7 @@ import pytest
 
 from kvraft.errors import KvraftError
 from kvraft.tools.dev import main
-from kvraft.tools.dev.ports import default_ports, listener_at, port_is_free
-from kvraft.tools.dev.settings import parse
+from kvraft.tools.dev.settings import default_ports, listener_at, parse, port_is_free
 
 
 def test_the_usual_ports() -> None:

@@ -8,8 +8,8 @@ import weakref
 
 import pytest
 
-from kvraft.server import collector
-from kvraft.server.collector import Collector
+from kvraft.server import lifecycle as collector
+from kvraft.server.lifecycle import Collector
 
 
 class Knot:

@@ -8,10 +8,19 @@ from kvraft.core.raft.message import Heartbeat, MalformedMessage
 from kvraft.core.store.limits import HISTORY_EVENTS
 from kvraft.core.store.request import Op, Request
 from kvraft.server.observer.feeds import AHEAD_MARGIN_S, Feed, Feeds
-from kvraft.server.observer.frames import CLOCK_INTERVAL_S, SourceFrames
-from kvraft.server.observer.history import UNKNOWN, log_checksum
-from kvraft.server.observer.notices import FRAME_NUMBERS, SOURCE_SILENCE_S, frame_from_wire
-from kvraft.server.observer.replica import ClusterReplaced, ObserverState
+from kvraft.server.observer.notices import (
+    FRAME_NUMBERS,
+    SOURCE_SILENCE_S,
+    UNKNOWN,
+    frame_from_wire,
+    log_checksum,
+)
+from kvraft.server.observer.replica import (
+    CLOCK_INTERVAL_S,
+    ClusterReplaced,
+    ObserverState,
+    SourceFrames,
+)
 from kvraft.server.transport.codec import FrameEncoder
 from tests.server.observer.sources import Member, Turns, assert_same, follow, observed
 
