@@ -36,8 +36,8 @@ COMPILED: Final = f"""
     {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/authversion
     kvraft/core/auth/limits kvraft/core/auth/permission kvraft/lib/http/guards
     kvraft/lib/http/limits kvraft/lib/http/slots
-    kvraft/server/diskqueue kvraft/server/driver kvraft/server/frames
-    kvraft/server/member kvraft/server/metrics kvraft/server/peerstats
+    kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
+    kvraft/server/member kvraft/server/metrics kvraft/server/peer_stats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
     kvraft/server/transport/listener kvraft/server/transport/peer kvraft/server/api/access
     kvraft/server/http/scheduling kvraft/server/http/connection kvraft/server/http/exchange

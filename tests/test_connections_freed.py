@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kvraft.embedded.memoryclient import connect_protocols
+from kvraft.embedded.memory_client import connect_protocols
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.http.listener import listen
 from kvraft.server.transport.handshake import (

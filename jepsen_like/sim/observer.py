@@ -16,7 +16,8 @@ from jepsen_like.sim.state_comparison import StateComparison, check_claim
 from jepsen_like.sim.world import Clock
 from kvraft.core.raft.message import MalformedMessage
 from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.observer.notices import SOURCE_SILENCE_S
+from kvraft.server.observer.follower import DOCUMENT_TIMEOUT_S
+from kvraft.server.observer.protocol import SOURCE_SILENCE_S
 from kvraft.server.observer.replica import (
     ClusterReplaced,
     ObserverState,
@@ -24,7 +25,6 @@ from kvraft.server.observer.replica import (
     UnusableSource,
 )
 from kvraft.server.observer.search import SourceSearch
-from kvraft.server.observer.source import DOCUMENT_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

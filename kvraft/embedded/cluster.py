@@ -311,7 +311,7 @@ class Cluster:
         """
         # Programs that call the members directly need no HTTP client.
         from kvraft.client.client import Client
-        from kvraft.embedded.memoryclient import MemoryClient
+        from kvraft.embedded.memory_client import MemoryClient
 
         if self.client_urls:
             return Client(self.client_urls, **settings)

@@ -34,7 +34,7 @@ from kvraft.server.http.target import decode_path
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.embedded.nodelife import Life
+    from kvraft.embedded.startup import Life
     from kvraft.server.member import Member
 
 _PREFIX = len(requests.KEYS)

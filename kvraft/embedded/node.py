@@ -26,7 +26,6 @@ from kvraft.core.replica.outcomes import (
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
-from kvraft.embedded.nodelife import Life, Sockets, Starter, join_data
 from kvraft.embedded.settings import (
     ELECTION_TICKS,
     SNAPSHOT_COUNT,
@@ -36,6 +35,7 @@ from kvraft.embedded.settings import (
     memory_host,
     validate,
 )
+from kvraft.embedded.startup import Life, Sockets, Starter, join_data
 from kvraft.lib.versions import SERVER_VERSION
 
 if TYPE_CHECKING:
@@ -423,7 +423,7 @@ class Node(DirectKeys):
         program's event loop, and has to be closed. Users and permissions count for it.
         """
         # Programs that call the node directly need no HTTP client.
-        from kvraft.embedded.memoryclient import MemoryClient
+        from kvraft.embedded.memory_client import MemoryClient
 
         hosts = {memory_host(self.name): self.accept}
         return MemoryClient([memory_client_url(self.name)], hosts, **settings)

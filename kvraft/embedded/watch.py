@@ -24,7 +24,7 @@ from kvraft.embedded.values import text, watch_event
 if TYPE_CHECKING:
     from kvraft.core.store.watch import Watcher
     from kvraft.embedded.keys import DirectKeys
-    from kvraft.embedded.nodelife import Life
+    from kvraft.embedded.startup import Life
 
 
 INITIAL = "initial"

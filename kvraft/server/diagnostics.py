@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.metrics import Metrics
-    from kvraft.server.peerstats import PeerStats
+    from kvraft.server.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
 
 _ROLES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
@@ -74,7 +74,7 @@ class MemberDiagnostics:
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
         loop = asyncio.get_running_loop()
         if self._metricfamilies is None:
-            loading = loop.run_in_executor(None, import_module, "kvraft.server.metricfamilies")
+            loading = loop.run_in_executor(None, import_module, "kvraft.server.metric_families")
             loading.add_done_callback(partial(self._loaded, http, done))
             return
         families = self._metricfamilies.families(self._parts, http)

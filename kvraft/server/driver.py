@@ -22,7 +22,7 @@ from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
-from kvraft.server.diskqueue import MakeQueue, ThreadQueue
+from kvraft.server.disk_queue import MakeQueue, ThreadQueue
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import read_chunks
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics
     from kvraft.server.observer.feeds import Feeds
-    from kvraft.server.peerstats import PeerStats
+    from kvraft.server.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
 
 

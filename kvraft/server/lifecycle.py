@@ -34,7 +34,7 @@ from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import OpenedMember, open_member
 from kvraft.server.bootstrap.process_kind import ProcessKind
-from kvraft.server.diskqueue import AdaptiveQueue
+from kvraft.server.disk_queue import AdaptiveQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.webui.routes import add_web_ui

@@ -35,22 +35,22 @@ from kvraft.core.store.codec import Restorer
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import DiskFull, StorageError
 from kvraft.lib.go.durations import go_duration
+from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import SERVER_VERSION, Downgrade
-from kvraft.server.addressbook import AddressBook
+from kvraft.server.address_book import AddressBook
 from kvraft.server.announcer import Announcer
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH
-from kvraft.server.clockprobe import ClockProbe
+from kvraft.server.clock_probe import ClockProbe
 from kvraft.server.corruption import CorruptionCheck
 from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
-from kvraft.server.diskqueue import MakeQueue, ThreadQueue
+from kvraft.server.disk_queue import MakeQueue, ThreadQueue
 from kvraft.server.driver import Driver
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.http.listener import Listener, close_between_calls, listen
-from kvraft.server.http.response import go_json
 from kvraft.server.metrics import Metrics
-from kvraft.server.peerstats import PeerStats
+from kvraft.server.peer_stats import PeerStats
 from kvraft.server.transport.codec import FrameEncoder, MalformedFrame
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
@@ -503,7 +503,7 @@ class Member:
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
         from kvraft.server.observer.feeds import Feeds
-        from kvraft.server.observer.peers import admit  # few members have observers
+        from kvraft.server.observer.peer_port import admit  # few members have observers
 
         if self._driver.feeds is None:
             soon = asyncio.get_running_loop().call_soon

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
-from kvraft.server.observer.main import ObserverServer
+from kvraft.server.observer.server import ObserverServer
 
 if TYPE_CHECKING:
     from kvraft.embedded.node import Node

@@ -17,7 +17,7 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft.core.store.machine import MachineMissing
-from kvraft.embedded import nodelife
+from kvraft.embedded import startup as nodelife
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeStopped, StartFailed
 from kvraft.embedded.node import Node

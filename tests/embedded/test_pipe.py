@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from kvraft.embedded.memoryclient import PIPE_HIGH_WATER_BYTES, PipeEnd, connect_protocols
+from kvraft.embedded.memory_client import PIPE_HIGH_WATER_BYTES, PipeEnd, connect_protocols
 
 pytestmark = pytest.mark.asyncio
 

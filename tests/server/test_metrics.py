@@ -17,7 +17,7 @@ from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.server.api.request_metrics import GET, PUT, HttpMetrics
 from kvraft.server.frames import FRAME_NUMBERS
-from kvraft.server.metricfamilies import message_name
+from kvraft.server.metric_families import message_name
 from kvraft.server.metrics import DelayCause, Metrics, Probe
 from tests.server.inprocess import Running, running, steady
 from tests.server.test_delays import longest

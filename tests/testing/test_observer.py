@@ -13,7 +13,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.core.replica.limits import KEPT_LOG_BYTES
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.observer import source as source_module
+from kvraft.server.observer import follower as source_module
 from kvraft.testing import control
 from kvraft.testing.control import AsyncCluster, ControlError
 from tests.support.loops import until

@@ -23,7 +23,7 @@ from kvraft.core.raft.limits import MAX_APPEND_BYTES
 from kvraft.core.raft.log import UNKNOWN_TERM
 from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.server.observer.notices import (
+from kvraft.server.observer.protocol import (
     FRAME_NUMBERS,
     SOURCE_SILENCE_S,
     UNKNOWN,

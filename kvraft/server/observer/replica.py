@@ -19,7 +19,7 @@ from kvraft.core.store.codec import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import StorageError
 from kvraft.lib import limits as shared_limits
-from kvraft.server.observer.notices import (
+from kvraft.server.observer.protocol import (
     SOURCE_SILENCE_S,
     UNKNOWN,
     Notice,

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.api.service import BarrierDone, WriteDone
+    from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
-    from kvraft.server.observer.source import SourceFollower
 
 _FOR_MEMBERS = Unavailable("this is for a member, not for an observer", definite=True)
 

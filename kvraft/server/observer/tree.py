@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from kvraft.server.observer.notices import decode_clock
+from kvraft.server.observer.protocol import decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
 
 REPORT_S: Final = 1  # between two reports of an observer, so that many cost a source little

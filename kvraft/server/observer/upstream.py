@@ -18,8 +18,8 @@ from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
+    from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
-    from kvraft.server.observer.source import SourceFollower
     from kvraft.server.proxy.forwarder import ProxyContext
 
 OWN_WRITE_S: Final = 3  # a write waits this long to be applied here; clients time out after 5 s

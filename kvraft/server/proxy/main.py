@@ -390,7 +390,7 @@ async def start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
 def _server(settings: ServerSettings) -> type[ProxyServer]:
     if settings.proxy != "observe":
         return ProxyServer
-    from kvraft.server.observer.main import (
+    from kvraft.server.observer.server import (
         ObserverServer,  # with all that a copy of the keys needs
     )
 

@@ -25,7 +25,7 @@ from kvraft.lib.program.daemon import SHUTDOWN_SIGNALS, Server, Shutdown
 from kvraft.lib.program.process import StartRefused
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev.console import status
-from kvraft.tools.dev.fronts import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend
+from kvraft.tools.dev.frontends import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.screen import Screen
 from kvraft.tools.dev.settings import (
     DEFAULT_NODES,

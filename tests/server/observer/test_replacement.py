@@ -8,7 +8,7 @@ import pytest
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait_until
 from kvraft.server.bootstrap import proxy_state
-from tests.server.observer.test_main import followed, is_healthy, put, value_of
+from tests.server.observer.test_server import followed, is_healthy, put, value_of
 from tests.system.integration.test_proxy import initial
 
 FIRST_RELEASE_WITH_OBSERVERS = "59d648a2"

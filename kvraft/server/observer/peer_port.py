@@ -7,17 +7,17 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvraft.core.replica import membership
+from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import logger
-from kvraft.server.http.response import go_json
 from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.listener import Document
 from kvraft.server.transport.peer import set_silence_limit
 
 if TYPE_CHECKING:
+    from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
-    from kvraft.server.observer.source import SourceFollower
     from kvraft.server.transport.handshake import Hello
 
 FEED_UNSENT_BYTES: Final = 4 << 20  # buffered for a slow observer; further entries wait in the log

@@ -20,11 +20,11 @@ from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.driver import reclaim_regularly
 from kvraft.server.http.listener import listen
-from kvraft.server.observer.peers import ObserverPeers
+from kvraft.server.observer.follower import SourceFollower
+from kvraft.server.observer.peer_port import ObserverPeers
 from kvraft.server.observer.replica import ObserverState
 from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
-from kvraft.server.observer.source import SourceFollower
 from kvraft.server.observer.tree import encode_report, own_entry
 from kvraft.server.observer.upstream import ObserverUpstream
 from kvraft.server.proxy.limits import MAX_BODY_BYTES
@@ -33,7 +33,7 @@ from kvraft.server.transport.listener import PeerConnection, peer_protocol_facto
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
-    from kvraft.server.api.client_port import Port
+    from kvraft.server.http.port import Port
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import HealthChecker
 

@@ -13,7 +13,7 @@ from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.program.logs import logger
 from kvraft.server.bootstrap.limits import MAX_MEMBERS_BYTES
 from kvraft.server.bootstrap.peer_documents import fetch
-from kvraft.server.observer.notices import SOURCE_SILENCE_S
+from kvraft.server.observer.protocol import SOURCE_SILENCE_S
 from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
 from kvraft.server.observer.tree import Reporter
 from kvraft.server.transport.codec import MalformedFrame

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.testing.control import AsyncCluster
-from kvraft.tools.dev import fronts
-from kvraft.tools.dev.fronts import PipeFrontend, TerminalFrontend
+from kvraft.tools.dev import frontends as fronts
+from kvraft.tools.dev.frontends import PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.screen import Screen
 from tests.support.loops import until
 from tests.tools.dev.test_screen import Terminal

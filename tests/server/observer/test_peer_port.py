@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.server.observer.peers import ObserverConnection, ObserverPeers
+from kvraft.server.observer.peer_port import ObserverConnection, ObserverPeers
 from tests.server.observer.sources import observed
 
 

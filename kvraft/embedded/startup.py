@@ -45,7 +45,7 @@ from kvraft.server.bootstrap.initial_state import (
     open_member,
     restore,
 )
-from kvraft.server.diskqueue import InlineQueue, MakeQueue, ThreadQueue
+from kvraft.server.disk_queue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.transport.handshake import HandshakeError

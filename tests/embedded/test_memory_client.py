@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.client.errors import ClientError, DidNotHappen
 from kvraft.embedded.cluster import Cluster
-from kvraft.embedded.memoryclient import PIPE_HIGH_WATER_BYTES
+from kvraft.embedded.memory_client import PIPE_HIGH_WATER_BYTES
 from kvraft.embedded.node import Node
 from tests.conftest import Run
 

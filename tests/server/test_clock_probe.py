@@ -15,8 +15,8 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import process as descriptors
 from kvraft.lib.program.process import count_descriptors
-from kvraft.server import clockprobe
-from kvraft.server.clockprobe import ClockProbe, ahead_s
+from kvraft.server import clock_probe as clockprobe
+from kvraft.server.clock_probe import ClockProbe, ahead_s
 from kvraft.server.metrics import Metrics
 from tests.support.loops import until
 from tests.support.scripted import Act, Scripted, says
