@@ -44,12 +44,12 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     ),
     "upgrades": ("jepsen_like.campaign.upgrades", "from released packages to those of today"),
     "observing": (
-        "jepsen_like.workloads.fanout.command",
+        "jepsen_like.campaign.fanout",
         "watch through observers while all of them die",
     ),
     "migrate": ("jepsen_like.campaign.migrate", "move from a real etcd to kvraft under load"),
     "control": ("jepsen_like.campaign.control.command", "the same on a real etcd, side by side"),
-    "rest": ("jepsen_like.campaign.idlecost", "what large fleets and networks cost at rest"),
+    "rest": ("jepsen_like.campaign.idle_cost", "what large fleets and networks cost at rest"),
     "probe": ("jepsen_like.cluster.probes", "what this machine allows"),
     "report": ("jepsen_like.campaign.report.text", "the result of a campaign as text and page"),
 }

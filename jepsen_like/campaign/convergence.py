@@ -15,7 +15,7 @@ from jepsen_like.base import Violation
 from jepsen_like.check.history import Outcome
 from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Client, Recorder
 from jepsen_like.workloads.watchers import ServerWatcher
 from kvraft.core.store.request import Op, Request

@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple
 
 from jepsen_like.check.history import Outcome as Answered
 from jepsen_like.cluster.members import ETCD, Member
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.options import USAGE_ERROR, add_seed, count, natural, positive, set_help
 from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.load import always

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
 from jepsen_like.campaign.plan import Budget, Planned
-from jepsen_like.campaign.report import page, words
+from jepsen_like.campaign.report import page
+from jepsen_like.campaign.report import formatting as words
 from jepsen_like.campaign.report.result import (
     FAILED,
     PASSED,
@@ -25,7 +26,7 @@ from jepsen_like.campaign.report.result import (
     save,
 )
 from jepsen_like.campaign.stages import place_of, run_stage, skipped
-from jepsen_like.campaign.trial import Job
+from jepsen_like.campaign.testrun import Job
 from jepsen_like.options import commit
 from kvraft import __version__
 

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.campaign import measures
+from jepsen_like.check import perf as measures
 from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, Stage, StageVerdict
-from jepsen_like.campaign.trial import Job, Trial
-from jepsen_like.campaign.verdicts import HARNESS_LOG, all_verdicts, evidence_of
+from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.campaign.checks import HARNESS_LOG, all_verdicts, evidence_of
 from jepsen_like.check import records
 from jepsen_like.faults.mix import Mix, parts_of
 from jepsen_like.options import run_interruptibly

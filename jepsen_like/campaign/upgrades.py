@@ -24,7 +24,7 @@ from typing import Final
 from jepsen_like.campaign.report.result import FAILED, PASSED, STATUSES, UNKNOWN, Stage
 from jepsen_like.campaign.runner import Bar
 from jepsen_like.campaign.stages import place_of, run_stage
-from jepsen_like.campaign.trial import ELECTION_MS, Job, Trial
+from jepsen_like.campaign.testrun import ELECTION_MS, Job, Trial
 from jepsen_like.cluster import packages
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.check import records
-from jepsen_like.check.judge import FAILED, UNKNOWN, judge, worst
-from jepsen_like.check.linear import BUDGET_STEPS
+from jepsen_like.check.checkers import FAILED, UNKNOWN, judge, worst
+from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.options import error_text, natural, set_help
 
 if TYPE_CHECKING:

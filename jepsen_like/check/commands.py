@@ -15,7 +15,7 @@ from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.order import sweep
 
 if TYPE_CHECKING:
-    from jepsen_like.check.agreed import AgreedLog
+    from jepsen_like.check.committed_log import AgreedLog
 
 
 class Tally:

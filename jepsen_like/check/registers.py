@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.linear import (
+from jepsen_like.check.linearizability import (
     BUDGET_STEPS,
     KEEP,
     Call,

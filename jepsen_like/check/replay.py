@@ -10,13 +10,13 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.check.agreed import execute
-from jepsen_like.check.answers import check_answer
+from jepsen_like.check.committed_log import execute
 from jepsen_like.check.coverage import EVERYTHING, below
 from jepsen_like.check.explain import previous_of
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.model import Change, Model, Node, RefusedRequest
 from jepsen_like.check.order import check_order
+from jepsen_like.check.responses import check_answer
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -10,7 +10,7 @@ from jepsen_like.check.history import Operation, Outcome
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from jepsen_like.check.agreed import AgreedLog, Applied
+    from jepsen_like.check.committed_log import AgreedLog, Applied
     from jepsen_like.check.explain import Explanation
     from jepsen_like.check.history import Moment
     from jepsen_like.check.model import Model

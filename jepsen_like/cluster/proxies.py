@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from jepsen_like.base import Closing
+from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.proxy import HOST, Link
-from jepsen_like.cluster.wire import Rule
 
 _STOP_TIMEOUT_S: Final = 10.0
 

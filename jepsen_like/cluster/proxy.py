@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from jepsen_like.cluster.deadline import end_tasks
-from jepsen_like.cluster.wire import NOTHING, Carrier, Rule
+from jepsen_like.cluster.link_faults import NOTHING, Carrier, Rule
 from kvraft.lib.program.process import runner
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH

@@ -16,7 +16,7 @@ from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Arena, Fault, Setting
 from jepsen_like.faults.processes import ANYTHING, restore_daemons
-from jepsen_like.workloads.fleetmachine import runners
+from jepsen_like.workloads.fleet_machine import runners
 from jepsen_like.workloads.workload import AGENT_TTL_S, LAYERS, MENDED_S
 
 ROW: Final = 30

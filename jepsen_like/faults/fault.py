@@ -17,7 +17,7 @@ from jepsen_like.cluster import probes
 if TYPE_CHECKING:
     import random
 
-    from jepsen_like.cluster.processcluster import ProcessCluster
+    from jepsen_like.cluster.process_cluster import ProcessCluster
 
 
 class Wires(StrEnum):

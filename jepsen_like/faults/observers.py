@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.partition import Cuts, Shape, between, partition
 from jepsen_like.faults.processes import kill, names, on, pause

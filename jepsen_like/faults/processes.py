@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Act, Arena, Fault, Setting
 from jepsen_like.faults.victims import Victims, everybody, leader, majority, one

@@ -7,10 +7,7 @@ from typing import Final
 
 from jepsen_like.faults import (
     absence,
-    blockedloops,
-    clockfaults,
     daemons,
-    damage,
     disk,
     failpoints,
     membership,
@@ -18,11 +15,14 @@ from jepsen_like.faults import (
     partition,
     power,
     processes,
-    strangers,
     versions,
-    wirefaults,
     worker,
 )
+from jepsen_like.faults import blocked_loops as blockedloops
+from jepsen_like.faults import clock_skew as clockfaults
+from jepsen_like.faults import corruption as damage
+from jepsen_like.faults import foreign_peers as strangers
+from jepsen_like.faults import links as wirefaults
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.matrix import ROWS
 from jepsen_like.options import set_help

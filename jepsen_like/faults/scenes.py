@@ -8,8 +8,8 @@ import random
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
-from jepsen_like.cluster.changes import RETRY_S, STEP_S, Changes, ask
 from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.membership import RETRY_S, STEP_S, Changes, ask
 from jepsen_like.faults.fault import Arena
 from jepsen_like.faults.processes import names, pause, restore
 from jepsen_like.faults.steps import a_leader, wait_until_all_vote

@@ -12,7 +12,7 @@ from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
 
 if TYPE_CHECKING:
-    from jepsen_like.cluster.processcluster import ProcessCluster
+    from jepsen_like.cluster.process_cluster import ProcessCluster
     from jepsen_like.faults.fault import Arena
 
 PROGRESS_S: Final = 30.0  # ten elections on a loaded machine; beyond it the cluster hangs

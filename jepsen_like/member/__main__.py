@@ -15,11 +15,11 @@ import sys
 import time
 from typing import Any, Final, NoReturn
 
-from jepsen_like.member import wrappedcalls
+from jepsen_like.member import wrapped_calls as wrappedcalls
 from jepsen_like.member.control import Calls, serve
 from jepsen_like.member.failpoints import FailpointOrder, Failpoints, parse_order
-from jepsen_like.member.filepoints import WatchedFiles
-from jepsen_like.member.lossy import Faults, LossyFiles
+from jepsen_like.member.file_failpoints import WatchedFiles
+from jepsen_like.sim.lossy_files import Faults, LossyFiles
 from kvraft import main
 from kvraft.core.storage import Files, PosixFiles
 from kvraft.core.storage.wal import Wal

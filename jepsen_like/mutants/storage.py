@@ -6,10 +6,10 @@ import errno
 from collections.abc import Sequence
 from typing import Any, Final
 
-from jepsen_like.member.lossy import LossyFiles
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated, Staged, power_cuts
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.disk import DiskFiles
+from jepsen_like.sim.lossy_files import LossyFiles
 from kvraft.core.raft.entry import Entry, HardState
 from kvraft.core.storage import datadir, record, recover, snapshots, wal
 from kvraft.core.storage.advice import DAMAGED

@@ -107,7 +107,7 @@ def _limited() -> Iterator[None]:
 
 
 def _stage(mutant: Mutant, run: Staged) -> tuple[str, bool, str]:
-    from jepsen_like.mutants import processes  # much to import, and seldom wanted
+    from jepsen_like.campaign import mutants as processes  # much to import, and seldom wanted
 
     return processes.try_stage(mutant, run)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
-from jepsen_like.check.agreed import AgreedLog, TagOf
+from jepsen_like.check.committed_log import AgreedLog, TagOf
 from jepsen_like.sim.auth import AuthWorkload
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member

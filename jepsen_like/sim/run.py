@@ -13,11 +13,11 @@ import traceback
 from typing import TYPE_CHECKING, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from jepsen_like.check.answers import check_answers, check_reads
 from jepsen_like.check.commands import check_commands
 from jepsen_like.check.history import History, Outcome
 from jepsen_like.check.order import check_local_reads, check_order
 from jepsen_like.check.registers import check_registers
+from jepsen_like.check.responses import check_answers, check_reads
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster

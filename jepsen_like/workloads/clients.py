@@ -25,7 +25,7 @@ from jepsen_like.cluster.connection import (
     NotSentError,
 )
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from kvraft.core.store.request import Op, Request
 
 ROOT: Final = b"/c"

@@ -10,7 +10,7 @@ from collections import Counter
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.pace import ClientWorkload
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged

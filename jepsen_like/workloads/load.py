@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from jepsen_like.cluster import probes
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Setting, Wires
 from jepsen_like.workloads.clients import ROOT, Recorder
 from jepsen_like.workloads.registry import CLIENTS, DEFAULT, SHARES, USUAL, WORKLOADS

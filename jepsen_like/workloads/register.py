@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.linear import Result, SearchVerdict
+from jepsen_like.check.linearizability import Result, SearchVerdict
 from jepsen_like.check.registers import judge_registers
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.pace import ClientWorkload, clients_of

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from jepsen_like.workloads.clientlocks import ClientLocks
-from jepsen_like.workloads.confdfiles import ConfdFiles
+from jepsen_like.workloads.client_locks import ClientLocks
+from jepsen_like.workloads.confd import ConfdFiles
 from jepsen_like.workloads.consumers import Consumers
 from jepsen_like.workloads.counter import Counter
-from jepsen_like.workloads.flannelpackets import FlannelPackets
-from jepsen_like.workloads.fleetunits import FleetUnits
+from jepsen_like.workloads.flannel import FlannelPackets
+from jepsen_like.workloads.fleet import FleetUnits
 from jepsen_like.workloads.keys import Keys
 from jepsen_like.workloads.lock import Lock
 from jepsen_like.workloads.membership import Membership

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Final
 
-from jepsen_like.campaign import measures
+from jepsen_like.check import perf as measures
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client

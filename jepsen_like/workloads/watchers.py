@@ -13,7 +13,7 @@ import time
 from jepsen_like.base import Violation
 from jepsen_like.check.coverage import Seen, Session
 from jepsen_like.cluster.connection import Answer, BrokenError, Connection, NotSentError
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT
 
 HEAD_TIMEOUT_S = 5.0

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Sequence
 
-    from jepsen_like.cluster.processcluster import ProcessCluster
+    from jepsen_like.cluster.process_cluster import ProcessCluster
     from jepsen_like.workloads.clients import Recorder
 
 

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.campaign.report.result import FAILED, PASSED, UNKNOWN
-from jepsen_like.campaign.report.words import OUTCOMES
+from jepsen_like.campaign.report.formatting import OUTCOMES
 from jepsen_like.campaign.stages import run_stage
-from jepsen_like.campaign.trial import Job, Trial
-from jepsen_like.check.linear import SearchVerdict
+from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.check.linearizability import SearchVerdict
 from jepsen_like.check.registers import judge_registers
 from jepsen_like.cluster.members import ETCD, KVRAFT
 from jepsen_like.faults.fault import Fault

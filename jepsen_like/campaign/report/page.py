@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.campaign.report import words
+from jepsen_like.campaign.report import formatting as words
 from jepsen_like.campaign.report.plot import stage_plot
 from jepsen_like.campaign.report.result import PASSED, SKIPPED, Campaign, Stage
 from jepsen_like.faults.matrix import ROWS

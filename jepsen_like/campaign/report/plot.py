@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from jepsen_like.campaign.report import words
+from jepsen_like.campaign.report import formatting as words
 from jepsen_like.campaign.report.result import Slice, Stage, Strike
 
 COLUMNS: Final = 240

@@ -8,7 +8,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.campaign.report import page, result, words
+from jepsen_like.campaign.report import page
+from jepsen_like.campaign.report import result
+from jepsen_like.campaign.report import formatting as words
 from jepsen_like.campaign.report.result import PASSED, SKIPPED, Campaign, Stage
 from jepsen_like.options import USAGE_ERROR, error_text, output, set_help
 

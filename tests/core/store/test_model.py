@@ -13,7 +13,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from jepsen_like.check.agreed import execute
+from jepsen_like.check.committed_log import execute
 from jepsen_like.check.model import Change, Model, Node, RefusedRequest
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request

@@ -21,7 +21,7 @@ from jepsen_like.campaign import runner
 from jepsen_like.campaign.plan import Planned
 from jepsen_like.campaign.report.result import Campaign
 from jepsen_like.campaign.stages import run_stage
-from jepsen_like.campaign.trial import Job, Trial
+from jepsen_like.campaign.testrun import Job, Trial
 from tests.harness.campaign.faults import FakeFault
 
 PLACE: Final = "PLACE"  # stands for a directory of the test's own

@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED
 from jepsen_like.campaign.stages import again, place_of, run_stage, skipped
-from jepsen_like.campaign.trial import Job
+from jepsen_like.campaign.testrun import Job
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 from tests.harness.campaign.faults import BROKEN, FakeFault

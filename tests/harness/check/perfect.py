@@ -12,7 +12,7 @@ import random
 from typing import Any
 
 from jepsen_like.base import MILLISECOND_NS
-from jepsen_like.check.agreed import execute
+from jepsen_like.check.committed_log import execute
 from jepsen_like.check.coverage import Seen, Session
 from jepsen_like.check.explain import ACTIONS
 from jepsen_like.check.history import Delivered, Evidence, LastLook, Operation, Outcome, Watch

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.check.judge import PASSED, judge
+from jepsen_like.check.checkers import PASSED, judge
 from tests.harness.check.perfect import perfect
 
 

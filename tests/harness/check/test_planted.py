@@ -18,7 +18,7 @@ from jepsen_like.check import records
 from jepsen_like.check.coverage import Seen, Session, merge
 from jepsen_like.check.explain import Explanation
 from jepsen_like.check.history import Evidence, Operation, Outcome, Watch
-from jepsen_like.check.judge import FAILED, PASSED, UNKNOWN, judge
+from jepsen_like.check.checkers import FAILED, PASSED, UNKNOWN, judge
 from jepsen_like.check.replay import replay
 from kvraft.core.store.request import Op, Request
 

@@ -9,8 +9,8 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.check import records
+from jepsen_like.check.checkers import judge
 from jepsen_like.check.history import Moment, Operation
-from jepsen_like.check.judge import judge
 from tests.harness.check.perfect import perfect
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.linear import KEEP, Needs, SearchVerdict
+from jepsen_like.check.linearizability import KEEP, Needs, SearchVerdict
 from jepsen_like.check.registers import check_registers, judge_registers, registers_of
 from kvraft.core.store.request import Op, Request
 

@@ -14,7 +14,7 @@ import pytest
 from jepsen_like.base import Violation
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import wait_until
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.processes import restore
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")

@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 import pytest
 import pytest_asyncio
 
+from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.members import call
 from jepsen_like.cluster.proxies import Proxies, ProxyError
 from jepsen_like.cluster.proxy import MAX_HELD_BYTES
-from jepsen_like.cluster.wire import Rule
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.raft.message import Heartbeat, InstallSnapshot
 from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError, Hello, upgrade_request

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import observers
 from jepsen_like.faults.fault import Setting
 from tests.harness.workloads.scripted import answer, server

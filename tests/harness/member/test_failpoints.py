@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from jepsen_like.member import wrappedcalls
+from jepsen_like.member import wrapped_calls as wrappedcalls
 from jepsen_like.member.control import answer
 from jepsen_like.member.failpoints import FailpointOrder, Failpoints, device_error, parse_order
 from kvraft.core.storage.wal import Wal

@@ -11,7 +11,7 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.base import MILLISECOND_NS, Violation
-from jepsen_like.check.agreed import AgreedLog
+from jepsen_like.check.committed_log import AgreedLog
 from jepsen_like.mutants import situations
 from jepsen_like.sim.auth import RECORDS
 from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SimConfig, draw_config

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 
 from jepsen_like.cluster.members import LOCALHOST
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.support import scripted
 
 Answering = Callable[[str], bytes | None]

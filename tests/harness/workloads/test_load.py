@@ -12,7 +12,7 @@ import pytest
 
 from jepsen_like.check.coverage import merge
 from jepsen_like.cluster.members import ETCD, KVRAFT
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Recorder
 from jepsen_like.workloads.load import Load
 from jepsen_like.workloads.registry import DEFAULT, SHARES

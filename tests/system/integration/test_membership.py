@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.changes import Changes, ask
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, call, free_ports, wait_until
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.membership import Changes, ask
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.system.integration import ctl
 from tests.system.integration.conftest import StartCluster
 

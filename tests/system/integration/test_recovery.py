@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.changes import ask
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member, call, free_ports, wait_until
+from jepsen_like.cluster.membership import ask
 from tests.system.integration import ctl
 from tests.system.integration.conftest import StartCluster
 

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.__main__ import main
-from jepsen_like.campaign.report import text, words
+from jepsen_like.campaign.report import text
+from jepsen_like.campaign.report import formatting as words
 from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, load, save
 from tests.harness.campaign.report.campaigns import ALL, campaign, skipped, stage
 from tests.support.pages import check_page

@@ -16,10 +16,10 @@ from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.cluster.proxy import Link
-from jepsen_like.cluster.wire import Rule
+from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.faults import absence, steps
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.processes import names

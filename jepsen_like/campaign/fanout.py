@@ -20,7 +20,7 @@ from jepsen_like.campaign.plan import SIZES
 from jepsen_like.campaign.report.result import STATUSES, Stage
 from jepsen_like.campaign.runner import Bar
 from jepsen_like.campaign.stages import run_stage
-from jepsen_like.campaign.trial import Job, Trial
+from jepsen_like.campaign.testrun import Job, Trial
 from jepsen_like.cluster.connection import Connection, NotSentError
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import raise_file_limit
@@ -28,7 +28,7 @@ from jepsen_like.faults import observers
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.mix import Mix
 from jepsen_like.options import NO_VERDICT, add_seed, natural, output_directory, positive, set_help
-from jepsen_like.workloads.fanout.watcherload import CrowdWork
+from jepsen_like.workloads.fanout.load import CrowdWork
 
 MINUTES: Final = 10.0
 WATCHERS: Final = 20_000

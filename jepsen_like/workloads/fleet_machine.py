@@ -19,7 +19,7 @@ from jepsen_like.check.units import Program
 from jepsen_like.cluster import machines
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import LOCALHOST
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from kvraft.layers.fleet.process import processes
 
 FLEETD: Final = (sys.executable, "-m", "kvraft.layers.fleet")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.check.agreed import AgreedLog, TagOf
-from jepsen_like.check.answers import check_answers
+from jepsen_like.check.committed_log import AgreedLog, TagOf
 from jepsen_like.check.history import Delivered, Operation, Outcome, Watch
+from jepsen_like.check.responses import check_answers
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watch
 from jepsen_like.sim.world import World

@@ -14,7 +14,7 @@ from typing import Any, Final
 from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import Member, call
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 
 STEP_S: Final = 60.0  # until a change has to be made, a member has to have joined or ended
 ANSWER_S: Final = 9.0  # longer than a member takes to say that it does not know

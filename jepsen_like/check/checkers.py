@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.check.answers import check_reads
+from jepsen_like.check.responses import check_reads
 from jepsen_like.check.coverage import Coverage, merge
 from jepsen_like.check.explain import Explanation, silent_indexes
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.linear import BUDGET_STEPS, SearchVerdict
+from jepsen_like.check.linearizability import BUDGET_STEPS, SearchVerdict
 from jepsen_like.check.order import check_local_reads
 from jepsen_like.check.registers import judge_registers
 from jepsen_like.check.replay import check_converged, check_final_state, check_real_time, replay

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Disk, Setting
 from jepsen_like.faults.processes import restore
 

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.campaign import measures
+from jepsen_like.check import perf as measures
 from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, StageVerdict
-from jepsen_like.campaign.trial import RECOVERY_LIMIT_S, Trial
+from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, Trial
 from jepsen_like.check.history import Evidence, LastLook, Moment
-from jepsen_like.check.judge import judge
+from jepsen_like.check.checkers import judge
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.workloads.clients import ROOT
 

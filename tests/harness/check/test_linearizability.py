@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.check.linear import KEEP, Call, Keep, Needs, SearchVerdict, search
+from jepsen_like.check.linearizability import KEEP, Call, Keep, Needs, SearchVerdict, search
 
 
 def read(value: bytes | None, start: int, end: int | None) -> Call:

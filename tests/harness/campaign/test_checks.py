@@ -6,8 +6,8 @@ import pytest
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.campaign.report.result import PASSED
-from jepsen_like.campaign.trial import RECOVERY_LIMIT_S
-from jepsen_like.campaign.verdicts import recovery
+from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S
+from jepsen_like.campaign.checks import recovery
 
 
 def test_writes_in_time_after_each_fault() -> None:

@@ -9,7 +9,7 @@ import pytest
 from jepsen_like.__main__ import main
 from jepsen_like.check.coverage import Seen, Session
 from jepsen_like.faults import observers
-from jepsen_like.workloads.fanout.watcherload import REACHED, behind_s, paths, spread
+from jepsen_like.workloads.fanout.load import REACHED, behind_s, paths, spread
 
 
 def test_a_change_reaches_some_or_all() -> None:

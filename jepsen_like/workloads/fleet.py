@@ -18,8 +18,8 @@ from jepsen_like.check.units import NOT_AT_ALL, FleetLook, judge_units
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import LOCALHOST, call, free_ports, release_ports
-from jepsen_like.workloads import fleetmachine
-from jepsen_like.workloads.fleetmachine import UnitProcesses
+from jepsen_like.workloads import fleet_machine as fleetmachine
+from jepsen_like.workloads.fleet_machine import UnitProcesses
 from jepsen_like.workloads.workload import (
     AGENT_TTL_S,
     MENDED_S,

@@ -19,7 +19,7 @@ from typing import Final
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.coverage import Session, below, merge
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Client, Recorder
 from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, CrowdStatus, Directory, HolderSettings
 from jepsen_like.workloads.pace import clients_of, work

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.wire import NOTHING, Carrier, Due, Rule, no_frame, too_long
+from jepsen_like.cluster.link_faults import NOTHING, Carrier, Due, Rule, no_frame, too_long
 from kvraft.core.raft.message import Heartbeat
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.check.units import Program
-from jepsen_like.workloads.fleetmachine import PROGRAM, RUNNER, UnitProcesses, end_units, runners
+from jepsen_like.workloads.fleet_machine import PROGRAM, RUNNER, UnitProcesses, end_units, runners
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")
 

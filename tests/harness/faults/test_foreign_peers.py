@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.faults.strangers import MISMATCH, NO_ANSWER, call_in
+from jepsen_like.faults.foreign_peers import MISMATCH, NO_ANSWER, call_in
 from kvraft.server.transport.handshake import REMOVED, Hello
 from tests.server.transport.members import CLUSTER, HELLO, PEER, SELF, FakeMember, listening
 from tests.support.loops import until

@@ -22,7 +22,7 @@ from jepsen_like.campaign.report.result import Strike
 from jepsen_like.check.history import Outcome
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.mix import Mix, parts_of
 from jepsen_like.faults.processes import restore

@@ -1,6 +1,6 @@
 """A program that takes a lock again and again, and says when it certainly holds it.
 
-    python -m jepsen_like.workloads.lockholder async|sync NAME TTL URL...
+    python -m jepsen_like.workloads.lock_holder async|sync NAME TTL URL...
 
 Lines are `WORD NANOSECONDS FENCE`: `take` once it holds the lock, and `hold` each time that it
 asked the lock, with the time from before the question. The clock is that of the whole machine.

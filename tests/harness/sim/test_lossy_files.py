@@ -18,8 +18,8 @@ import pytest
 from hypothesis import example, given, note, settings
 from hypothesis import strategies as st
 
-from jepsen_like.member.lossy import LossyFiles
 from jepsen_like.sim.disk import BLOCK, MODES
+from jepsen_like.sim.lossy_files import LossyFiles
 from kvraft.core.storage.memory import MemoryFiles
 
 NAMES = ("a", "b", "c")

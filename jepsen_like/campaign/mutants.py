@@ -8,7 +8,7 @@ from pathlib import Path
 
 from jepsen_like.campaign.report.result import FAILED, PASSED, Stage
 from jepsen_like.campaign.stages import run_stage
-from jepsen_like.campaign.trial import Job
+from jepsen_like.campaign.testrun import Job
 from jepsen_like.faults.registry import BY_NAME
 from jepsen_like.mutants.mutant import Mutant, Staged
 

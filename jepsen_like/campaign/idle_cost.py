@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.connection import once
 from jepsen_like.cluster.daemon import Daemon
-from jepsen_like.cluster.processcluster import ProcessCluster
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Setting, Wires
 from jepsen_like.options import (
     NO_VERDICT,
@@ -32,8 +32,8 @@ from jepsen_like.options import (
     set_help,
 )
 from jepsen_like.workloads.clients import Recorder
-from jepsen_like.workloads.flannelpackets import FlannelPackets
-from jepsen_like.workloads.fleetunits import FleetUnits
+from jepsen_like.workloads.flannel import FlannelPackets
+from jepsen_like.workloads.fleet import FleetUnits
 from jepsen_like.workloads.load import always
 from jepsen_like.workloads.workload import Context
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from jepsen_like.workloads import flannelpackets
-from jepsen_like.workloads.flannelpackets import Traffic
+from jepsen_like.workloads import flannel as flannelpackets
+from jepsen_like.workloads.flannel import Traffic
 from tests.support.loops import until
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.campaign.idlecost import (
+from jepsen_like.campaign.idle_cost import (
     GROWN_DESCRIPTORS,
     GROWN_MB,
     ProcessUsage,

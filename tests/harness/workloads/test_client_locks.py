@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.workloads.clientlocks import judge_holders, parse_lines
+from jepsen_like.workloads.client_locks import judge_holders, parse_lines
 
 FIRST = "take 100 5\nhold 110 5\nDidNotHappen: no server took it\nhold 140 5\n"
 

@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 from jepsen_like.base import Violation
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.workloads.lockholder import HOLD, TAKE
+from jepsen_like.workloads.lock_holder import HOLD, TAKE
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 
-PROGRAM: Final = (sys.executable, "-m", "jepsen_like.workloads.lockholder")
+PROGRAM: Final = (sys.executable, "-m", "jepsen_like.workloads.lock_holder")
 KINDS: Final = ("async", "async", "sync")
 LOCK: Final = "jepsen"
 TTL_S: Final = 5

@@ -15,7 +15,7 @@ from jepsen_like.check.model import Change, RefusedRequest
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from jepsen_like.check.agreed import AgreedLog, Applied, Result
+    from jepsen_like.check.committed_log import AgreedLog, Applied, Result
     from jepsen_like.check.model import Model
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.campaign import measures
+from jepsen_like.check import perf as measures
 from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.store.request import Op, Request
 

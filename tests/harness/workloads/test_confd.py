@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.workloads.confdfiles import ReadFile, is_whole, text_of
+from jepsen_like.workloads.confd import ReadFile, is_whole, text_of
 
 WHOLE = text_of({"k1": "a", "k0": "b"})
 
