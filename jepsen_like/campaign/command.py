@@ -13,7 +13,7 @@ from jepsen_like.campaign import plan, runner
 from jepsen_like.faults import daemons
 from jepsen_like.mutants.registry import MUTANTS
 from jepsen_like.options import PROGRAM, USAGE_ERROR, add_seed, error_text, positive, set_help
-from jepsen_like.workloads.registry import WORKLOADS
+from jepsen_like.workloads.load import WORKLOADS
 from jepsen_like.workloads.workload import LAYERS
 from kvraft import __version__
 

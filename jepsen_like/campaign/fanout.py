@@ -26,7 +26,7 @@ from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import raise_file_limit
 from jepsen_like.faults import observers
 from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.mix import Mix
+from jepsen_like.faults.fault import Mix
 from jepsen_like.options import NO_VERDICT, add_seed, natural, output_directory, positive, set_help
 from jepsen_like.workloads.fanout.load import CrowdWork
 

@@ -33,8 +33,7 @@ from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.options import USAGE_ERROR, add_seed, count, natural, positive, set_help
 from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.load import always
-from jepsen_like.workloads.pace import work
-from jepsen_like.workloads.workload import Context
+from jepsen_like.workloads.workload import Context, work
 from kvraft.core.store.request import Op, Request
 
 DIFFERENCE: Final = re.compile(r"(copying|following|verifying): difference (\d+), .*events (\d+)")

@@ -12,8 +12,7 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.mix import Mix, mixed, parts_of
+from jepsen_like.faults.fault import Fault, Mix, mixed, parts_of
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 
 SIZES: Final = (1, 3, 5)

@@ -18,7 +18,7 @@ from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN,
 from jepsen_like.campaign.testrun import Job, Trial
 from jepsen_like.campaign.checks import HARNESS_LOG, all_verdicts, evidence_of
 from jepsen_like.check import records
-from jepsen_like.faults.mix import Mix, parts_of
+from jepsen_like.faults.fault import Mix, parts_of
 from jepsen_like.options import run_interruptibly
 
 COMMAND: Final = "python -m jepsen_like run"

@@ -24,7 +24,7 @@ from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.mix import Mix, parts_of
+from jepsen_like.faults.fault import Mix, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from jepsen_like.workloads.clients import Client, Recorder

@@ -12,7 +12,7 @@ from typing import Final
 
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import HARNESSED, Arena, Fault
-from jepsen_like.faults.victims import Victims, everybody, leader, majority, one
+from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 SHORTEST_S: Final = 0.1
 LONGEST_S: Final = 5.0

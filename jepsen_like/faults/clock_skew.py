@@ -16,7 +16,7 @@ from jepsen_like.cluster.clocks import SEEN_S, Clocks
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Arena, Fault, Setting
 from jepsen_like.faults.processes import kill, names
-from jepsen_like.faults.victims import Victims, anybody, everybody
+from jepsen_like.faults.steps import Victims, anybody, everybody
 
 SETTING: Final = Setting(own_clocks=True)
 HOLD_S: Final = (1.5, 4.0)

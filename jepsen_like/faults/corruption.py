@@ -7,16 +7,23 @@ right. One that was refused is replaced as its message says: removed, and added 
 from __future__ import annotations
 
 import asyncio
+import random
 import shutil
 import time
+from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.cluster.deadline import POLL_S
-from jepsen_like.faults import filedamage, steps
-from jepsen_like.faults.fault import HARNESSED, Arena, Fault
-from jepsen_like.faults.scenes import Scene
+from jepsen_like.faults import corruption as filedamage
+from jepsen_like.faults import steps
+from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.membership import Scene
+from kvraft.core.storage.limits import WAL_RECORD_BYTES
+from kvraft.core.storage.record import HEADER_BYTES, scan
 
 DECIDED_S: Final = 60.0  # until a start has come to an end, one way or the other
 REFUSED: Final = 1
@@ -149,3 +156,96 @@ FAULTS: Final = (
     Fault("lose a disk", 13, empty, 3),
     Fault("data directory of an earlier time", 13, set_back, 3, HARNESSED),
 )
+
+
+Spoil = Callable[[Path, random.Random], Path | None]
+"""Changes something below a data directory; returns what, None if there is nothing of that kind."""
+
+_LENGTH_BYTES = range(4, 8)  # of a record's header; see storage/record.py
+
+
+def segments(data_dir: Path) -> list[Path]:
+    """The files of the log, oldest first."""
+    return sorted((data_dir / "member" / "wal").glob("*.wal"))
+
+
+def snapshots(data_dir: Path) -> list[Path]:
+    return sorted((data_dir / "member" / "snap").glob("*.snap"))
+
+
+def contents(data_dir: Path) -> dict[Path, bytes]:
+    """All that a refused start must leave as it was."""
+    return {path: path.read_bytes() for path in (*segments(data_dir), *snapshots(data_dir))}
+
+
+def last_segment(data_dir: Path, rng: random.Random) -> Path | None:
+    """A bit of any record in the segment that is being written.
+
+    Not behind them, where there is room for more: no record is damaged there.
+    """
+    path = segments(data_dir)[-1]
+    return _flip(path, range(scan(path.read_bytes(), WAL_RECORD_BYTES).end), rng)
+
+
+def last_record(data_dir: Path, rng: random.Random) -> Path | None:
+    path = segments(data_dir)[-1]
+    found = scan(path.read_bytes(), WAL_RECORD_BYTES)
+    return _flip(path, range(found.records[-1].offset, found.end), rng)
+
+
+def record_length(data_dir: Path, rng: random.Random) -> Path | None:
+    path = segments(data_dir)[-1]
+    start = rng.choice(scan(path.read_bytes(), WAL_RECORD_BYTES).records).offset
+    return _flip(path, [start + byte for byte in _LENGTH_BYTES], rng)
+
+
+def old_segment(data_dir: Path, rng: random.Random) -> Path | None:
+    older = segments(data_dir)[:-1]
+    if not older:
+        return None
+    path = rng.choice(older)
+    return _flip(path, range(path.stat().st_size), rng)
+
+
+def cut_segment(data_dir: Path, rng: random.Random) -> Path | None:
+    older = segments(data_dir)[:-1]
+    return _cut(rng.choice(older), rng) if older else None
+
+
+def lost_segment(data_dir: Path, rng: random.Random) -> Path | None:
+    older = segments(data_dir)[:-1]
+    if not older:
+        return None
+    path = rng.choice(older)
+    path.unlink()
+    return path
+
+
+def newest_snapshot(data_dir: Path, rng: random.Random) -> Path | None:
+    found = snapshots(data_dir)
+    return _flip(found[-1], range(found[-1].stat().st_size), rng) if found else None
+
+
+def cut_snapshot(data_dir: Path, rng: random.Random) -> Path | None:
+    found = snapshots(data_dir)
+    return _cut(found[-1], rng) if found else None
+
+
+def all_snapshots(data_dir: Path, rng: random.Random) -> Path | None:
+    found = snapshots(data_dir)
+    for path in found:
+        _flip(path, range(path.stat().st_size), rng)
+    return found[-1] if found else None
+
+
+def _flip(path: Path, places: Sequence[int], rng: random.Random) -> Path:
+    data = bytearray(path.read_bytes())
+    data[rng.choice(places)] ^= 1 << rng.randrange(8)
+    path.write_bytes(data)
+    return path
+
+
+def _cut(path: Path, rng: random.Random) -> Path:
+    data = path.read_bytes()
+    path.write_bytes(data[: rng.randrange(HEADER_BYTES, len(data))])
+    return path

@@ -17,7 +17,7 @@ from typing import Final
 from jepsen_like.base import Violation
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import HARNESSED, Arena, Disk, Fault, Setting
-from jepsen_like.faults.victims import Victims, everybody, leader, one
+from jepsen_like.faults.steps import Victims, everybody, leader, one
 
 FAILED: Final = 1
 """The exit status of a process whose disk has failed."""

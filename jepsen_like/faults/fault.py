@@ -7,70 +7,19 @@ brings back members that are down or paused.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from jepsen_like.cluster import probes
+from jepsen_like.cluster.config import Disk, Setting, Wires
+from jepsen_like.faults.fault import ROWS
 
 if TYPE_CHECKING:
     import random
 
     from jepsen_like.cluster.process_cluster import ProcessCluster
-
-
-class Wires(StrEnum):
-    """How members reach each other."""
-
-    LOOPBACK = "loopback"
-    NAMESPACES = "namespaces"
-    """Each member is a host of its own; packets can be dropped between any two, or a client."""
-    PROXY = "proxy"
-    """Peer connections pass a program that knows their frames."""
-
-
-class Disk(StrEnum):
-    """Where members keep their data."""
-
-    PLAIN = "plain"
-    SMALL = "small"
-    """A file system of a few megabytes for each member."""
-
-
-class Setting(NamedTuple):
-    """The cluster that a fault needs."""
-
-    wires: Wires = Wires.LOOPBACK
-    disk: Disk = Disk.PLAIN
-    harnessed: bool = False
-    """Members run under the harness: lossy files, failpoints, blocking on demand."""
-    own_clocks: bool = False
-    """The wall clock of each member can be set."""
-    starts_under_them: bool = False
-    """And a member may start, and lead at once, under one that has been set."""
-    released: bool = False
-    """Every other member begins with the program of the first release."""
-    flags: tuple[str, ...] = ()
-    """Further flags of the server."""
-    observers: int = 0
-    """How many follow the members; clients ask them as well."""
-    workloads: tuple[str, ...] = ()
-    """By name; empty for all of `workloads.registry.DEFAULT`."""
-
-    def needs(self) -> list[str]:
-        """Means that such a cluster needs of the machine, see `probes`."""
-        needed = {
-            "namespaces": self.wires is Wires.NAMESPACES,
-            "iptables": self.wires is Wires.NAMESPACES,
-            "tmpfs": self.disk is Disk.SMALL,
-            "faketime": self.own_clocks,
-            "release": self.released,
-        }
-        return [name for name, is_needed in needed.items() if is_needed]
-
-
-HARNESSED: Final = Setting(harnessed=True, flags=("--snapshot-count=100",))
 
 
 class Arena(Protocol):
@@ -120,3 +69,95 @@ class Fault:
     def missing(self) -> str:
         """Why this machine cannot do it; empty if it can. Asked once, before anything starts."""
         return probes.missing(*self.setting.needs(), *self.needs)
+
+
+ROWS: Final[dict[int, tuple[str, str]]] = {
+    1: ("members killed: one, leader, majority, all", "simulator"),
+    2: ("killed between two steps of an operation", "simulator"),
+    3: ("killed again during recovery", "simulator"),
+    4: ("paused, then resumed as an old leader", "simulator"),
+    5: ("event loop blocked", ""),
+    6: ("power cut: what was not synced is lost", "simulator"),
+    7: ("torn and reordered writes", "tests of all crash states"),
+    8: ("renames, new files and removals lost", "tests of all crash states"),
+    9: ("sync or write fails, short write", ""),
+    10: ("disk full, then freed", ""),
+    11: ("slow sync", "simulator"),
+    12: ("bit flips in stored data", "tests of every byte"),
+    13: ("empty or old data directory", "simulator"),
+    14: ("partitions of every shape", "simulator"),
+    15: ("frames lost, repeated, reordered, held back", "simulator"),
+    16: ("slow links", "simulator"),
+    17: ("broken frames, half-open connections", "fuzzing"),
+    18: ("long absence, then a snapshot", "simulator"),
+    19: ("two snapshots shortly after each other", "simulator"),
+    20: ("members come and go", "simulator"),
+    21: ("removed members and strangers keep calling", "simulator"),
+    22: ("all settings of PreVote and CheckQuorum", "simulator, scenarios"),
+    23: ("wrong wall clocks", "simulator"),
+    24: ("slow, sleeping and very many watchers", "simulator, workload `watch`"),
+    25: ("a request sent twice after no answer", "all workloads: values are unique"),
+    26: ("different hash seeds", "simulator, comparison of members after every stage"),
+    27: ("operations at every limit and one over", "property tests"),
+    28: ("two versions together", ""),
+    29: ("observers killed, paused, cut off, without a source", ""),
+    30: ("fleet, confd, flannel and locks: the store or their daemons fail", ""),
+}
+
+
+@dataclass(frozen=True)
+class Mix:
+    name: str
+    row: int
+    parts: tuple[Fault, ...]
+    smallest: int = 1
+
+    @property
+    def setting(self) -> Setting:
+        """The same for all parts."""
+        return self.parts[0].setting
+
+    def missing(self) -> str:
+        """Nothing: only what can run here is mixed."""
+        return ""
+
+
+def parts_of(fault: Fault | Mix) -> tuple[Fault, ...]:
+    """The parts of a mix; a fault that is no mix is its only part."""
+    return fault.parts if isinstance(fault, Mix) else (fault,)
+
+
+def mixed(faults: Iterable[Fault], size: int) -> list[Fault | Mix]:
+    """Faults that make sense in a cluster of this size, those that go together as one.
+
+    What cannot run on this machine stays alone, so that it is reported by its own name.
+    """
+    groups: dict[tuple[int, Setting], list[Fault]] = defaultdict(list)
+    found: list[Fault | Mix] = []
+    for fault in faults:
+        if fault.smallest > size:
+            continue
+        if fault.missing():
+            found.append(fault)
+        else:
+            groups[fault.row, fault.setting].append(fault)
+    for (row, setting), parts in groups.items():
+        rivals = sum(other == row and len(groups[other, its]) > 1 for other, its in groups)
+        found.append(_one(row, parts, _place(setting) if rivals > 1 else ""))
+    return sorted(found, key=lambda fault: fault.row)
+
+
+def _one(row: int, parts: Sequence[Fault], place: str) -> Fault | Mix:
+    if len(parts) == 1:
+        return parts[0]
+    return Mix(ROWS[row][0] + place, row, tuple(parts))
+
+
+def _place(setting: Setting) -> str:
+    if setting.disk is Disk.SMALL:
+        return ", small disks"
+    if setting.wires is Wires.NAMESPACES:
+        return ", hosts"
+    if setting.wires is Wires.PROXY:
+        return ", proxies"
+    return ", lossy disks" if setting.harnessed else ""

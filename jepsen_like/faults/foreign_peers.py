@@ -17,8 +17,8 @@ from jepsen_like.base import Violation
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.membership import Scene
 from jepsen_like.faults.processes import names
-from jepsen_like.faults.scenes import Scene
 from jepsen_like.faults.steps import check_no_storm, highest_term, until
 from kvraft.core.raft.message import Append, Vote
 from kvraft.server.frames import FRAME_NUMBERS

@@ -23,7 +23,7 @@ from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.faults import absence, steps
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.processes import names
-from jepsen_like.faults.victims import Victims, anybody, everybody, leader, majority, one
+from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majority, one
 
 SETTING: Final = Setting(wires=Wires.PROXY)
 MEMORY_LIMIT_BYTES: Final = 512 << 20

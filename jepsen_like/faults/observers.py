@@ -15,7 +15,7 @@ from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
 from jepsen_like.faults.partition import Cuts, Shape, between, partition
 from jepsen_like.faults.processes import kill, names, on, pause
-from jepsen_like.faults.victims import Victims
+from jepsen_like.faults.steps import Victims
 
 ROW: Final = 29
 SETTING: Final = Setting(wires=Wires.NAMESPACES, observers=4, flags=("--max-observers=1",))

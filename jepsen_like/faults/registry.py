@@ -23,8 +23,7 @@ from jepsen_like.faults import clock_skew as clockfaults
 from jepsen_like.faults import corruption as damage
 from jepsen_like.faults import foreign_peers as strangers
 from jepsen_like.faults import links as wirefaults
-from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.matrix import ROWS
+from jepsen_like.faults.fault import ROWS, Fault
 from jepsen_like.options import set_help
 
 KINDS: Final = (

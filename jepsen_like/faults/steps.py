@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Final
 from jepsen_like.base import Violation
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.faults import steps
+from jepsen_like.faults.fault import Arena
 
 if TYPE_CHECKING:
     from jepsen_like.cluster.process_cluster import ProcessCluster
@@ -189,3 +191,28 @@ async def disarm(arena: Arena) -> None:
         with contextlib.suppress(OSError, asyncio.IncompleteReadError):
             await control.disarm()
             await control.disk(sync_delay_s=0.0, failing_syncs=0, full=False, short_writes=False)
+
+
+Victims = Callable[[Arena], Awaitable[list[int]]]
+
+
+async def one(arena: Arena) -> list[int]:
+    return [arena.cluster.pick(arena.rng)]
+
+
+async def leader(arena: Arena) -> list[int]:
+    return [await steps.a_leader(arena)]
+
+
+async def majority(arena: Arena) -> list[int]:
+    """As few as can outvote the others."""
+    return arena.rng.sample(arena.cluster.numbers(), arena.cluster.size // 2 + 1)
+
+
+async def everybody(arena: Arena) -> list[int]:
+    return arena.cluster.numbers()
+
+
+async def anybody(arena: Arena) -> list[int]:
+    chosen: Victims = arena.rng.choice((one, leader, majority, everybody))
+    return await chosen(arena)

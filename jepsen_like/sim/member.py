@@ -31,7 +31,7 @@ from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from jepsen_like.check.commands import Tally
+    from jepsen_like.check.committed_log import Tally
     from jepsen_like.sim.cluster import Cluster
     from kvraft.core.raft.entry import Entry, SnapshotMeta
     from kvraft.core.raft.ready import Persist

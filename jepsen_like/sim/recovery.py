@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from jepsen_like.check.commands import Tally
+from jepsen_like.check.committed_log import Tally
 from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.storage.datadir import Storage

@@ -13,7 +13,7 @@ import traceback
 from typing import TYPE_CHECKING, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from jepsen_like.check.commands import check_commands
+from jepsen_like.check.committed_log import check_commands
 from jepsen_like.check.history import History, Outcome
 from jepsen_like.check.order import check_local_reads, check_order
 from jepsen_like.check.registers import check_registers

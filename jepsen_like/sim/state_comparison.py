@@ -19,8 +19,7 @@ from jepsen_like.check.model import Node
 from kvraft.core.store.stats import LOGGED_COUNTERS
 
 if TYPE_CHECKING:
-    from jepsen_like.check.commands import Tally
-    from jepsen_like.check.committed_log import AgreedLog
+    from jepsen_like.check.committed_log import AgreedLog, Tally
     from jepsen_like.check.model import Change
     from jepsen_like.sim.observer import Observer
     from jepsen_like.sim.world import World

@@ -13,7 +13,7 @@ from typing import Final, TextIO
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.pace import ClientWorkload, clients_of
+from jepsen_like.workloads.workload import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request
 

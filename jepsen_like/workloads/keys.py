@@ -12,7 +12,7 @@ from typing import Final
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import Client, Recorder
-from jepsen_like.workloads.pace import ClientWorkload
+from jepsen_like.workloads.workload import ClientWorkload
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request
 

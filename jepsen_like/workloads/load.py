@@ -7,12 +7,69 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster import probes
+from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Setting, Wires
+from jepsen_like.workloads.client_locks import ClientLocks
 from jepsen_like.workloads.clients import ROOT, Recorder
-from jepsen_like.workloads.registry import CLIENTS, DEFAULT, SHARES, USUAL, WORKLOADS
-from jepsen_like.workloads.workload import LAYERS, Context, Workload, WorkloadVerdict
+from jepsen_like.workloads.confd import ConfdFiles
+from jepsen_like.workloads.consumers import Consumers
+from jepsen_like.workloads.counter import Counter
+from jepsen_like.workloads.flannel import FlannelPackets
+from jepsen_like.workloads.fleet import FleetUnits
+from jepsen_like.workloads.keys import Keys
+from jepsen_like.workloads.lock import Lock
+from jepsen_like.workloads.membership import Membership
+from jepsen_like.workloads.queue import Queue
+from jepsen_like.workloads.register import Register
+from jepsen_like.workloads.steady import Steady
+from jepsen_like.workloads.tree import Tree
+from jepsen_like.workloads.ttl import Ttl
+from jepsen_like.workloads.watch import WatchWork
+from jepsen_like.workloads.workload import LAYERS, Context, Workload
+
+OF_CLIENTS: Final[dict[str, Callable[[Context], Workload]]] = {
+    "keys": Keys,
+    "register": Register,
+    "counter": Counter,
+    "queue": Queue,
+    "lock": Lock,
+    "watch": WatchWork,
+    "tree": Tree,
+    "ttl": Ttl,
+    "membership": Membership,
+}
+WITH_DAEMONS: Final[dict[str, Callable[[Context], Workload]]] = {
+    "fleet": FleetUnits,
+    "confd": ConfdFiles,
+    "flannel": FlannelPackets,
+    "locks": ClientLocks,
+}
+OF_SOME_FAULTS: Final[dict[str, Callable[[Context], Workload]]] = {
+    "consumers": Consumers,
+    "steady": Steady,
+}
+WORKLOADS: Final = OF_CLIENTS | OF_SOME_FAULTS | WITH_DAEMONS
+SHARES: Final = {
+    "keys": 25,
+    "register": 25,
+    "counter": 10,
+    "queue": 10,
+    "lock": 8,
+    "watch": 10,
+    "tree": 6,
+    "ttl": 5,
+    "membership": 1,
+    "confd": 10,
+    "consumers": 25,
+    "steady": 25,
+}
+CLIENTS: Final = {"keys": 8, "register": 5, "consumers": 8}
+"""Of a workload; the others have `USUAL`."""
+USUAL: Final = 4
+DEFAULT: Final = tuple(OF_CLIENTS)
+
 
 RATE_PER_S: Final = 300.0
 BESIDE_DAEMONS_PER_S: Final = 60.0
@@ -66,7 +123,7 @@ class Load:
             for workload in self.workloads.values():
                 group.create_task(workload.finish())
 
-    def check(self) -> dict[str, WorkloadVerdict]:
+    def check(self) -> dict[str, CheckResult]:
         return {name: workload.check() for name, workload in self.workloads.items()}
 
 

@@ -19,7 +19,7 @@ from jepsen_like.base import SECOND_NS
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.order import sweep
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.pace import clients_of, work
+from jepsen_like.workloads.workload import clients_of, work
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.workloads.pace import work
+from jepsen_like.workloads.workload import work
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 
 TARGET: Final = "/v2/members"

@@ -16,7 +16,7 @@ from jepsen_like.check.history import Outcome
 from jepsen_like.check.linearizability import Result, SearchVerdict
 from jepsen_like.check.registers import judge_registers
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.pace import ClientWorkload, clients_of
+from jepsen_like.workloads.workload import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict
 from kvraft.core.store.request import Op, Request
 

@@ -14,7 +14,7 @@ from jepsen_like.check import perf as measures
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.pace import ClientWorkload
+from jepsen_like.workloads.workload import ClientWorkload
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.pace import ClientWorkload, clients_of
+from jepsen_like.workloads.workload import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request
 

@@ -21,7 +21,7 @@ from jepsen_like.check.coverage import Seen
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.memberwatches import MemberWatches
-from jepsen_like.workloads.pace import ClientWorkload, clients_of
+from jepsen_like.workloads.workload import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict
 from kvraft.core.store.request import Op, Request
 

@@ -20,7 +20,7 @@ from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.workloads import watchverdict
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.followers import Follower, FollowerSettings, ShownEvents
-from jepsen_like.workloads.pace import ClientWorkload, clients_of
+from jepsen_like.workloads.workload import ClientWorkload, clients_of
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request
 

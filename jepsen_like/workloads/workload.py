@@ -8,11 +8,19 @@ only the workload itself can say: no increment lost, no two holders of one fenci
 from __future__ import annotations
 
 import asyncio
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from jepsen_like.check.history import Operation
+from jepsen_like.check.result import CheckResult
+from jepsen_like.workloads.clients import Client
+from kvraft.core.store.request import Op
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from jepsen_like.cluster.process_cluster import ProcessCluster
     from jepsen_like.workloads.clients import Recorder
@@ -46,20 +54,6 @@ class Context(NamedTuple):
     """After all faults: how much later than asked for a key may expire."""
 
 
-class WorkloadVerdict(NamedTuple):
-    verdict: str
-    """`passed`, `failed` or `unknown`, which is not a pass."""
-    text: str
-    """In a sentence with its figures."""
-
-
-def judged(problems: Sequence[str], text: str, done: object) -> WorkloadVerdict:
-    """`failed` if there are problems, `unknown` if nothing was `done`, else `passed`."""
-    if problems:
-        return WorkloadVerdict("failed", "; ".join(problems[:5]))
-    return WorkloadVerdict("passed" if done else "unknown", text)
-
-
 class Workload(Protocol):
     @property
     def name(self) -> str: ...
@@ -70,7 +64,7 @@ class Workload(Protocol):
     async def finish(self) -> None:
         """After all faults have ended: the last reads, through a quorum."""
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         """The verdict on what it recorded."""
 
 
@@ -81,3 +75,76 @@ async def set_within(event: asyncio.Event, seconds: float) -> bool:
             return await event.wait()
     except TimeoutError:
         return False
+
+
+Step = Callable[[], Awaitable[None]]
+ClientStep = Callable[[Client], Awaitable[None]]
+
+
+class Pace:
+    """One turn after the other, `interval_s` apart on average."""
+
+    def __init__(self, interval_s: float, rng: random.Random) -> None:
+        self._interval_s = interval_s
+        self._rng = rng
+        self._next_s = asyncio.get_running_loop().time() + rng.uniform(0, interval_s)
+
+    async def turn(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        await asyncio.sleep(max(0.0, self._next_s - now_s))
+        step_s = self._interval_s * self._rng.uniform(0.5, 1.5)
+        self._next_s = max(self._next_s + step_s, now_s)
+
+
+def clients_of(context: Context, most: int) -> list[Client]:
+    """The clients of a workload: as many as it is given, but not more than `most`."""
+    return [
+        Client(context.cluster, context.recorder, context.rng, context.timeout_s)
+        for _ in range(min(most, max(1, context.clients)))
+    ]
+
+
+async def work(context: Context, steps: Sequence[Step], stopped: asyncio.Event) -> None:
+    """Take the steps, each again and again and one at a time, at the rate of the context."""
+    interval_s = len(steps) / context.rate_per_s
+
+    async def repeat(step: Step) -> None:
+        pace = Pace(interval_s, context.rng)
+        while not stopped.is_set():
+            await pace.turn()
+            if context.may_continue():
+                await step()
+
+    async with asyncio.TaskGroup() as group:
+        for step in steps:
+            group.create_task(repeat(step))
+
+
+class ClientWorkload:
+    """Base of the workloads whose clients take the same step again and again."""
+
+    def __init__(self, context: Context, clients: Sequence[Client], step: ClientStep) -> None:
+        self._context = context
+        self._clients = clients
+        self._step = step
+
+    async def run(self, stopped: asyncio.Event) -> None:
+        """See `Workload.run`; in the end all connections are closed."""
+        steps = [partial(self._step, client) for client in self._clients]
+        await work(self._context, steps, stopped)
+        for client in self._clients:
+            client.change_member()
+
+    def _operations(self) -> list[Operation]:
+        numbers = {client.number for client in self._clients}
+        operations = self._context.recorder.history.operations
+        return [operation for operation in operations if operation.client in numbers]
+
+    def _asked_for(self, op: Op, below: bytes) -> list[Operation]:
+        return [
+            operation
+            for operation in self._operations()
+            if operation.request is not None
+            and operation.request.op == op
+            and operation.request.path.startswith(below)
+        ]

@@ -14,7 +14,7 @@ from typing import Final
 from jepsen_like.campaign.report import formatting as words
 from jepsen_like.campaign.report.plot import stage_plot
 from jepsen_like.campaign.report.result import PASSED, SKIPPED, Campaign, Stage
-from jepsen_like.faults.matrix import ROWS
+from jepsen_like.faults.fault import ROWS
 
 STYLE: Final = Path(__file__).parent / "page.css"
 POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'"

@@ -22,7 +22,7 @@ from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Client, Recorder
 from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, CrowdStatus, Directory, HolderSettings
-from jepsen_like.workloads.pace import clients_of, work
+from jepsen_like.workloads.workload import clients_of, work
 from jepsen_like.workloads.watchers import ServerWatcher
 from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
 from kvraft.core.store.request import Op, Request

@@ -11,8 +11,8 @@ from jepsen_like.campaign import runner
 from jepsen_like.campaign.plan import Budget, Planned, UnknownNameError, chosen, stages
 from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, Stage, load
 from jepsen_like.campaign.testrun import Job
-from jepsen_like.faults.matrix import ROWS
-from jepsen_like.faults.mix import mixed, parts_of
+from jepsen_like.faults.fault import ROWS
+from jepsen_like.faults.fault import mixed, parts_of
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 from tests.harness.campaign.faults import FakeFault
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.check.commands import Tally, check_commands
-from jepsen_like.check.committed_log import AgreedLog, TagOf
+from jepsen_like.check.committed_log import AgreedLog, TagOf, Tally, check_commands
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run

@@ -15,7 +15,7 @@ from jepsen_like.cluster.members import ETCD, KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Recorder
 from jepsen_like.workloads.load import Load
-from jepsen_like.workloads.registry import DEFAULT, SHARES
+from jepsen_like.workloads.load import DEFAULT, SHARES
 from jepsen_like.workloads.watchers import ServerWatcher
 
 FLAGS = ("--heartbeat-interval=100", "--election-timeout=1000", "--snapshot-count=500")

@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.campaign.control import command
-from jepsen_like.campaign.control.trial import ControlOutcome
+from jepsen_like.campaign.control.command import ControlOutcome
 
 CHECKERS = (
     *("watchers", "order", "sight", "replay", "real time", "final state", "registers"),

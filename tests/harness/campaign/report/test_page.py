@@ -9,7 +9,7 @@ import pytest
 from jepsen_like.campaign.report.page import render
 from jepsen_like.campaign.report.plot import COLUMNS, merged, stage_plot
 from jepsen_like.campaign.report.result import FAILED, Campaign, Slice, StageVerdict, Strike
-from jepsen_like.faults.matrix import ROWS
+from jepsen_like.faults.fault import ROWS
 from tests.harness.campaign.report.campaigns import ALL, NASTY, campaign, skipped, stage
 from tests.support.pages import check_page
 

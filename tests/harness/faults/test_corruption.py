@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.faults import filedamage
+from jepsen_like.faults import corruption as filedamage
 from kvraft.core.storage.limits import WAL_RECORD_BYTES
 from kvraft.core.storage.record import Framer, Tail, scan
 
