@@ -81,8 +81,8 @@ class KillableReplica:
         self._member.may_be_killed_here()
         return frames
 
-    def hand_over(self) -> None:
-        self._replica.hand_over()
+    def transfer_leadership(self) -> None:
+        self._replica.transfer_leadership()
 
     def snapshot_due(self) -> bool:
         return self._replica.snapshot_due()

@@ -93,7 +93,7 @@ class StateComparison:
     def compare_batch(self, before: int, applied: int, store: Store, tally: Tally | None) -> None:
         """Compare what was changed since store index `before`, and where that has led to."""
         events = self._known.events
-        latest = list(islice(reversed(store._history.places), store.index - before))
+        latest = list(islice(reversed(store._history.slots), store.index - before))
         for index, event in enumerate(reversed(latest), store.index - len(latest) + 1):
             if event is None:
                 continue

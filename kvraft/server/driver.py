@@ -142,7 +142,7 @@ class Driver:
         core = self._replica.core
         if self._halted or core.role is not Role.LEADER or len(core.membership.voters) < 2:
             return
-        self._replica.hand_over()
+        self._replica.transfer_leadership()
         self.wake()
         deadline = self._loop.time() + self._tick_seconds * self._replica.settings.election_ticks
         # The core has no events; this lasts a few milliseconds, once in a process.
@@ -314,9 +314,9 @@ class Driver:
         if (
             replica.members is not self._members_seen
             or leadership != self._leadership_seen
-            or replica.removals.refused is not self._refused_seen
+            or replica.removals.rejected is not self._refused_seen
         ):
-            self._refused_seen = replica.removals.refused
+            self._refused_seen = replica.removals.rejected
             self._leadership_seen = leadership
             self._metrics.leadership(replica.core.leader)
             self._members_seen = replica.members

@@ -528,7 +528,7 @@ class Member:
         except Downgrade as error:
             self._on_fatal(error)
             return
-        refused = self._replica.removals.refused
+        refused = self._replica.removals.rejected
         for connection in list(self._peer_connections):
             if connection.sender in refused:
                 connection.abort()  # it may not know; when it calls again, it is told

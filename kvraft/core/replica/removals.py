@@ -28,7 +28,7 @@ class Removals:
     """The removals that one member knows of, others' and its own."""
 
     def __init__(self, own_id: int, election_ns: int, tick_ns: int) -> None:
-        self.refused: frozenset[int] = frozenset()
+        self.rejected: frozenset[int] = frozenset()
         """Members whose removal this one has saved since its start: told, and not listened to."""
         self.own_ns: int | None = None
         """When this member learnt that it has been removed itself."""
@@ -54,7 +54,7 @@ class Removals:
         done = {member for member, index in self._unsaved.items() if index <= commit}
         if done:
             self._unsaved = {m: i for m, i in self._unsaved.items() if m not in done}
-            self.refused |= done
+            self.rejected |= done
 
     def may_report(self, member: int) -> bool:
         """Whether a removed member may be refused for what it is."""

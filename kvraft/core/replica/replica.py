@@ -390,7 +390,7 @@ class Replica:
             return False
         return self._append([self._stamp(self.clock.monotonic_ns())], timed=False)
 
-    def hand_over(self) -> None:
+    def transfer_leadership(self) -> None:
         """As a leader, let another member lead, if there is one that can."""
         if self.core.role is Role.LEADER:
             with suppress(ProposalRefused):

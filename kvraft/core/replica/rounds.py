@@ -56,7 +56,7 @@ class ReadySource(Protocol):
     def begin_snapshot(self) -> SnapshotJob: ...
     def snapshot_done(self, meta: SnapshotMeta) -> None: ...
     def snapshot_failed(self) -> None: ...
-    def hand_over(self) -> None: ...
+    def transfer_leadership(self) -> None: ...
 
 
 class Runtime(Protocol):
@@ -195,7 +195,7 @@ class ReadyLoop:
         if not self._replica.disk_full:
             self._replica.disk_full = True
             self._listener.disk_full(error)
-        self._replica.hand_over()
+        self._replica.transfer_leadership()
 
     def save_commit_index(self) -> None:
         """Record the commit index, if nothing else has been written since; asked at each tick.

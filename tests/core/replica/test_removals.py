@@ -22,10 +22,10 @@ def test_others_are_told_once_it_is_on_the_disk() -> None:
     found.applied(5, 20, 0)
     found.commit_saved(19)
     assert not found.may_report(5)
-    assert not found.refused
+    assert not found.rejected
     found.commit_saved(20)
     assert found.may_report(5)
-    assert found.refused == {5}
+    assert found.rejected == {5}
 
 
 def test_every_majority_of_the_others_must_know_of_the_removal() -> None:
@@ -88,7 +88,7 @@ def test_a_removal_is_made_durable_at_once() -> None:
     cluster = removed_at_three()
     for number in (1, 2):
         assert cluster[number].may_report_removal(3)
-        assert cluster[number].removals.refused == {3}
+        assert cluster[number].removals.rejected == {3}
         assert not cluster[number].may_report_removal(2)
 
 

@@ -26,7 +26,7 @@ FRAMES: list[Any] = [
     Heartbeat(2, 1, 7, 12, 3, 9),
     InstallSnapshot(2, 1, 7, SnapshotMeta(5, 3, Membership((1, 2), (3,)))),
     Forward(1, 2, 7, 1 << 40, 1, True, (b"a", b"b")),
-    ForwardReply(2, 1, 7, 1 << 40, 1, ForwardVerdict.REFUSED),
+    ForwardReply(2, 1, 7, 1 << 40, 1, ForwardVerdict.REJECTED),
 ]
 
 
