@@ -33,7 +33,7 @@ CORE: Final = """
     kvraft/core/store/* kvraft/core/storage/record
 """
 COMPILED: Final = f"""
-    {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/authversion
+    {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/permission
     kvraft/core/auth/limits kvraft/core/auth/permission kvraft/lib/http/guards
     kvraft/lib/http/limits kvraft/lib/http/slots
     kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames

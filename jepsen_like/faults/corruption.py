@@ -22,8 +22,8 @@ from jepsen_like.faults import corruption as filedamage
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.membership import Scene
-from kvraft.core.storage.limits import WAL_RECORD_BYTES
 from kvraft.core.storage.record import HEADER_BYTES, scan
+from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
 DECIDED_S: Final = 60.0  # until a start has come to an end, one way or the other
 REFUSED: Final = 1

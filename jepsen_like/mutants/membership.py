@@ -12,7 +12,7 @@ from kvraft.core.raft.core import RaftCore, Role
 from kvraft.core.raft.entry import Entry, EntryKind, encode_conf_change
 from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.changes import LeaderChanges
-from kvraft.core.replica.removals import Removals
+from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.replica import Replica
 
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.model import Change
-from kvraft.core.auth.authversion import record_bit
 from kvraft.core.auth.model import GUEST, SWITCH, role_record, user_record
+from kvraft.core.auth.permission import record_bit
 from kvraft.core.raft.entry import EntryKind, decode_conf_change
 from kvraft.core.replica.membership import decode_context
 from kvraft.core.store.request import Op, Request, decode_request

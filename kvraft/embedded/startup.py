@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec
 from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
-from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
+from kvraft.core.storage.datadir import next_start
 from kvraft.core.storage.memory import MemoryFiles
-from kvraft.core.storage.startcounter import next_start
+from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.settings import (
     ANY_PORT,

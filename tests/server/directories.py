@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvraft.core.raft.entry import Entry, EntryKind, HardState, SnapshotMeta
 from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
-from kvraft.core.storage import limits as storage_limits
+from kvraft.core.storage import wal as storage_limits
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store

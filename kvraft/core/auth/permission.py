@@ -10,9 +10,10 @@ Invariant: without a matching pattern the answer is no.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
+from zlib import crc32
 
-from kvraft.core.auth.model import ROOT, Names, Role
+from kvraft.core.auth.model import GUEST, ROOT, SWITCH, Names, Role, User, role_record, user_record
 
 
 class Patterns(NamedTuple):
@@ -96,3 +97,25 @@ def decide_guest(
     if rules is None:
         return PermissionVerdict(False, 0, 1)
     return PermissionVerdict(rules.allow(path, write, tree), 1, 0)
+
+
+RECORD_BITS: Final = 64
+SWITCH_BIT: Final = 1
+"""Auth is off: nothing else was looked at."""
+
+
+def record_bit(record: bytes) -> int:
+    """The bit of a record, by its name."""
+    return SWITCH_BIT if record == SWITCH else 2 << crc32(record) % (RECORD_BITS - 1)
+
+
+GUEST_BITS: Final = SWITCH_BIT | record_bit(role_record(GUEST))
+"""A request without credentials."""
+
+
+def user_bits(user: User) -> int:
+    """A request of this user: it rests on the user and all its roles."""
+    bits = SWITCH_BIT | record_bit(user_record(user.name))
+    for role in user.roles or ():
+        bits |= record_bit(role_record(role))
+    return bits

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.core.auth.authversion import RECORD_BITS, record_bit
 from kvraft.core.auth.model import RECORDS
+from kvraft.core.auth.permission import RECORD_BITS, record_bit
 from kvraft.core.store.request import Op, decode_request, op_of
 
 if TYPE_CHECKING:

@@ -15,10 +15,13 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind
+from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.outcomes import ChangeRejection, MemberChangeError, MemberInfo
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from kvraft.core.store.stats import Stats
 
 SERVER_RECORDS: Final = b"/0/"
@@ -253,3 +256,85 @@ def _too_few(what: str, which: str, number: int, needed: int) -> str:
         f"Reject {what} member request: the number of {which} member ({number}) will be less than "
         f"the quorum number of the cluster ({needed})"
     )
+
+
+ELECTIONS_BEFORE_LEAVING = 3
+"""Election timeouts: within two, all members that need a leader have asked for votes."""
+TICKS_BEFORE_LEAVING = 2
+"""So that answers and frames under way still leave."""
+
+
+class Removals:
+    """The removals that one member knows of, others' and its own."""
+
+    def __init__(self, own_id: int, election_ns: int, tick_ns: int) -> None:
+        self.rejected: frozenset[int] = frozenset()
+        """Members whose removal this one has saved since its start: told, and not listened to."""
+        self.own_ns: int | None = None
+        """When this member learnt that it has been removed itself."""
+        self._own_is_applied = False
+        self._own_id = own_id
+        self._election_ns = election_ns
+        self._tick_ns = tick_ns
+        self._unsaved: dict[int, int] = {}
+        self._reported_by: set[int] = set()
+        self._reported_ns: int | None = None
+
+    # --- others -------------------------------------------------------------------------
+
+    def applied(self, member: int, log_index: int, now_ns: int) -> None:
+        """A removal has been applied at this index."""
+        if member == self._own_id:
+            self.own_removal_found(now_ns)
+        else:
+            self._unsaved[member] = log_index
+
+    def commit_saved(self, commit: int) -> None:
+        """It is on the disk that everything up to here is committed."""
+        done = {member for member, index in self._unsaved.items() if index <= commit}
+        if done:
+            self._unsaved = {m: i for m, i in self._unsaved.items() if m not in done}
+            self.rejected |= done
+
+    def may_report(self, member: int) -> bool:
+        """Whether a removed member may be refused for what it is."""
+        return member not in self._unsaved
+
+    # --- the own one --------------------------------------------------------------------
+
+    def own_removal_found(self, now_ns: int) -> None:
+        """The own removal has been found in the log or in a snapshot."""
+        self._own_is_applied = True
+        if self.own_ns is None:
+            self.own_ns = now_ns
+
+    def undo_own_removal(self) -> None:
+        """The own removal is undone, as only the forcing of a new cluster does."""
+        self.own_ns = None
+        self._own_is_applied = False
+        self._reported_by.clear()
+        self._reported_ns = None
+
+    def reported_by(self, by: int, now_ns: int) -> None:
+        """Another member refuses this one, as it has been removed."""
+        if self.own_ns is None:
+            self.own_ns = now_ns
+        self._reported_by.add(by)
+        if self._reported_ns is None:
+            self._reported_ns = now_ns
+
+    def may_leave(self, others: Sequence[int], now_ns: int) -> bool:
+        """Whether the cluster does without this member; `others` are the voters without it."""
+        if self.own_ns is None:
+            return False
+        if not others:
+            return now_ns - self.own_ns >= self._election_ns
+        if self._reported_ns is None:
+            return False
+        waited_ns = now_ns - self._reported_ns
+        silent = len(set(others) - self._reported_by)
+        if silent < majority(len(others)):
+            return waited_ns >= TICKS_BEFORE_LEAVING * self._tick_ns
+        if self._own_is_applied:
+            return False
+        return waited_ns >= ELECTIONS_BEFORE_LEAVING * self._election_ns

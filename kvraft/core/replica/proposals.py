@@ -15,12 +15,41 @@ from typing import Any
 from kvraft.core.histogram import Histogram, doubling
 from kvraft.core.replica import limits
 from kvraft.core.replica.authchecks import NO_AUTHORIZATION, Authorization, AuthorizedChange
-from kvraft.core.replica.batchsize import BatchSize
+from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Request, decode_request
+
+
+class BatchSize:
+    """Decides whether the requests that are there are sent now, or wait for more."""
+
+    __slots__ = ("_expected", "_iterations", "holding")
+
+    def __init__(self) -> None:
+        self.holding = False
+        """Whether requests wait for another turn."""
+        self._expected = 0
+        self._iterations = BATCH_WAIT_ITERATIONS
+
+    def expect(self, pending: int) -> None:
+        """Some of these requests are about to be answered, and their clients may ask again."""
+        self._expected = pending
+
+    def begin_iteration(self) -> None:
+        """Another turn of the loop has come."""
+        self._iterations = self._iterations + 1 if self.holding else 0
+        self.holding = False
+
+    def holds(self, queued: int) -> bool:
+        """Whether so many requests wait for more."""
+        self.holding = queued < self._expected and self._iterations < BATCH_WAIT_ITERATIONS
+        if not self.holding:
+            self._expected = 0  # wait for each client once
+        return self.holding
+
 
 Outcome = Event | StoreError | Applied | Unavailable
 Done = Callable[[Event | StoreError | Unavailable], None]

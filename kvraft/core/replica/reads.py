@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from kvraft.core.replica import limits
-from kvraft.core.replica.batchsize import BatchSize
 from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.proposals import BatchSize
 
 Barrier = Callable[[Unavailable | None], None]
 _Waiting = list[tuple[int, Barrier]]

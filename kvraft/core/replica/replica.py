@@ -53,6 +53,7 @@ from kvraft.core.replica.forwarder import (
     ForwardVerdict,
 )
 from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.outcomes import (
     Authorizer,
     ChangeDone,
@@ -72,7 +73,6 @@ from kvraft.core.replica.proposals import (
     authorization_of,
 )
 from kvraft.core.replica.reads import Barrier, ReadQueue
-from kvraft.core.replica.removals import Removals
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, StoreError
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of

@@ -26,8 +26,8 @@ import msgpack
 
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage import snapshots
-from kvraft.core.storage.framereader import FrameReader
 from kvraft.core.storage.record import MAGIC, Framer
+from kvraft.core.storage.snapshots import FrameReader
 from kvraft.core.storage.wal import decode_meta, encode_meta, unpack
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import FileReader, unreadable

@@ -27,6 +27,7 @@ Invariants:
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -35,10 +36,8 @@ from typing import Final, NamedTuple
 
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import advice, recover, snapshots, wal
-from kvraft.core.storage.etcdfiles import reject_etcd_files
-from kvraft.core.storage.limits import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES
-from kvraft.core.storage.record import Framer
-from kvraft.core.storage.wal import Identity, Wal
+from kvraft.core.storage.record import MAGIC, Framer
+from kvraft.core.storage.wal import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES, Identity, Wal
 from kvraft.errors import Corrupt, DataLost, DiskFull, ForeignData, Locked, StorageError
 from kvraft.lib.files import (
     DIRECTORY_MODE,
@@ -52,6 +51,33 @@ from kvraft.lib.files import (
     parent,
     write_atomically,
 )
+
+_LENGTH_BYTES: Final = 8
+_CHECKSUM_RECORD: Final = b"\x08\x04"
+_PADDED: Final = 0x80
+MIGRATION: Final = (
+    "kvraft keeps a format of its own and has changed nothing here. To move: leave this directory"
+    " to etcd, start kvraft with another, empty --data-dir, and copy the keys through the v2 API"
+    " while both run (docs/operations: moving from etcd)"
+)
+
+
+def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
+    """Raise ForeignData if these segments, or a file beside the snapshots, are etcd's."""
+    with disk_errors(snap_dir):
+        if files.exists(f"{snap_dir}/db"):
+            raise ForeignData(f"{data_dir} was written by etcd 3 ({snap_dir}/db); {MIGRATION}")
+    for path in segments[:1]:
+        with disk_errors(path):
+            handle = files.open_read(path)
+            try:
+                start = files.read_at(handle, _LENGTH_BYTES + len(_CHECKSUM_RECORD), 0)
+            finally:
+                files.close(handle)
+        if not start.startswith(MAGIC) and start.endswith(_CHECKSUM_RECORD):
+            version = "etcd 3" if start[_LENGTH_BYTES - 1] & _PADDED else "etcd 2"
+            raise ForeignData(f"{data_dir} was written by {version} ({path}); {MIGRATION}")
+
 
 INCOMPLETE: Final = "incomplete"
 _GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owner
@@ -515,3 +541,22 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
         framer=framer,
         segment_bytes=segment_bytes,
     )
+
+
+_NAME: Final = "starts"
+_MAX_BYTES: Final = 32
+
+
+def next_start(files: Files, data_dir: str, unix_seconds: int) -> int:
+    """The number of this start; durable on return."""
+    directory = posixpath.join(posixpath.normpath(data_dir), "member")
+    path = f"{directory}/{_NAME}"
+    with disk_errors(path):
+        last = files.read(path)[:_MAX_BYTES] if files.exists(path) else b"0"
+    try:
+        number = max(int(last) + 1, unix_seconds)
+    except ValueError:
+        advice = "remove the file if the clock of this machine is right"
+        raise Corrupt(path, 0, "not a number", advice) from None
+    files.close(write_atomically(files, directory, _NAME, b"%d\n" % number))
+    return number

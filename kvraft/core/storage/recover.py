@@ -29,9 +29,9 @@ from typing import NamedTuple
 from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.storage import snapshots
 from kvraft.core.storage.advice import DAMAGED, DATA_DIR, REPLACE
-from kvraft.core.storage.limits import WAL_RECORD_BYTES
 from kvraft.core.storage.record import MAGIC, Record, Scan, Tail, scan
 from kvraft.core.storage.wal import (
+    WAL_RECORD_BYTES,
     RecordKind,
     SegmentHead,
     SegmentName,

@@ -42,17 +42,17 @@ import msgpack
 
 from kvraft.core.raft.entry import Entry, HardState, Membership, SnapshotMeta
 from kvraft.core.storage.advice import file_gone
-from kvraft.core.storage.limits import (
-    SMALL_SEGMENT_BYTES,
-    SNAPSHOTS_KEPT,
-    WAL_LENGTHENED_BYTES,
-    WAL_RECORD_BYTES,
-    WAL_SEGMENT_BYTES,
-)
 from kvraft.core.storage.record import Framer
 from kvraft.errors import DiskFailed, DiskFull
 from kvraft.lib.files import Files, disk_error, write_all, write_atomically
 from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTES
+
+WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
+WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
+WAL_LENGTHENED_BYTES: Final = 1 << 20  # of zeros after the records: room for thousands of them
+SMALL_SEGMENT_BYTES: Final = 64 << 10  # one this short is copied rather than followed by another
+SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
+
 
 FORMAT: Final = 1
 SUFFIX: Final = ".wal"

@@ -30,7 +30,6 @@ from msgpack import packb, unpackb
 from kvraft.core.store import event as actions
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.event import Event
-from kvraft.core.store.history import History
 from kvraft.core.store.limits import (
     HISTORY_EVENTS,
     MAX_PATH_DEPTH,
@@ -41,6 +40,7 @@ from kvraft.core.store.node import Directory, DirectoryInfo, EventNode, File, No
 from kvraft.core.store.stats import LOGGED_COUNTERS, Stats
 from kvraft.core.store.ttl import Expirations
 from kvraft.core.store.view import FrozenTree, OpenViews
+from kvraft.core.store.watch import History
 
 if TYPE_CHECKING:
     from kvraft.core.store.store import Store

@@ -29,12 +29,18 @@ from kvraft.core.store.limits import (
     SNAPSHOT_CHUNK_NODES,
 )
 from kvraft.core.store.machine import Applied, Machine, MachineFailed, MachineMissing, state_of
-from kvraft.core.store.names import NameListing, NameQuery
 from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
 from kvraft.core.store.path import clean, depth
-from kvraft.core.store.reclaim import Reclaimer
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.view import DirectoryView, FrozenTree, OpenViews, file_json
+from kvraft.core.store.view import (
+    DirectoryView,
+    FrozenTree,
+    NameListing,
+    NameQuery,
+    OpenViews,
+    Reclaimer,
+    file_json,
+)
 from kvraft.core.store.watch import Watcher, WatcherHub
 
 __all__ = ["Restorer", "Store"]

@@ -12,10 +12,12 @@ after the registration never exceed WATCH_QUEUE.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from itertools import islice
 from typing import Protocol
 
 from kvraft.core.store.event import Event
-from kvraft.core.store.limits import WATCH_QUEUE
+from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
 from kvraft.core.store.node import Node
 from kvraft.core.store.path import hidden_child, is_below
 
@@ -174,3 +176,27 @@ def _exists(node: Node, names: list[bytes]) -> bool:
             return False
         node = child
     return True
+
+
+__all__ = ["History"]
+
+
+class History:
+    """A bounded queue of events."""
+
+    __slots__ = ("append", "slots")
+
+    def __init__(self) -> None:
+        self.slots: deque[Event | None] = deque(maxlen=HISTORY_EVENTS)
+        self.append = self.slots.append  # bound once: it is called for every write
+
+    def oldest(self, last_index: int) -> int:
+        """The index of the first place; one beyond the last index if there is none."""
+        return last_index - len(self.slots) + 1
+
+    def since(self, index: int, last_index: int) -> Iterator[Event]:
+        """The events with this index or a later one that watchers may see."""
+        skipped = max(0, index - self.oldest(last_index))
+        for event in islice(self.slots, skipped, None):
+            if event is not None and not event.refresh:
+                yield event

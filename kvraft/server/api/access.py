@@ -20,7 +20,7 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvraft.core.auth.authversion import GUEST_BITS, SWITCH_BIT, user_bits
+from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, user_bits
 from kvraft.core.auth.model import GUEST, ROOT, User
 from kvraft.core.auth.permission import PermissionVerdict, below, decide_guest, decide_user
 from kvraft.core.store.errors import StoreError

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Final
 
-from kvraft.core.auth.authversion import SWITCH_BIT
+from kvraft.core.auth.permission import SWITCH_BIT
 from kvraft.core.store.path import clean
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.errors import INVALID_FORM

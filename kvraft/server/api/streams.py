@@ -21,7 +21,7 @@ from kvraft.server.api.limits import (
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.core.store.names import NameListing
+    from kvraft.core.store.view import NameListing
     from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
     from kvraft.server.api.service import Service

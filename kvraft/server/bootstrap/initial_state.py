@@ -19,7 +19,7 @@ from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.core.storage import PosixFiles, Recovered, Storage
-from kvraft.core.storage.startcounter import next_start
+from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, Locked, StorageError

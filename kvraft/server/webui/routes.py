@@ -13,7 +13,7 @@ from typing import Final
 from kvraft.core.auth.model import User
 from kvraft.core.auth.permission import below
 from kvraft.core.store.errors import StoreError
-from kvraft.core.store.names import NameQuery
+from kvraft.core.store.view import NameQuery
 from kvraft.core.store.path import clean
 from kvraft.lib.http.guards import WEB_UI_PATH
 from kvraft.server.api.access import NeededPermission

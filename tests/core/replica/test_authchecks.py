@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from kvraft.core.auth.authversion import GUEST_BITS, SWITCH_BIT, record_bit, user_bits
 from kvraft.core.auth.model import GUEST, SWITCH, User, role_record, user_record
+from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, record_bit, user_bits
 from kvraft.core.raft.core import Role
 from kvraft.core.replica.forwarder import Forward
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange

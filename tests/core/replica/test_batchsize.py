@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kvraft.core.replica.batchsize import BatchSize
 from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
+from kvraft.core.replica.proposals import BatchSize
 
 
 def test_half_of_the_clients_wait_for_the_others() -> None:

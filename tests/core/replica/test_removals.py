@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvraft.core.replica.removals import ELECTIONS_BEFORE_LEAVING, TICKS_BEFORE_LEAVING, Removals
+from kvraft.core.replica.membership import ELECTIONS_BEFORE_LEAVING, TICKS_BEFORE_LEAVING, Removals
 from tests.core.replica.replicas import ELECTION_TICKS, Cluster, led_by_one
 
 OWN, TICK, ELECTION = 1, 10, 100

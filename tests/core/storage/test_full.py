@@ -15,7 +15,7 @@ from jepsen_like.sim.disk import Disk, DiskFiles
 from jepsen_like.sim.storage.history import DATA, IDENTITY, MEMBERS, WAL, write_snapshot
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Storage
-from kvraft.core.storage.limits import SMALL_SEGMENT_BYTES
+from kvraft.core.storage.wal import SMALL_SEGMENT_BYTES
 from kvraft.errors import DiskFull
 from tests.core.storage.test_datadir import FIRST, STATE, entry
 

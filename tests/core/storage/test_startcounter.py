@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvraft.core.storage.datadir import next_start
 from kvraft.core.storage.memory import MemoryFiles
-from kvraft.core.storage.startcounter import next_start
 from kvraft.errors import Corrupt
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.limits import VIEW_CHUNK_BYTES
-from kvraft.core.store.names import NameQuery
 from kvraft.core.store.store import Store
+from kvraft.core.store.view import NameQuery
 from tests.core.store.drive import NOW, put, remove, started
 
 

@@ -6,10 +6,9 @@ import pytest
 
 from kvraft.core.store.limits import RECLAIM_BACKLOG
 from kvraft.core.store.node import Directory
-from kvraft.core.store.reclaim import Reclaimer
 from kvraft.core.store.store import Store
 from kvraft.core.store.ttl import Expirations
-from kvraft.core.store.view import OpenViews
+from kvraft.core.store.view import OpenViews, Reclaimer
 from tests.core.store.drive import chunks_of, put, remove
 
 

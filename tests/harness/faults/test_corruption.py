@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.faults import corruption as filedamage
-from kvraft.core.storage.limits import WAL_RECORD_BYTES
 from kvraft.core.storage.record import Framer, Tail, scan
+from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
 
 @pytest.mark.parametrize("spoil", [filedamage.last_segment, filedamage.last_record])
