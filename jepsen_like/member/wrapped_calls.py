@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from jepsen_like.member.failpoints import Failpoints, storage_error
 from kvraft.core.replica.proposals import ProposalTable
 from kvraft.core.replica.replica import Replica
-from kvraft.core.replica.rounds import ReadyLoop
+from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.storage import datadir
 from kvraft.core.storage import recover as recovery
 from kvraft.core.storage.datadir import SnapshotWriter, Storage

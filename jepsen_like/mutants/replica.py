@@ -8,9 +8,9 @@ from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, Simu
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import EntryKind
-from kvraft.core.replica.authchecks import AuthChanges
+from kvraft.core.replica.authorization import AuthChanges
 from kvraft.core.replica.forwarder import ForwardOutbox
-from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.log_time import LogTime
 from kvraft.core.replica.proposals import ProposalTable
 from kvraft.core.replica.reads import ReadQueue
 from kvraft.core.replica.replica import Replica
@@ -194,7 +194,7 @@ MUTANTS: Final = (
         _surplus_taken_off_at_once,
         (
             OneTest(
-                "tests/core/replica/test_logtime.py::"
+                "tests/core/replica/test_log_time.py::"
                 "test_a_surplus_from_a_clock_that_was_wrong_wears_off",
                 "never back",
             ),
@@ -220,7 +220,7 @@ MUTANTS: Final = (
         (
             Simulated(ROUGH._replace(auth_every_ms=200), "was judged by"),
             OneTest(
-                "tests/core/replica/test_authchecks.py::"
+                "tests/core/replica/test_authorization.py::"
                 "test_a_member_that_was_cut_off_writes_nothing_by_old_records",
                 "authorizer.asked",
             ),
@@ -233,7 +233,7 @@ MUTANTS: Final = (
         (
             Simulated(ROUGH._replace(auth_every_ms=200), "was judged by"),
             OneTest(
-                "tests/core/replica/test_authchecks.py::"
+                "tests/core/replica/test_authorization.py::"
                 "test_a_new_leader_trusts_no_judgement_from_before_its_time",
                 "authorizer.asked",
             ),

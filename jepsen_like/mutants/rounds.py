@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.mutants.mutant import Mutant, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
-from kvraft.core.replica.rounds import ReadyLoop
+from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.storage import Storage
 from kvraft.errors import DiskFull
 

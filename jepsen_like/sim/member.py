@@ -21,7 +21,7 @@ from jepsen_like.sim.transfer import Receiver, send_snapshot
 from jepsen_like.sim.world import Clock
 from kvraft.core.raft import invariants
 from kvraft.core.raft.message import InstallSnapshot
-from kvraft.core.replica.rounds import ReadyLoop
+from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import Corrupt, DataLost, DiskFailed, DiskFull, StorageError
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from kvraft.core.raft.entry import Entry, SnapshotMeta
     from kvraft.core.raft.ready import Persist
+    from kvraft.core.replica.ready_loop import DiskJob, JobDone, SnapshotError
     from kvraft.core.replica.replica import Frame, Replica, SnapshotJob, Work
-    from kvraft.core.replica.rounds import DiskJob, JobDone, SnapshotError
     from kvraft.core.storage.datadir import Storage
     from kvraft.errors import DiskFull
 

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from kvraft.core.auth.model import without_passwords
 from kvraft.core.raft.entry import SnapshotMeta
-from kvraft.core.storage import Files, Identity, Storage, datadirstatus
+from kvraft.core.storage import Files, Identity, Storage
+from kvraft.core.storage import datadir_status as datadirstatus
 from kvraft.core.storage.backups import SUFFIX, BackupEncoder, BackupInfo
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.errors import CorruptSnapshot

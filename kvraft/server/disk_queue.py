@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     import asyncio
 
-    from kvraft.core.replica.rounds import DiskJob, JobDone
+    from kvraft.core.replica.ready_loop import DiskJob, JobDone
 
 FAST_SYNC_S: Final = 0.0005  # a sync on the loop: as long as the work for a few hundred requests
 THREAD_JOBS_PER_SLOW_S: Final = 16_000  # after a slow sync: a disk of 4 ms gets 1.5% of the loop

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
-from kvraft.core.replica.rounds import ReadyLoop
+from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
@@ -27,8 +27,8 @@ from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import read_chunks
 
 if TYPE_CHECKING:
+    from kvraft.core.replica.ready_loop import DiskJob, JobDone
     from kvraft.core.replica.replica import Frame, Replica
-    from kvraft.core.replica.rounds import DiskJob, JobDone
     from kvraft.core.storage import Storage
     from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics

@@ -20,7 +20,7 @@ from kvraft.lib.program.logs import logger
 if TYPE_CHECKING:
     from kvraft.core.raft.entry import SnapshotMeta
     from kvraft.core.raft.ready import Persist
-    from kvraft.core.replica.rounds import SnapshotError
+    from kvraft.core.replica.ready_loop import SnapshotError
     from kvraft.lib.clock import Clock
 
 DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk

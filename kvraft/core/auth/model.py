@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from kvraft.core.store.jsontext import escape
+from kvraft.core.store.json_text import escape
 from kvraft.errors import CallerError
 
 ROOT: Final = "root"  # the user that has to exist, and the role that may do everything

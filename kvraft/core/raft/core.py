@@ -80,7 +80,7 @@ from kvraft.core.raft.message import (
     VoteReply,
 )
 from kvraft.core.raft.progress import REPLICATE, Progress
-from kvraft.core.raft.readindex import ForwardedReads, LeaderReads
+from kvraft.core.raft.read_index import ForwardedReads, LeaderReads
 from kvraft.core.raft.ready import Persist, ReadState, Ready, Role
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from kvraft.core.raft.message import (
 )
 from kvraft.core.raft.progress import Progress
 from kvraft.core.raft.quorum import VoteResult, vote_result
-from kvraft.core.raft.readindex import LeaderReads
+from kvraft.core.raft.read_index import LeaderReads
 from kvraft.core.raft.ready import Role
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import MAX_ID, ConfChange, ConfChangeKind
 from kvraft.core.raft.errors import NotCaughtUp, ProposalRefused, Refused
 from kvraft.core.replica import limits, membership
-from kvraft.core.replica.authchecks import NO_AUTHORIZATION, Authorization, AuthorizedChange
+from kvraft.core.replica.authorization import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.membership import ChangeContext, MembershipStatus
 from kvraft.core.replica.outcomes import (
     ChangeDone,
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvraft.core.raft.core import RaftCore
-    from kvraft.core.replica.authchecks import AuthChanges
+    from kvraft.core.replica.authorization import AuthChanges
     from kvraft.core.replica.reads import Barrier
 
 NOT_SENT = 0

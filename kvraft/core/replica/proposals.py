@@ -14,7 +14,7 @@ from typing import Any
 
 from kvraft.core.histogram import Histogram, doubling
 from kvraft.core.replica import limits
-from kvraft.core.replica.authchecks import NO_AUTHORIZATION, Authorization, AuthorizedChange
+from kvraft.core.replica.authorization import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError

@@ -42,7 +42,7 @@ from kvraft.core.raft.message import (
 )
 from kvraft.core.raft.ready import Persist
 from kvraft.core.replica import changes, limits, membership
-from kvraft.core.replica.authchecks import RECORD_OPS, AuthChanges, Authorization
+from kvraft.core.replica.authorization import RECORD_OPS, AuthChanges, Authorization
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
 from kvraft.core.replica.forwarder import (
@@ -52,7 +52,7 @@ from kvraft.core.replica.forwarder import (
     ForwardReply,
     ForwardVerdict,
 )
-from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.log_time import LogTime
 from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.outcomes import (
     Authorizer,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvraft.core.store.jsontext import escape, remaining_seconds, rfc3339
+from kvraft.core.store.json_text import escape, remaining_seconds, rfc3339
 from kvraft.core.store.node import EventNode, File
 
 __all__ = [

@@ -21,7 +21,7 @@ from kvraft.core.store import event as actions
 from kvraft.core.store.codec import Restorer, SnapshotView, State
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import Event
-from kvraft.core.store.jsontext import escape, wrap64
+from kvraft.core.store.json_text import escape, wrap64
 from kvraft.core.store.limits import (
     EXPIRE_BATCH,
     GET_INLINE_NODES,

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import ErrorKind
-from kvraft.core.store.jsontext import escape
+from kvraft.core.store.json_text import escape
 
 
 class ErrorCode(NamedTuple):

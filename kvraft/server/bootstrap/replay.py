@@ -14,7 +14,7 @@ from msgpack import unpackb
 
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica import membership
-from kvraft.core.replica.authchecks import RECORD_OPS
+from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.core.store.codec import MACHINE, NODES
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES

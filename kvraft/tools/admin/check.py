@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 from urllib.parse import urlsplit
 
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles, Storage, datadirstatus
+from kvraft.core.storage import PosixFiles
+from kvraft.core.storage import Storage
+from kvraft.core.storage import datadir_status as datadirstatus
 from kvraft.core.storage.datadir import Paths
 from kvraft.errors import StorageError
 from kvraft.lib.files import DIRECTORY_MODE, parent

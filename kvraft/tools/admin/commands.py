@@ -23,7 +23,9 @@ from urllib.parse import urlsplit
 from kvraft.client import options
 from kvraft.client.requests import url_list
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles, Storage, datadirstatus
+from kvraft.core.storage import PosixFiles
+from kvraft.core.storage import Storage
+from kvraft.core.storage import datadir_status as datadirstatus
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import KvraftError

@@ -12,7 +12,7 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits
 from kvraft.core.replica import replica as replica_module
 from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
-from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.log_time import LogTime
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request, decode_request
 from kvraft.server.bootstrap.replica_builder import restore_store

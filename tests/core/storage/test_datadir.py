@@ -30,7 +30,8 @@ from jepsen_like.sim.storage.history import (
     write_snapshot,
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
-from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadirstatus
+from kvraft.core.storage import Files, Identity, PosixFiles, Storage
+from kvraft.core.storage import datadir_status as datadirstatus
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError
 from kvraft.lib.files import make_dirs
 from tests.core.storage.fakedisk import FakeDisk

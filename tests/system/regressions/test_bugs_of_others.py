@@ -189,7 +189,7 @@ BUGS: Final = (
     Bug(
         "expiry by a fast clock",
         (
-            "tests/core/replica/test_logtime.py::test_wall_clock_jumps_have_no_effect_while_running",
+            "tests/core/replica/test_log_time.py::test_wall_clock_jumps_have_no_effect_while_running",
             "tests/core/replica/test_replica.py::test_wall_clock_jumps_expire_nothing_early_or_late",
             "tests/core/replica/test_replica.py::test_a_jump_before_an_election_expires_nothing_early",
             "tests/harness/sim/test_faults.py::test_clocks_drift_and_jump_differently",

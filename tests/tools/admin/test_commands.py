@@ -18,7 +18,9 @@ import pytest
 
 from kvraft.core.auth.model import User, stored_user, user_record, user_record_json
 from kvraft.core.replica.replica import TIMED_OUT
-from kvraft.core.storage import PosixFiles, Storage, datadirstatus
+from kvraft.core.storage import PosixFiles
+from kvraft.core.storage import Storage
+from kvraft.core.storage import datadir_status as datadirstatus
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.codec import Restorer
 from kvraft.core.store.event import Event

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.storage.history import DATA, IDENTITY, SNAP, WAL, Save, Snapshot, Step, run
-from kvraft.core.storage import PosixFiles, datadirstatus
+from kvraft.core.storage import PosixFiles
+from kvraft.core.storage import datadir_status as datadirstatus
 from kvraft.errors import Corrupt, StorageError
 from tests.core.storage.fakedisk import FakeDisk
 

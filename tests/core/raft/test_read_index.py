@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvraft.core.raft.limits import MAX_WAITING_READS
-from kvraft.core.raft.readindex import ForwardedReads, LeaderReads
+from kvraft.core.raft.read_index import ForwardedReads, LeaderReads
 
 
 def test_a_later_round_confirms_the_earlier_ones() -> None:

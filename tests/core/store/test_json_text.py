@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.store.jsontext import escape, remaining_seconds, rfc3339, wrap64
+from kvraft.core.store.json_text import escape, remaining_seconds, rfc3339, wrap64
 
 NS = 1_000_000_000
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.core.replica.logtime import LogTime
+from kvraft.core.replica.log_time import LogTime
 from kvraft.lib.clock import ManualClock
 
 SECOND = 10**9

@@ -7,8 +7,8 @@ from typing import Any
 
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.replica import limits
+from kvraft.core.replica.ready_loop import ReadyLoop, SnapshotTask
 from kvraft.core.replica.replica import SnapshotJob
-from kvraft.core.replica.rounds import ReadyLoop, SnapshotTask
 from kvraft.errors import DiskFull
 
 META = SnapshotMeta(1, 1, Membership((1,), ()))
