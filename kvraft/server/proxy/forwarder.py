@@ -196,7 +196,7 @@ class ForwardedRequest:
     def _give_up(self) -> None:
         """The member shows no sign of life."""
         was_sent = self.connection is not None
-        self._parts.upstream.give_up(self)
+        self._parts.upstream.cancel(self)
         reason = "the member does not answer"
         self.on_error(ReadTimeout(reason) if was_sent else ConnectError(reason))
 
@@ -222,7 +222,7 @@ class ForwardedRequest:
 
     def abandon(self) -> None:
         self._end_wait()
-        self._parts.upstream.give_up(self)
+        self._parts.upstream.cancel(self)
         exchange = self._exchange
         if not exchange.port.draining:
             _log.info("client %s closed request prematurely", join_host_port(*exchange.client))
