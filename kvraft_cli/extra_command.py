@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, Type
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
 from kvraft.lib.cli.errors import Failure, Usage
-from kvraft.lib.cli.exitcodes import OWN_USAGE
+from kvraft.lib.cli.errors import OWN_USAGE
 from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.go.durations import parse_seconds
 from kvraft_cli.table import PROGRAM, Command

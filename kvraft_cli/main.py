@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, NoReturn, TextIO
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
-from kvraft.lib.cli.errors import Failure, Usage
-from kvraft.lib.cli.exitcodes import SUCCESS
+from kvraft.lib.cli.errors import SUCCESS, Failure, Topic, Usage
+from kvraft.lib.cli.flags import Flags, Parsed, parse, rearrange
 from kvraft.lib.cli.process import run_and_exit
-from kvraft_cli import app
-from kvraft_cli.table import PROGRAM
+from kvraft_cli import main as app
+from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, VERSION, Command, Group
 
 if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
@@ -64,3 +64,119 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
 
 if __name__ == "__main__":
     main()
+
+
+HELP_NAMES: Final = ("help", "h")
+MakeContext = Callable[[Flags], "Context"]
+
+
+def run(words: Sequence[str], make_context: MakeContext) -> int:
+    """Run the command that the words (without the program's name) name; returns its exit code.
+
+    Raises Usage for help and usage errors, and Failure when the command fails.
+    """
+    parsed = parse(GLOBAL_FLAGS, words)
+    if parsed.two_forms:
+        raise Usage(f"{parsed.two_forms}\n{_application_help()}")
+    if parsed.error:
+        raise Usage(f"Incorrect Usage.\n\n{_application_help()}", problem=parsed.error)
+    if parsed.flags.boolean("version") and not parsed.wants_help:
+        raise Usage(f"etcdctl version {VERSION}\n", topic=Topic.VERSION)
+    if parsed.wants_help or not parsed.arguments:
+        raise Usage(_application_help(), topic=Topic.COMMANDS)
+    name, *rest = parsed.arguments
+    if name in HELP_NAMES:
+        raise _help(rest)
+    command = _find((*COMMANDS, *EXTRA), name)
+    if isinstance(command, Group):
+        return _run_group(command, rest, make_context, parsed.flags)
+    return _run_command(command, None, rest, make_context, parsed.flags)
+
+
+def _run_group(group: Group, words: Sequence[str], make_context: MakeContext, flags: Flags) -> int:
+    parsed = parse((HELP,), words)
+    name, *rest = parsed.arguments or [""]
+    if parsed.two_forms or parsed.error or parsed.wants_help or not parsed.arguments:
+        from kvraft_cli.help_text import group_help
+
+        text = group_help(group)
+        if parsed.two_forms:
+            raise Usage(f"{parsed.two_forms}\n\n{text}")
+        if parsed.error:
+            raise Usage(f"Incorrect Usage.\n\n{text}", problem=parsed.error)
+        raise Usage(text)
+    if name in HELP_NAMES:
+        raise _help(rest, group)
+    return _run_command(_find(group.commands, name), group, rest, make_context, flags)
+
+
+def _run_command(
+    command: Command | Group,
+    group: Group | None,
+    words: Sequence[str],
+    make_context: MakeContext,
+    flags: Flags,
+) -> int:
+    assert isinstance(command, Command)
+    if command in EXTRA:
+        from kvraft_cli import extra_command
+
+        return extra_command.run(command, make_context(flags), words)
+    parsed = _parse_command(command, group, words)
+    module, _, function = command.run.partition(":")
+    # `importlib` would be loaded for this alone.
+    loaded = __import__(f"kvraft_cli.commands.{module}", fromlist=(function,))
+    code: int = getattr(loaded, function)(make_context(flags), parsed.flags, parsed.arguments)
+    return code
+
+
+def _parse_command(command: Command, group: Group | None, words: Sequence[str]) -> Parsed:
+    parsed = parse((*command.flags, HELP), rearrange(words))
+    if not (parsed.error or parsed.two_forms or parsed.wants_help):
+        return parsed
+    from kvraft_cli.help_text import command_help
+
+    text = command_help(command, group)
+    if parsed.error:
+        raise Usage(f"Incorrect Usage.\n\n{text}", problem=parsed.error)
+    raise Usage(f"{parsed.two_forms}\n\n{text}" if parsed.two_forms else text)
+
+
+def _help(words: Sequence[str], group: Group | None = None) -> Usage:
+    """The answer to `help` and `help NAME`, for the program or for one group."""
+    from kvraft_cli import help_text
+
+    parsed = _parse_command(help_text.HELP_COMMAND, group, words)
+    if not parsed.arguments:
+        if group is None:
+            return Usage(_application_help(), topic=Topic.COMMANDS)
+        return Usage(help_text.group_help(group))
+    name = parsed.arguments[0]
+    if name in HELP_NAMES:
+        return Usage(help_text.command_help(help_text.HELP_COMMAND, group))
+    command = _find(group.commands if group else (*COMMANDS, *EXTRA), name)
+    if isinstance(command, Group):
+        return Usage(help_text.group_stub(command))
+    if command in EXTRA:
+        from kvraft_cli import extra_command
+
+        return Usage(extra_command.parser_of(command).format_help())
+    return Usage(help_text.command_help(command, group))
+
+
+def _find(commands: Sequence[Command | Group], name: str) -> Command | Group:
+    """The command of this name. Raises Usage if there is none."""
+    for command in commands:
+        if command.name == name:
+            return command
+    if name:
+        raise Usage(f"No help topic for '{name}'\n", unknown=name)
+    from kvraft_cli import help_text
+
+    raise Usage(help_text.overview(COMMANDS))
+
+
+def _application_help() -> str:
+    from kvraft_cli import help_text
+
+    return help_text.application_help(COMMANDS)

@@ -6,7 +6,9 @@ text as it is, a fixed order of the fields.
 
 from __future__ import annotations
 
+import os
 import re
+import time
 from typing import Final
 
 from kvraft_cli.answers import Answer, Node
@@ -89,3 +91,17 @@ def go_time(text: str) -> str:
     """A time as Go writes it after reading it: without zeros at the end of the fraction."""
     text = text.removesuffix("+00:00") + "Z" if text.endswith("+00:00") else text
     return re.sub(_FRACTION, lambda found: f".{found[1]}" if found[1] else "", text)
+
+
+def stamped(text: str, unix_s: float | None = None) -> str:
+    """One line, in local time; the moment is now unless it is given."""
+    moment = time.time() if unix_s is None else unix_s
+    second = int(moment)
+    clock = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(second))
+    return f"{clock}.{int((moment - second) * 1_000_000):06} I | {text}\n"
+
+
+def reason(error: OSError) -> str:
+    """Why a call to the system failed, in its words but without a capital letter."""
+    text = os.strerror(error.errno) if error.errno else str(error)
+    return text[:1].lower() + text[1:]

@@ -13,6 +13,7 @@ from typing import Final
 
 from kvraft.client.codec import has_password, is_downgrade, without_downgrades
 from kvraft.lib.cli.errors import (
+    BAD_CONNECTION,
     BadResponse,
     ClusterUnavailable,
     DeadlineExceeded,
@@ -24,7 +25,6 @@ from kvraft.lib.cli.errors import (
     TransportError,
     command_failure,
 )
-from kvraft.lib.cli.exitcodes import BAD_CONNECTION
 from kvraft.lib.cli.http import Receive, Response, Transport, basic
 from kvraft.lib.cli.url import PORTS, Url, UrlError, clean_path, encode_form, parse_url
 from kvraft_cli.limits import MAX_REDIRECTS

@@ -32,7 +32,7 @@ from kvraft.client.http import Http, basic
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.limits import ROUNDS, SYNC_INTERVAL_S
 from kvraft.client.model import MemberRecord, Result
-from kvraft.client.outage import Outage
+from kvraft.client.watcher import Outage
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
 from kvraft.client.watcher import Watch, parse_result

@@ -19,7 +19,7 @@ from kvraft.client.errors import (
     fork_problem,
     reject_fork,
 )
-from kvraft.client.holdings import Holdings
+from kvraft.client.refresher import Holdings
 from kvraft.client.limits import QUEUE_PAUSE_S, QUEUE_WARN_S
 from kvraft.client.lock_queue import index_of
 

@@ -20,10 +20,8 @@ from kvraft.client.limits import LOOKUP_S, MAX_ORIGINS, MAX_REDIRECTS, MAX_RESPO
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
-from kvraft.lib.http.pool import Dial, Pool
-from kvraft.lib.http.question import Response
+from kvraft.lib.http.pool import Dial, Pool, Response, Stream
 from kvraft.lib.http.redirect import redirect_url
-from kvraft.lib.http.stream import Stream
 from kvraft.lib.net.addresses import host_header, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.tls import default_context, is_certificate_rejected, is_not_tls, remote_alert

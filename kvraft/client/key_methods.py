@@ -11,14 +11,12 @@ from kvraft.client import requests
 from kvraft.client.claim import Claim, Outranks, outranks_none
 from kvraft.client.election import ELECTIONS, Election
 from kvraft.client.errors import EventIndexCleared
-from kvraft.client.holdings import Holdings
 from kvraft.client.lease import Lease
 from kvraft.client.lock import LOCKS, Lock
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.model import Result, Resync, WatchEvent
-from kvraft.client.operations import KeyOperations
-from kvraft.client.readmodifywrite import Derive, rewrite
-from kvraft.client.refresher import Clock, boot_time
+from kvraft.client.operations import Derive, KeyOperations, rewrite
+from kvraft.client.refresher import Clock, Holdings, boot_time
 from kvraft.client.requests import Request, Value
 
 H = TypeVar("H", Lock, Claim, Election, Lease)
@@ -215,7 +213,7 @@ class KeyMethods(KeyOperations):
         return SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
 
     async def rewrite(self, key: str, derive: Derive, *, ttl: int | None = None) -> Result | None:
-        """Change a value by what it is; see `kvraft.client.readmodifywrite`.
+        """Change a value by what it is; see `kvraft.client.operations`.
 
         await client.rewrite("/hits", lambda old: str(int(old or 0) + 1))
         """

@@ -23,11 +23,10 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
-from kvraft.client.holdings import Holdings
 from kvraft.client.limits import KEEP_MIN_PAUSE_S, KEEP_TRIES_PER_TTL, LEASE_PARALLEL, QUEUE_LEAVE_S
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import Clock, boot_time, check_ttl
+from kvraft.client.refresher import Clock, Holdings, boot_time, check_ttl
 from kvraft.client.requests import Value, stored_key, value_bytes
 
 log = logging.getLogger(__name__)

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Protocol
 
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.limits import KEEP_MIN_PAUSE_S, KEEP_TRIES_PER_TTL
@@ -123,3 +124,32 @@ class Refresher:
         except BaseException as error:
             self.lose(f"refreshing it failed: {error!r}")
             raise
+
+
+class Holding(Protocol):
+    """An object that keeps keys alive."""
+
+    def _close(self) -> Awaitable[None]:
+        """Notify the holder at once; the result deletes the keys, and raises no ClientError."""
+
+
+class Holdings:
+    """The active holdings of one client. Each one adds and removes itself."""
+
+    def __init__(self) -> None:
+        self._active: set[Holding] = set()
+        self.closed = False
+
+    def add(self, holding: Holding) -> None:
+        """Raises RuntimeError once closing has begun."""
+        if self.closed:
+            raise RuntimeError("the client is closed")
+        self._active.add(holding)
+
+    def discard(self, holding: Holding) -> None:
+        self._active.discard(holding)
+
+    async def close(self) -> None:
+        """Release all holdings in parallel."""
+        self.closed = True
+        await asyncio.gather(*(holding._close() for holding in list(self._active)))

@@ -79,3 +79,28 @@ def parent_of(key: str) -> str:
 def is_within(key: str, root: str) -> bool:
     """Whether the key is the root or stands below it."""
     return root == "/" or key == root or key.startswith(root + "/")
+
+
+_REMOVALS = frozenset(("delete", "expire"))
+
+
+class EventFilter:
+    """The keys of one watch."""
+
+    __slots__ = ("_below", "_key", "_recursive")
+
+    def __init__(self, key: str, recursive: bool) -> None:
+        """`key` is a clean one."""
+        self._key = key.rstrip("/") or "/"
+        self._below = "/" if self._key == "/" else f"{self._key}/"
+        self._recursive = recursive
+
+    def wants(self, event: WatchEvent) -> bool:
+        """Whether an event changes the watched key, one below it, or removes a directory above."""
+        key = event.node.key
+        if key == self._key:
+            return True
+        if self._recursive and key.startswith(self._below):
+            return not any(part.startswith("_") for part in key[len(self._below) :].split("/"))
+        above = key == "/" or self._key.startswith(f"{key}/")
+        return above and event.action in _REMOVALS

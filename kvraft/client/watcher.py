@@ -28,14 +28,15 @@ or gets a Resync.
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Self
 
-from kvraft.client import requests
-from kvraft.client import responses as answers
+from kvraft.client import requests, responses
 from kvraft.client.dispatch import Dispatcher
+from kvraft.client.endpoints import Endpoints, summary
 from kvraft.client.errors import (
     DidNotHappen,
     EventIndexCleared,
@@ -44,11 +45,11 @@ from kvraft.client.errors import (
     ReadFailed,
     WatcherCleared,
 )
-from kvraft.client.eventfilter import EventFilter
 from kvraft.client.http import AttemptFailed, reason
 from kvraft.client.limits import (
     MAX_REFUSAL_BYTES,
     MAX_RESPONSE_BYTES,
+    OUTAGE_S,
     PARSE_INLINE_BYTES,
     STREAM_HEAD_S,
     WATCH_BEHIND,
@@ -61,7 +62,6 @@ from kvraft.client.limits import (
     WATCH_TOO_FAR,
 )
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
-from kvraft.client.outage import Outage
 from kvraft.client.responses import (
     ApiResponse,
     Disposition,
@@ -70,8 +70,59 @@ from kvraft.client.responses import (
     error_of,
     future,
 )
+from kvraft.client.tree import EventFilter
 from kvraft.lib.http.connection import ConnectionLost
-from kvraft.lib.http.stream import Stream
+from kvraft.lib.http.pool import Stream
+
+_log: Final = logging.getLogger("kvraft.client")
+
+
+class Outage:
+    """The present outage, as the watches of one client see it."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self._failed: dict[str, str] = {}
+        self._reason = ""
+        self._began_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None  # from the beginning to the end
+        self._logged = False
+
+    def failed(self, url: str, reason: str) -> None:
+        """This endpoint could not serve a watch."""
+        self._failed[url] = reason
+        if self._failed.keys() >= set(self._endpoints.urls):
+            self.begin(summary(list(self._failed.items())))
+
+    def begin(self, reason: str) -> None:
+        """No endpoint answers; `reason` names them."""
+        self._reason = reason
+        if self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._began_s = loop.time()
+            self._timer = loop.call_later(OUTAGE_S, self._log_begin)
+
+    def end(self) -> None:
+        """A watch is served again."""
+        self._failed.clear()
+        if self._timer is None:
+            return
+        if self._logged:
+            lasted_s = asyncio.get_running_loop().time() - self._began_s
+            # A warning, too: a reader who saw the first line needs this one.
+            url = self._endpoints.urls[0]
+            _log.warning("the store is back after %.0f s: %s answers", lasted_s, url)
+        self.close()
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._logged = None, False
+
+    def _log_begin(self) -> None:
+        self._logged = True
+        _log.warning("the store is away, watches wait for it: %s", self._reason)
+
 
 _CONNECTION_ERRORS: Final = (ConnectionLost, OSError, TimeoutError, ValueError)
 _NOT_FOUND: Final = (KeyNotFound, NotADirectory)
@@ -95,8 +146,8 @@ class _Poll:
 
     def __init__(self, stream_: Stream, url: str, now_s: float) -> None:
         self.url = url
-        self.index = answers.header_number(stream_.headers, answers.INDEX)
-        self.cluster = stream_.headers.get(answers.CLUSTER, "")
+        self.index = responses.header_number(stream_.headers, responses.INDEX)
+        self.cluster = stream_.headers.get(responses.CLUSTER, "")
         self.opened_s = now_s
         self.quiet_at_s = now_s  # when to wonder why nothing comes; set by the watch
         self.has_events = False  # something has come
@@ -317,7 +368,7 @@ class Watch:
             response = await dispatcher.call(request, only=[url], rounds=1)
         else:
             response = await dispatcher.call(request)
-        self._cluster = response.headers.get(answers.CLUSTER, "")
+        self._cluster = response.headers.get(responses.CLUSTER, "")
         try:
             with future(response):
                 result = await parse_result(response)
@@ -398,7 +449,7 @@ class Watch:
         """The next event that has come in already; None if there is none."""
         poll = self._poll
         while poll is not None and (line := poll.line()) is not None:
-            event = answers.event_of(line)
+            event = responses.event_of(line)
             if event.index <= self._seen:
                 continue
             self._seen = event.index
@@ -461,17 +512,17 @@ class Watch:
 
 
 async def parse_result(response: ApiResponse) -> Result:
-    """`answers.result_of`; in a thread for a large body, so that the event loop keeps running."""
+    """`responses.result_of`; in a thread for a large body, so that the event loop keeps running."""
     # Python shuts its thread pools down once the main thread has ended. On 3.12 even the attempt
     # would make the caller's `asyncio.run` fail, because closing the pool needs a new thread.
     if len(response.body) > PARSE_INLINE_BYTES and threading.main_thread().is_alive():
         try:
-            future = asyncio.get_running_loop().run_in_executor(None, answers.result_of, response)
+            future = asyncio.get_running_loop().run_in_executor(None, responses.result_of, response)
         except RuntimeError:
             pass  # the main thread is just ending
         else:
             return await future
-    return answers.result_of(response)
+    return responses.result_of(response)
 
 
 def quiet_interval_s(last_s: float, behind: int) -> float:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Self
 
 from kvraft.client import requests
 from kvraft.client.errors import KeyNotFound, NotADirectory
-from kvraft.client.eventfilter import EventFilter
 from kvraft.client.model import KeyNode, Resync, WatchEvent
+from kvraft.client.tree import EventFilter
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.path import clean
 from kvraft.embedded.values import text, watch_event

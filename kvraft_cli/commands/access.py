@@ -9,8 +9,7 @@ import posixpath
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvraft.lib.cli.errors import Failure, RequestError
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft_cli.admin_api import (
     ANY_STATUS,
     AdminError,

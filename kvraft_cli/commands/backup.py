@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.storage import PosixFiles
 from kvraft.errors import KvraftError
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 from kvraft.server.backup import backup_directory
-from kvraft_cli.logline import reason, stamped
+from kvraft_cli.output import reason, stamped
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

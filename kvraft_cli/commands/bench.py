@@ -48,7 +48,7 @@ from kvraft_cli.load_generator import (
     server_of,
     version,
 )
-from kvraft_cli.progress import Progress
+from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool

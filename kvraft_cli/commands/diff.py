@@ -26,7 +26,7 @@ from kvraft_cli.extra_command import (
     shortened,
 )
 from kvraft_cli.mirror import store_io as targetwrites
-from kvraft_cli.mirror.coverage import find_hidden, left_behind
+from kvraft_cli.mirror.status import find_hidden, left_behind
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
 
 if TYPE_CHECKING:

@@ -28,11 +28,11 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 from kvraft_cli.json_stream import NotStreamable
-from kvraft_cli.mirror.coverage import find_hidden, left_behind
 from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode, in_order, records_of
-from kvraft_cli.mirror.listing import RecordListing
+from kvraft_cli.mirror.status import find_hidden, left_behind
+from kvraft_cli.mirror.store_io import RecordListing
 from kvraft_cli.mirror.tree import REPLACEMENT
-from kvraft_cli.progress import Progress
+from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context

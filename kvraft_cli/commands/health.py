@@ -11,13 +11,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.cli.errors import (
+    SERVER_ERROR,
+    SUCCESS,
+    UNHEALTHY,
     ConfigError,
     Failure,
     RequestError,
     TransportError,
     command_failure,
 )
-from kvraft.lib.cli.exitcodes import SERVER_ERROR, SUCCESS, UNHEALTHY
 from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
 from kvraft_cli.admin_api import document_of, members

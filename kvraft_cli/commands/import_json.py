@@ -42,7 +42,7 @@ from kvraft_cli.mirror import store_io as targetwrites
 from kvraft_cli.mirror.export_file import BadExport, ExportHead, read
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
-from kvraft_cli.progress import Progress
+from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context

@@ -13,13 +13,19 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.cli.errors import Failure, RequestError, require_utf8
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SERVER_ERROR, SUCCESS
+from kvraft.lib.cli.errors import (
+    BAD_ARGUMENTS,
+    SERVER_ERROR,
+    SUCCESS,
+    Failure,
+    RequestError,
+    require_utf8,
+)
 from kvraft.lib.cli.http import FORM
 from kvraft.lib.cli.url import encode_form
 from kvraft_cli.answers import read_answer
 from kvraft_cli.commands.keys import PREFIX
-from kvraft_cli.logline import stamped
+from kvraft_cli.output import stamped
 from kvraft_cli.snapshot_04 import Directory, Key, LookupFailed, Snapshot
 from kvraft_cli.table import PROGRAM
 

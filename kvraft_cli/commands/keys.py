@@ -8,8 +8,15 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvraft.lib.cli.errors import Failure, RequestError, command_failure, missing, require_utf8
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import (
+    BAD_ARGUMENTS,
+    SUCCESS,
+    Failure,
+    RequestError,
+    command_failure,
+    missing,
+    require_utf8,
+)
 from kvraft.lib.cli.flags import Flags
 from kvraft.lib.cli.http import FORM
 from kvraft.lib.cli.url import encode_form

@@ -21,7 +21,7 @@ from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unaut
 from kvraft.client.limits import QUEUE_PAUSE_S
 from kvraft.client.lock import LOCKS
 from kvraft.client.lock_queue import queued
-from kvraft.client.readmodifywrite import rewrite
+from kvraft.client.operations import rewrite
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree as processtree

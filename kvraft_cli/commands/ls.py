@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 from kvraft.lib.cli.errors import (
     EMPTY_BODY,
     INVALID_JSON,
+    SUCCESS,
     BadResponse,
     RequestError,
     command_failure,
 )
-from kvraft.lib.cli.exitcodes import SUCCESS
 from kvraft.lib.cli.sanitize import on_one_line
 from kvraft_cli.answers import EmptyBody, read_answer, whole_text
 from kvraft_cli.commands.keys import path_of, reading

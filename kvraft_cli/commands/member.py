@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvraft.lib.cli.errors import Failure, RequestError
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft.lib.net.urls import UrlError, parse_urls
 from kvraft.lib.quoting import quote
 from kvraft_cli.admin_api import (

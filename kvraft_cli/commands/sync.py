@@ -38,9 +38,8 @@ from kvraft_cli.extra_command import (
     plural,
     print_line,
 )
-from kvraft_cli.mirror.coverage import WELL_KNOWN, find_hidden, left_behind, undetectable
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
-from kvraft_cli.mirror.status import DIFFERENCE
+from kvraft_cli.mirror.status import DIFFERENCE, WELL_KNOWN, find_hidden, left_behind, undetectable
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
 
 if TYPE_CHECKING:

@@ -30,8 +30,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from kvraft.client.model import MemberRecord
-    from kvraft.lib.http.pool import Pool
-    from kvraft.lib.http.question import Response
+    from kvraft.lib.http.pool import Pool, Response
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\

@@ -14,8 +14,14 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvraft.lib.cli.errors import Failure, RequestError, command_failure, missing
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import (
+    BAD_ARGUMENTS,
+    SUCCESS,
+    Failure,
+    RequestError,
+    command_failure,
+    missing,
+)
 from kvraft.lib.cli.flags import Flags
 from kvraft_cli.answers import Answer, EmptyBody, read_answer
 from kvraft_cli.commands.keys import path_of

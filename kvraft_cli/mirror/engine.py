@@ -44,7 +44,7 @@ from kvraft_cli.mirror.model import (
     removals_between,
     writes_between,
 )
-from kvraft_cli.mirror.pending import Touched
+from kvraft_cli.mirror.model import Touched
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.target_writer import TargetWriter
 from kvraft_cli.mirror.tree import (

@@ -25,7 +25,7 @@ from kvraft_cli.limits import BULK_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror import store_io as targetwrites
 from kvraft_cli.mirror.bulk_writer import BulkWriter, Put, put, refresh
 from kvraft_cli.mirror.model import Remove, Retime, Step, Write
-from kvraft_cli.mirror.pending import Pending
+from kvraft_cli.mirror.model import Pending
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.tree import Entry
 

@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 from kvraft.lib.cli.flags import parse
-from kvraft_cli import app
+from kvraft_cli import main as app
 from kvraft_cli.context import Context
 from kvraft_cli.help_text import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group

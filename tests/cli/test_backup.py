@@ -7,7 +7,7 @@ import pytest
 from kvraft.core.storage import PosixFiles
 from kvraft.server.backup import open_directory
 from kvraft_cli.commands.backup import BackupFailed, BackupPaths, back_up
-from kvraft_cli.logline import stamped
+from kvraft_cli.output import stamped
 from tests.server import directories
 
 

@@ -22,8 +22,7 @@ from itertools import groupby
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockLost
-from kvraft.client.operations import KeyOperations
-from kvraft.client.readmodifywrite import rewrite
+from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.limits import (

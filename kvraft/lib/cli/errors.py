@@ -20,8 +20,15 @@ the key commands, `bare_failure` for member, user, role and auth.
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
 
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SERVER_ERROR
+SUCCESS: Final = 0  # usage errors too
+BAD_ARGUMENTS: Final = 1
+BAD_CONNECTION: Final = 2  # the synchronisation could not connect anywhere
+OWN_USAGE: Final = 2  # bad arguments of a command that etcdctl does not have
+SERVER_ERROR: Final = 4
+UNHEALTHY: Final = 5
+
 
 INVALID_JSON = (
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint."

@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
 from kvraft.lib.cli.url import MAX_PORT, Url
 from kvraft.lib.http.blocking import Connection, addresses_of, connect, reason, start_tls
-from kvraft.lib.http.fields import Headers, end_to_end
-from kvraft.lib.http.message import ConnectError, ConnectionLost, ReadTimeout
+from kvraft.lib.http.message import ConnectError, ConnectionLost, Headers, ReadTimeout, end_to_end
 from kvraft.lib.net.limits import NAME_FRESH_S
 from kvraft_cli.limits import MAX_ANSWER_BYTES
 

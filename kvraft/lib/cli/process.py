@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import NoReturn, TextIO
 
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS
 
 Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 """Takes the words behind the program's name and the three streams; returns the exit code."""

@@ -17,7 +17,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from kvraft.lib.http.fields import end_to_end, value_of
+from kvraft.lib.http.message import end_to_end, value_of
 from kvraft.lib.http.limits import IDLE_CONNECTION_S, SMALL_RESPONSE_BYTES
 from kvraft.lib.http.message import ConnectError as ConnectError
 from kvraft.lib.http.message import ConnectionLost as ConnectionLost

@@ -23,8 +23,7 @@ from urllib.parse import quote as escape
 from urllib.parse import unquote, urlencode, urlsplit
 
 from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost, ReadTimeout
-from kvraft.lib.http.pool import Pool
-from kvraft.lib.http.question import Response
+from kvraft.lib.http.pool import Pool, Response
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE

@@ -10,8 +10,7 @@ import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.outcomes import MemberInfo
-from kvraft.lib.http.fields import value_of
-from kvraft.lib.http.message import ResponseParser
+from kvraft.lib.http.message import ResponseParser, value_of
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.net.urls import UrlError, parse_urls

@@ -13,9 +13,8 @@ from typing import Final, NamedTuple, Protocol
 from urllib.parse import urlsplit, urlunsplit
 
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
-from kvraft.lib.http.pool import Pool
+from kvraft.lib.http.pool import Pool, Stream
 from kvraft.lib.http.redirect import redirect_url
-from kvraft.lib.http.stream import Stream
 from kvraft.lib.net.addresses import host_header
 from kvraft.lib.net.tls import default_context
 from kvraft.server.bootstrap import limits as start_limits

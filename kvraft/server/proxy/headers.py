@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvraft.lib.http.fields import Fields, hop_names, value_of
+from kvraft.lib.http.message import Fields, hop_names, value_of
 
 _OWN: Final = frozenset((b"host", b"content-length", b"expect"))  # what the proxy writes anew
 _REPLACED: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))

@@ -21,7 +21,7 @@ from kvraft.lib.files import PosixFiles
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.pool import Pool
-from kvraft.lib.http.question import Response
+from kvraft.lib.http.pool import Response
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE

@@ -18,9 +18,8 @@ from urllib.parse import unquote, urlsplit
 from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.errors import KvraftError
 from kvraft.lib.http.blocking import Connection, get
-from kvraft.lib.http.fields import value_of
 from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
-from kvraft.lib.http.message import ConnectError, ConnectionLost
+from kvraft.lib.http.message import ConnectError, ConnectionLost, value_of
 from kvraft.lib.net.addresses import path_prefix
 
 if TYPE_CHECKING:

@@ -9,8 +9,7 @@ import pytest
 
 from kvraft.client.model import KeyNode, WatchEvent
 from kvraft.client.tree import is_within
-from kvraft_cli.mirror.model import Model, Remove, Retime, Write, removals
-from kvraft_cli.mirror.pending import Pending
+from kvraft_cli.mirror.model import Model, Pending, Remove, Retime, Write, removals
 from kvraft_cli.mirror.tree import Entry, parents_of
 
 

@@ -1,6 +1,6 @@
 """Changes of headers on their way through a proxy."""
 
-from kvraft.lib.http.fields import end_to_end
+from kvraft.lib.http.message import end_to_end
 from kvraft.server.proxy.headers import for_member, has_passed, without
 
 Fields = list[tuple[bytes, bytes]]

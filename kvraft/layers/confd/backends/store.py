@@ -32,7 +32,7 @@ from kvraft.layers.confd.backends.listing import (
     Read,
 )
 from kvraft.lib.http import blocking
-from kvraft.lib.http.fields import Headers, end_to_end
+from kvraft.lib.http.message import Headers, end_to_end
 from kvraft.lib.http.message import ConnectError, ConnectionLost
 
 if TYPE_CHECKING:

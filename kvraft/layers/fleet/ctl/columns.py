@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvraft.layers.fleet.model import SHORT_ID
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, Failure
 from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:

@@ -9,8 +9,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet.ctl.table import DEFAULT_ENDPOINT
 from kvraft.layers.fleet.model import Fleet, Wanted
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.cli.errors import ConfigError, Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, ConfigError, Failure
 from kvraft.lib.cli.url import Url, UrlError, parse_url
 from kvraft.lib.quoting import quote
 

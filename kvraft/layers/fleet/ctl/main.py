@@ -19,8 +19,7 @@ from kvraft.layers.fleet.ctl.table import (
     VERSION,
     Command,
 )
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import OWN_USAGE, SUCCESS
+from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.cli.flags import Flags, Parsed, parse
 from kvraft.lib.cli.process import run_and_exit
 from kvraft.lib.quoting import quote

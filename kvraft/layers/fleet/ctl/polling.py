@@ -16,8 +16,7 @@ from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.columns import label_of, short_id
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, UnitState, Wanted
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, Failure
 from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft.lib.quoting import visible
 

@@ -17,8 +17,7 @@ from kvraft.layers.fleet.ctl import ssh
 from kvraft.layers.fleet.ctl.driver import DriverError, fleetd_at
 from kvraft.layers.fleet.ctl.tunnel import access
 from kvraft.layers.fleet.model import LAB_VARIABLE, Fleet, Machine, Unit
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, HELP, PROGRAM, VERSION
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import OWN_USAGE, SUCCESS
+from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
 from kvraft_cli.commands import completion as scripts
 
 if TYPE_CHECKING:

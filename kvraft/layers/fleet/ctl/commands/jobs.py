@@ -28,8 +28,7 @@ from kvraft.layers.fleet.ctl.submission import new_files
 from kvraft.layers.fleet.ctl.unitoutput import SIGNALLED, OutputReader
 from kvraft.layers.fleet.model import Fleet, Wanted
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

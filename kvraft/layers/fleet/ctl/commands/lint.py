@@ -16,8 +16,7 @@ from kvraft.layers.fleet import names, requirements, unitfile
 from kvraft.layers.fleet.ctl import sources
 from kvraft.layers.fleet.requirements import SECTION, Requirements
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.go.globs import PatternError, translate
 
 if TYPE_CHECKING:

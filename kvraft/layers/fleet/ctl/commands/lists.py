@@ -16,8 +16,7 @@ from kvraft.layers.fleet.ctl.columns import (
 )
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd
 from kvraft.layers.fleet.ctl.polling import read_fleet
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

@@ -15,8 +15,7 @@ from kvraft.layers.fleet.ctl.columns import label_of
 from kvraft.layers.fleet.ctl.polling import copies, read_fleet, unit_in
 from kvraft.layers.fleet.ctl.unitoutput import OutputReader
 from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

@@ -22,8 +22,7 @@ from kvraft.layers.fleet.ctl.polling import (
     unit_in,
 )
 from kvraft.layers.fleet.model import SHORT_ID, WEIGHTED, Fleet, Machine, Unit, Wanted
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, OWN_USAGE, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

@@ -15,8 +15,7 @@ from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.ctl.polling import wait, warn_of_unplaceable
 from kvraft.layers.fleet.ctl.submission import SubmissionRefused, new_files
 from kvraft.layers.fleet.model import Unit, Wanted
-from kvraft.lib.cli.errors import Failure
-from kvraft.lib.cli.exitcodes import BAD_ARGUMENTS, SUCCESS
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context

@@ -1,4 +1,4 @@
-"""kvraft/client/readmodifywrite.py: a value made of the old one, with rivals and failures."""
+"""kvraft/client/operations.py: a value made of the old one, with rivals and failures."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.client.errors import ClientError, CompareFailed, OutcomeUnknown
 from kvraft.client.limits import REWRITE_TRIES
-from kvraft.client.readmodifywrite import rewrite
+from kvraft.client.operations import rewrite
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now
 

@@ -15,7 +15,7 @@ from kvraft.core.store.store import Store
 from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror import store_io as targetwrites
 from kvraft_cli.mirror.export_file import in_order, records_of
-from kvraft_cli.mirror.listing import Listing, RecordListing
+from kvraft_cli.mirror.store_io import Listing, RecordListing
 from kvraft_cli.mirror.tree import Entry, flatten
 from tests.support.scripted import Stub, answer
 
