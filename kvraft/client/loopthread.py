@@ -205,7 +205,7 @@ def blocking(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[A
 
 
 def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
-    """A method of a `SyncProxy` that has the original's method of this name called, and waits for it.
+    """Make a `SyncProxy` method that calls the original's method of the same name, and waits.
 
     It has the signature and the description of `method`, which may be that of a base class.
     """
