@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from kvraft.core.auth.model import without_passwords
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage import Files, Identity, Storage
-from kvraft.core.storage import datadir_status as datadirstatus
+from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.backups import SUFFIX, BackupEncoder, BackupInfo
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.errors import CorruptSnapshot
@@ -145,10 +145,10 @@ def backup_directory(
         raise Corrupt(backup_dir, 0, "file already exists", "give another --backup-dir")
 
     def copy() -> None:
-        found = datadirstatus.read(files, data_dir, wal_dir)
+        found = datadir_status.read(files, data_dir, wal_dir)
         chunks: Iterable[bytes] = ()
         if found.snapshot is not None:
-            chunks = datadirstatus.read_snapshot(files, data_dir, found.identity, found.snapshot)
+            chunks = datadir_status.read_snapshot(files, data_dir, found.identity, found.snapshot)
         Storage.create(
             files,
             backup_dir,
@@ -181,10 +181,10 @@ def retry_on_corruption(attempt: Callable[[], T]) -> T:
 
 
 def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
-    recovered = datadirstatus.read(files, data_dir, wal_dir)
+    recovered = datadir_status.read(files, data_dir, wal_dir)
     store = Store()
     if recovered.snapshot is not None:
-        chunks = datadirstatus.read_snapshot(
+        chunks = datadir_status.read_snapshot(
             files, data_dir, recovered.identity, recovered.snapshot
         )
         store = replica_builder.restore_store(chunks)

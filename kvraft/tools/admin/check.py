@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
 from kvraft.core.storage import Storage
-from kvraft.core.storage import datadir_status as datadirstatus
+from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.datadir import Paths
 from kvraft.errors import StorageError
 from kvraft.lib.files import DIRECTORY_MODE, parent
@@ -539,7 +539,7 @@ def _content(
 
 
 def _member(files: PosixFiles, settings: ServerSettings, paths: Paths) -> Iterator[Finding]:
-    found = datadirstatus.read_status(files, settings.data_dir, settings.wal_dir)
+    found = datadir_status.read_status(files, settings.data_dir, settings.wal_dir)
     recovered = found.recovered
     own, cluster = (format_id(i) for i in recovered.identity)
     yield ok(

@@ -25,7 +25,7 @@ from kvraft.client.requests import url_list
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
 from kvraft.core.storage import Storage
-from kvraft.core.storage import datadir_status as datadirstatus
+from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import KvraftError
@@ -345,7 +345,7 @@ def _verify_file(path: str) -> int:
 
 def _verify_directory(path: str, wal_dir: str | None) -> int:
     files = PosixFiles()
-    found = retry_on_corruption(lambda: datadirstatus.read_status(files, path, wal_dir))
+    found = retry_on_corruption(lambda: datadir_status.read_status(files, path, wal_dir))
     state = open_directory(files, path, wal_dir)
     recovered, replica = state.recovered, state.replica
     member, cluster = (format_id(number) for number in recovered.identity)

@@ -31,7 +31,7 @@ from jepsen_like.sim.storage.history import (
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Files, Identity, PosixFiles, Storage
-from kvraft.core.storage import datadir_status as datadirstatus
+from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError
 from kvraft.lib.files import make_dirs
 from tests.core.storage.fakedisk import FakeDisk
@@ -561,7 +561,7 @@ def test_a_member_may_begin_behind_a_snapshot(disk: FakeDisk, count: int) -> Non
     first = META.index + count + 1
     storage.save(HardState(4, 1, first), [Entry(4, first, 0, b"on")], True)
     storage.close()
-    assert datadirstatus.read_status(disk, DATA).problems == []
+    assert datadir_status.read_status(disk, DATA).problems == []
 
 
 def test_many_entries_behind_a_snapshot_take_several_records(

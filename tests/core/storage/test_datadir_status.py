@@ -8,7 +8,7 @@ import pytest
 
 from jepsen_like.sim.storage.history import DATA, IDENTITY, SNAP, WAL, Save, Snapshot, Step, run
 from kvraft.core.storage import PosixFiles
-from kvraft.core.storage import datadir_status as datadirstatus
+from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.errors import Corrupt, StorageError
 from tests.core.storage.fakedisk import FakeDisk
 
@@ -18,15 +18,15 @@ ROUNDS: list[Step] = [Save((900, 900), advance=2), Snapshot()] * 4
 def test_a_running_member_is_read_without_its_lock_and_unchanged(disk: FakeDisk) -> None:
     storage, model = run(disk, ROUNDS)
     before = disk.state()
-    found = datadirstatus.read_status(disk, DATA)
+    found = datadir_status.read_status(disk, DATA)
     assert model.admits(found.recovered)
     assert (found.problems, found.remarks) == ([], [])
     assert found.segments == len(disk.paths(WAL, ".wal"))
     assert found.snapshots == 4
-    assert model.admits(datadirstatus.read(disk, DATA))
+    assert model.admits(datadir_status.read(disk, DATA))
     meta = found.recovered.snapshot
     assert meta is not None
-    assert list(datadirstatus.read_snapshot(disk, DATA, IDENTITY, meta)) == list(
+    assert list(datadir_status.read_snapshot(disk, DATA, IDENTITY, meta)) == list(
         storage.read_snapshot(meta)
     )
     assert disk.state() == before
@@ -40,7 +40,7 @@ def test_damage_that_a_start_does_not_see_is_found(disk: FakeDisk) -> None:
             damaged = disk.copy()
             damaged.flip(path, place)
             before = damaged.state()
-            found = datadirstatus.read_status(damaged, DATA)
+            found = datadir_status.read_status(damaged, DATA)
             assert [path in problem for problem in found.problems] == [True]
             assert damaged.state() == before
 
@@ -49,7 +49,7 @@ def test_damage_that_a_start_gets_around_is_a_problem_too(disk: FakeDisk) -> Non
     run(disk, ROUNDS)[0].close()
     newest = disk.paths(SNAP, ".snap")[-1]
     disk.flip(newest, 100)
-    found = datadirstatus.read_status(disk, DATA)
+    found = datadir_status.read_status(disk, DATA)
     assert newest in found.problems[0]
     assert found.recovered.snapshot is not None
 
@@ -61,7 +61,7 @@ def test_every_changed_byte_anywhere_is_found(disk: FakeDisk) -> None:
             damaged = disk.copy()
             damaged.flip(path, place)
             try:
-                assert datadirstatus.read_status(damaged, DATA).problems, (path, place)
+                assert datadir_status.read_status(damaged, DATA).problems, (path, place)
             except StorageError:
                 continue
 
@@ -70,7 +70,7 @@ def test_a_torn_end_is_remarked_but_no_problem(disk: FakeDisk) -> None:
     run(disk, [Save((9, 700), advance=2)])[0].close()
     (path,) = disk.paths(WAL, ".wal")
     disk.put(path, disk.contents(path)[:-20])
-    found = datadirstatus.read_status(disk, DATA)
+    found = datadir_status.read_status(disk, DATA)
     assert found.problems == []
     assert "cut off" in found.remarks[0]
     assert disk.paths(WAL, ".broken") == []
@@ -78,4 +78,4 @@ def test_a_torn_end_is_remarked_but_no_problem(disk: FakeDisk) -> None:
 
 def test_an_empty_directory_is_refused_with_advice(tmp_path: Path) -> None:
     with pytest.raises(Corrupt, match="there is no log.*--data-dir"):
-        datadirstatus.read_status(PosixFiles(), str(tmp_path))
+        datadir_status.read_status(PosixFiles(), str(tmp_path))

@@ -20,7 +20,7 @@ from kvraft.core.auth.model import User, stored_user, user_record, user_record_j
 from kvraft.core.replica.replica import TIMED_OUT
 from kvraft.core.storage import PosixFiles
 from kvraft.core.storage import Storage
-from kvraft.core.storage import datadir_status as datadirstatus
+from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.codec import Restorer
 from kvraft.core.store.event import Event
@@ -63,9 +63,9 @@ def run(capsys):
 def store_of(path):
     """The store in the snapshot that a directory begins with."""
     files = PosixFiles()
-    found = datadirstatus.read(files, str(path))
+    found = datadir_status.read(files, str(path))
     restorer = Restorer()
-    for chunk in datadirstatus.read_snapshot(files, str(path), found.identity, found.snapshot):
+    for chunk in datadir_status.read_snapshot(files, str(path), found.identity, found.snapshot):
         restorer.feed(chunk)
     return restorer.finish()
 
@@ -212,7 +212,7 @@ def test_a_backup_directory_has_other_ids_and_the_same_data(run, tmp_path):
         assert run("backup", *words).code == 0
         again = run("backup", *words)
         assert (again.code, "already exists" in again.err) == (1, True)
-    source = datadirstatus.read(PosixFiles(), str(tmp_path / "d"))
+    source = datadir_status.read(PosixFiles(), str(tmp_path / "d"))
     storage, found = Storage.open(PosixFiles(), str(tmp_path / "d.copy"))
     storage.close()
     assert found.identity.member_id not in (1, 2, 3)
@@ -245,7 +245,7 @@ def test_all_founders_restore_one_new_cluster(run, tmp_path, saved):
         done = run(*restore_words(saved, name, tmp_path / name))
         assert (done.code, done.err) == (0, "")
         assert "restore the same file" in done.out
-    found = [datadirstatus.read(PosixFiles(), str(tmp_path / name)) for name in "abc"]
+    found = [datadir_status.read(PosixFiles(), str(tmp_path / name)) for name in "abc"]
     ids = {one.identity.member_id for one in found}
     assert len(ids) == 3
     assert ids.isdisjoint((1, 2, 3))
@@ -285,7 +285,7 @@ def test_another_token_or_file_makes_another_cluster(run, tmp_path, saved):
     other = tmp_path / "y.backup"
     run("backup", "--data-dir", tmp_path / "d2", "--out", other)
     run(*restore_words(other, "a", tmp_path / "c"))
-    found = {datadirstatus.read(PosixFiles(), str(tmp_path / name)).identity for name in "abc"}
+    found = {datadir_status.read(PosixFiles(), str(tmp_path / name)).identity for name in "abc"}
     assert len({identity.cluster_id for identity in found}) == 3
 
 
