@@ -20,15 +20,23 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Se
 from typing import Final, NamedTuple
 
 from kvraft.client.refresher import Clock, boot_time
-from kvraft.layers.fleet import limits, reconciler
+from kvraft.layers.fleet import reconciler
 from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.boundunits import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.livefleet import SETTLE_S, LiveFleet
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
 from kvraft.layers.fleet.origin import Origin
 from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, obstacle
 from kvraft.lib.program.logs import logger
+
+RECONCILE_INTERVAL_S: Final = 5.0  # until a task that failed is tried again, as in fleet
+TOGETHER_S: Final = 1.0  # for the registry to show all units that were loaded, before one starts
+TASK_PATIENCE_S: Final = 2.0  # how long one slow unit may keep the others of a pass waiting
+TASKS_AT_ONCE: Final = 16  # units that are loaded or stopped together: more wait for the disk
+STOP_NOTICE_S: Final = 5.0  # until a unit that was told to stop begins with it: milliseconds
+END_INTERVAL_S: Final = 1.0  # between looks whether a slow unit has ended
+LEAVE_S: Final = 80.0  # for units to end when the daemon does; systemd waits 90 s for all of it
 
 _log = logger("fleet")
 _ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
@@ -85,7 +93,7 @@ class Agent:
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, _Failure] = {}
         self._bound = BoundUnits(backend)
-        self._gate = asyncio.Semaphore(limits.TASKS_AT_ONCE)
+        self._gate = asyncio.Semaphore(TASKS_AT_ONCE)
 
     @property
     def failures(self) -> Mapping[str, str]:
@@ -102,12 +110,12 @@ class Agent:
             try:
                 await asyncio.wait(
                     (changed, *self._busy.values()),
-                    timeout=limits.RECONCILE_INTERVAL_S,
+                    timeout=RECONCILE_INTERVAL_S,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
             finally:
                 changed.cancel()
-            await asyncio.sleep(limits.SETTLE_S)
+            await asyncio.sleep(SETTLE_S)
 
     async def reconcile(self, fleet: Fleet) -> None:
         """Do all that can be done now to have the machine's units as the registry wants them."""
@@ -139,7 +147,7 @@ class Agent:
             return False
         tasks = [Task(Action.UNLOAD, name, "the agent ends") for name in sorted(self.loaded)]
         await self._do_all(tasks)
-        deadline_s = asyncio.get_running_loop().time() + limits.LEAVE_S
+        deadline_s = asyncio.get_running_loop().time() + LEAVE_S
         while self._busy and (left_s := deadline_s - asyncio.get_running_loop().time()) > 0:
             await asyncio.wait(self._busy.values(), timeout=left_s)
         if self.loaded:
@@ -150,7 +158,7 @@ class Agent:
     async def close(self) -> None:
         """Finish the tasks that have begun, and start no others; units keep running."""
         if self._busy:
-            await asyncio.wait(self._busy.values(), timeout=limits.TASK_PATIENCE_S)
+            await asyncio.wait(self._busy.values(), timeout=TASK_PATIENCE_S)
         if works := list(self._busy.values()):
             for work in works:
                 work.cancel()
@@ -170,7 +178,7 @@ class Agent:
         self.loaded = {name: found[name] for name in found.keys() - busy} | known
         self.launched &= self.loaded.keys()
         self.has_looked = True
-        self._look_due_s = now_s + limits.RECONCILE_INTERVAL_S
+        self._look_due_s = now_s + RECONCILE_INTERVAL_S
 
     async def _find_earlier(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
         """Find what an earlier agent had started; returns the units that it was just ending."""
@@ -247,7 +255,7 @@ class Agent:
 
     def _loading(self) -> bool:
         """Whether units have just been loaded: they are started together, in their own order."""
-        return asyncio.get_running_loop().time() < self._loaded_s + limits.TOGETHER_S
+        return asyncio.get_running_loop().time() < self._loaded_s + TOGETHER_S
 
     async def _carry_out(self, tasks: list[Task]) -> None:
         """Files first: units that need each other must all be loaded when one starts."""
@@ -262,7 +270,7 @@ class Agent:
         for task in tasks:
             self._busy[task.name] = asyncio.create_task(self._do(task), name=f"fleet {task.name}")
         if works := [self._busy[task.name] for task in tasks]:
-            await asyncio.wait(works, timeout=limits.TASK_PATIENCE_S)
+            await asyncio.wait(works, timeout=TASK_PATIENCE_S)
 
     async def _do(self, task: Task) -> None:
         """One step. A unit that was stopped stays busy until it has ended; others do not wait."""
@@ -316,11 +324,11 @@ class Agent:
         began_s = clock()
         while not (state := (await self._backend.states((name,)))[name]).at_rest:
             waited_s = clock() - began_s
-            if state.active != "deactivating" and waited_s > limits.STOP_NOTICE_S:
+            if state.active != "deactivating" and waited_s > STOP_NOTICE_S:
                 if task.action is Action.UNLOAD:
                     raise BackendError("it was started again")
                 return  # another unit needs it, and has started it again
-            await asyncio.sleep(min(limits.END_INTERVAL_S, limits.SETTLE_S + waited_s / 4))
+            await asyncio.sleep(min(END_INTERVAL_S, SETTLE_S + waited_s / 4))
         if task.action is Action.UNLOAD:
             self.gone.add(name)
             self.loaded.pop(name, None)
@@ -331,5 +339,5 @@ class Agent:
         before = self._failures.get(task.name)
         if before is None or before.text != text:
             _log.error("could not %s %s: %s", task.action, task.name, text, exc_info=error)
-        retry_s = asyncio.get_running_loop().time() + limits.RECONCILE_INTERVAL_S
+        retry_s = asyncio.get_running_loop().time() + RECONCILE_INTERVAL_S
         self._failures[task.name] = _Failure(task, text, retry_s)

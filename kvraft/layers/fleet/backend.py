@@ -14,6 +14,7 @@ from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet.unitfile import UnitFile
 from kvraft.lib.program.optional_deps import missing
 
+SAMPLE_INTERVAL_S: Final = 1.0  # how old the published state of a unit may be, as in fleet
 BOOTED: Final = "/run/systemd/system"  # there if systemd runs the machine, as sd_booted(3) says
 _ADVICE: Final = "-unit-backend=process does without"
 _AT_REST: Final = frozenset(("inactive", "failed"))

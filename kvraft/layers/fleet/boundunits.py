@@ -11,11 +11,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Set
+from typing import Final
 
-from kvraft.layers.fleet.backend import NOT_FOUND, RunState, UnitBackend
+from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, UnitBackend
 from kvraft.layers.fleet.constraints import reachable
-from kvraft.layers.fleet.limits import CLOCK_ERROR_S, LATEST_RESTART_S, SAMPLE_INTERVAL_S
 from kvraft.layers.fleet.model import Unit
+
+LATEST_RESTART_S: Final = 60.0  # a later restart has another cause: longer than RestartSec=
+CLOCK_ERROR_S: Final = 0.001  # by which two clocks may differ about one moment
 
 _ACTIVE = "active"
 

@@ -10,19 +10,19 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from aiohttp import web
 
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
-from kvraft.layers.fleet import limits
 from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.api.application import application
 from kvraft.layers.fleet.api.sockets import advertised
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.heartbeats import Heartbeats
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.livefleet import RETRY_S, LiveFleet
 from kvraft.layers.fleet.lostmachines import LostMachines
 from kvraft.layers.fleet.machine import Registration, local_address
 from kvraft.layers.fleet.model import LEAVING, WEIGHTED, Machine
@@ -33,6 +33,8 @@ from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.statereporter import StateReporter
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
+
+HEARTBEAT_TTLS: Final = 12  # unit keys may last longer: the machine's key shows when it is gone
 
 _log = logger("fleet")
 
@@ -63,7 +65,7 @@ class Daemon:
         )
         self._origin = origin or Origin()
         self._agent = Agent(machine, backend, launched, origin=self._origin, clock=clock)
-        heartbeats = Heartbeats(store, settings.ttl * limits.HEARTBEAT_TTLS, clock=clock)
+        heartbeats = Heartbeats(store, settings.ttl * HEARTBEAT_TTLS, clock=clock)
         self._reporter = StateReporter(
             machine, keys, store, heartbeats, self._agent, backend, self._live, settings.log_tail
         )
@@ -120,7 +122,7 @@ class Daemon:
         reporting = asyncio.create_task(self._reporter.run())
         ending = asyncio.create_task(self._agent.leave())
         while not await self._registration.renew() and not ending.done():
-            await asyncio.wait((ending,), timeout=limits.RETRY_S)
+            await asyncio.wait((ending,), timeout=RETRY_S)
         all_ended = await ending
         reporting.cancel()
         await asyncio.wait((reporting,))

@@ -26,7 +26,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
-from kvraft.layers.fleet import limits
+from kvraft.layers.fleet.registry import WRITES_AT_ONCE
 from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("fleet")
@@ -54,7 +54,7 @@ class Heartbeats:
         self._interval_s = heartbeat_interval_s(ttl)
         self._clock = clock
         self._written: dict[str, _Written] = {}
-        self._gate = asyncio.Semaphore(limits.WRITES_AT_ONCE)
+        self._gate = asyncio.Semaphore(WRITES_AT_ONCE)
         self._away = False
         self._refusals = DedupLogger(_log, logging.ERROR)
 

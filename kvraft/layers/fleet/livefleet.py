@@ -14,15 +14,19 @@ from __future__ import annotations
 
 import asyncio
 import math
+from typing import Final
 
 from kvraft.client.errors import ClientError, EtcdError
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.limits import RETRY_S, SILENCE_S
 from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registryview import RegistryView
 from kvraft.lib.program.logs import DedupLogger, logger
+
+SILENCE_S: Final = 10.0  # of the store, before it is asked whether it is there; by each machine
+RETRY_S: Final = 1.0  # while the store is away
+SETTLE_S: Final = 0.05  # after a change: when a hundred units come, few passes do for all
 
 _log = logger("fleet")
 

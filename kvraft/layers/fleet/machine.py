@@ -23,12 +23,14 @@ from kvraft.client.lease import Lease
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.errors import KvraftError
-from kvraft.layers.fleet import limits
+from kvraft.layers.fleet.livefleet import RETRY_S
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import write_machine
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
+ADDRESS_INTERVAL_S: Final = 60.0  # how often the machine's address is looked up, as in fleet
+LOOKS_PER_TTL: Final = 12  # whether the own key is refreshed: no overdue refresh is overlooked
 ID_FILE: Final = "/etc/machine-id"
 _ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
 _ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
@@ -130,7 +132,7 @@ class Registration:
             # It is refreshed every third of the TTL; an outage in which one ends takes two of them.
             if self._lease.remaining_s(self._key) < self._lease.ttl / 2:
                 self._overdue_s = self._clock()
-            await asyncio.sleep(self._lease.ttl / limits.LOOKS_PER_TTL)
+            await asyncio.sleep(self._lease.ttl / LOOKS_PER_TTL)
 
     async def _keep(self) -> None:
         while True:
@@ -140,7 +142,7 @@ class Registration:
             if value != self._written or not self.registered:
                 await self._write(value)
             with suppress(TimeoutError):
-                async with asyncio.timeout(limits.ADDRESS_INTERVAL_S):
+                async with asyncio.timeout(ADDRESS_INTERVAL_S):
                     await self._lease.lost.wait()
 
     async def _warn_of_twin(self) -> None:
@@ -160,7 +162,7 @@ class Registration:
                 await self._lease.set(self._key, value)
             except ClientError as error:
                 failures.update(f"this machine cannot be registered (trying again): {error}")
-                await asyncio.sleep(limits.RETRY_S)
+                await asyncio.sleep(RETRY_S)
             else:
                 self._written = value
                 _log.info("registered as %s", value)

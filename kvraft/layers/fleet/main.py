@@ -15,22 +15,24 @@ import signal
 import sys
 from collections.abc import Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.client.client import Client
 from kvraft.errors import KvraftError
-from kvraft.layers.fleet import limits, settings
+from kvraft.layers.fleet import settings
 from kvraft.layers.fleet.api.sockets import serve
 from kvraft.layers.fleet.backend import UnitBackend, open_backend
 from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.machine import local_id
-from kvraft.layers.fleet.origin import FILE_NAME, Origin
+from kvraft.layers.fleet.origin import REGISTRY_ID_FILE, Origin
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
 from kvraft.lib.program.process import refused
+
+MAX_CONFIG_BYTES: Final = 1 << 20  # a file of settings has some hundred
 
 _log = logs.logger("fleet")
 
@@ -156,12 +158,14 @@ async def start(words: Sequence[str], given: FleetSettings, shutdown: Shutdown) 
 
 
 def _origin(given: FleetSettings) -> Origin:
-    return Origin(f"{given.units_directory}/{FILE_NAME}", Keys(given.etcd_key_prefix).replaces)
+    return Origin(
+        f"{given.units_directory}/{REGISTRY_ID_FILE}", Keys(given.etcd_key_prefix).replaces
+    )
 
 
 def _load(path: str) -> bytes:
     with open(path, "rb") as file:
-        return file.read(limits.MAX_CONFIG_BYTES)
+        return file.read(MAX_CONFIG_BYTES)
 
 
 def _level(given: FleetSettings) -> int:

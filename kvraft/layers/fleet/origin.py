@@ -16,7 +16,7 @@ from kvraft.layers.fleet.model import Fleet, Unit
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
-FILE_NAME = ".registry"
+REGISTRY_ID_FILE = ".registry"
 
 _log = logger("fleet")
 
@@ -27,7 +27,7 @@ class Origin:
     def __init__(self, path: str = "", replaces_key: str = "") -> None:
         self._path = path
         self._replaces_key = replaces_key
-        self._trusted = _read(path)
+        self._trusted = _read_id(path)
         self._logged: frozenset[str] = frozenset()
 
     def orphans(self, fleet: Fleet, loaded: Collection[str]) -> frozenset[str]:
@@ -79,7 +79,7 @@ def _is_placed(unit: Unit | None) -> bool:
     return unit is not None and bool(unit.target or unit.needs.everywhere)
 
 
-def _read(path: str) -> str:
+def _read_id(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             return file.read()

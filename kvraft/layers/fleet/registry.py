@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import secrets
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.client.errors import (
     ClientError,
@@ -33,9 +33,11 @@ from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.limits import WRITE_TRIES
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.unitfile import UnitFile
+
+WRITE_TRIES: Final = 20  # of a unit that others change, too; each lost one means that another won
+WRITES_AT_ONCE: Final = 16  # heartbeats that one machine writes together: a small part of a store
 
 
 class UnknownUnit(CallerError):

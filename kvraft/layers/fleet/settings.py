@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from kvraft import __version__
 from kvraft.client.store_access import StoreAccess
-from kvraft.layers.fleet import limits
 from kvraft.layers.fleet.backend import BackendKind
 from kvraft.lib.go.durations import parse_seconds, read_duration
 from kvraft.lib.program.flags import (
@@ -31,6 +30,10 @@ from kvraft.lib.program.flags import (
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
 
+MIN_AGENT_TTL_S: Final = 2  # a heartbeat has to fit in twice
+MAX_AGENT_TTL_S: Final = 86_400  # a machine that is gone for a day is gone
+MAX_INTERVAL_S: Final = 3600  # looking less often means not looking after a fleet
+MAX_TAIL_LINES: Final = 1000  # a store is no archive of logs
 PREFIX: Final = "FLEET"
 DEFAULT_FILE: Final = "/etc/fleet/fleet.conf"
 
@@ -259,8 +262,8 @@ def _read_duration(text: str, read: Callable[[str], float] = parse_seconds) -> f
 
 def _read_seconds(text: str) -> float:
     seconds = _read_duration(text)
-    if not 0 < seconds <= limits.MAX_INTERVAL_S:
-        raise FlagValueError(f"must be above 0 and at most {limits.MAX_INTERVAL_S} seconds")
+    if not 0 < seconds <= MAX_INTERVAL_S:
+        raise FlagValueError(f"must be above 0 and at most {MAX_INTERVAL_S} seconds")
     return seconds
 
 
@@ -284,8 +287,8 @@ def _read_metadata(text: str) -> dict[str, str]:
 
 def _checked(given: FleetSettings) -> FleetSettings:
     """The settings within their bounds. Raises FlagValueError."""
-    if not limits.MIN_AGENT_TTL_S <= given.ttl <= limits.MAX_AGENT_TTL_S:
-        span = f"{limits.MIN_AGENT_TTL_S}s to {limits.MAX_AGENT_TTL_S}s"
+    if not MIN_AGENT_TTL_S <= given.ttl <= MAX_AGENT_TTL_S:
+        span = f"{MIN_AGENT_TTL_S}s to {MAX_AGENT_TTL_S}s"
         raise FlagValueError(f"agent_ttl is {given.agent_ttl}; it may be {span}")
     if given.max_lost > _ALL_PERCENT:
         raise FlagValueError(f"max_lost is a percentage, not {given.max_lost}")
@@ -298,5 +301,5 @@ def _checked(given: FleetSettings) -> FleetSettings:
     return given._replace(
         unit_backend=BackendKind(given.unit_backend),
         token_limit=max(1, given.token_limit),
-        log_tail=min(given.log_tail, limits.MAX_TAIL_LINES),
+        log_tail=min(given.log_tail, MAX_TAIL_LINES),
     )

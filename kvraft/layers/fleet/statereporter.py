@@ -17,14 +17,17 @@ from typing import Final
 from kvraft.client.errors import ClientError, EtcdError
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import parent_of
-from kvraft.layers.fleet import limits, records
+from kvraft.layers.fleet import records
 from kvraft.layers.fleet.agent import Agent
-from kvraft.layers.fleet.backend import BAD, BackendError, RunState, UnitBackend
+from kvraft.layers.fleet.backend import BAD, SAMPLE_INTERVAL_S, BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
 from kvraft.layers.fleet.livefleet import LiveFleet
 from kvraft.layers.fleet.model import UnitState, Wanted
 from kvraft.layers.fleet.records import Keys
 from kvraft.lib.program.logs import DedupLogger, logger
+
+MAX_TAIL_CHARS: Final = 64 << 10  # the same for long lines; the newest are kept
+TAIL_TTL_S: Final = 3600  # how long the last lines of a failed unit are kept: while people look
 
 _log = logger("fleet")
 _FAILED: Final = "failed"
@@ -86,7 +89,7 @@ class StateReporter:
             else:
                 failures.update()
             try:
-                async with asyncio.timeout(limits.SAMPLE_INTERVAL_S):
+                async with asyncio.timeout(SAMPLE_INTERVAL_S):
                     await self._agent.acted.wait()
             except TimeoutError:
                 pass
@@ -157,7 +160,7 @@ class StateReporter:
     async def _keep_tail(self, name: str) -> None:
         try:
             lines = [line async for line in self._backend.journal(name, self._tail_lines)]
-            text = "\n".join(line.rstrip("\n") for line in lines)[-limits.MAX_TAIL_CHARS :]
-            await self._store.set(self._keys.tail(name), text, ttl=limits.TAIL_TTL_S)
+            text = "\n".join(line.rstrip("\n") for line in lines)[-MAX_TAIL_CHARS:]
+            await self._store.set(self._keys.tail(name), text, ttl=TAIL_TTL_S)
         except (BackendError, ClientError) as error:
             _log.warning("the last lines of %s are not kept: %s", name, error)

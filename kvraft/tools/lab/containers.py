@@ -1,6 +1,6 @@
 """Containers of a lab's host: plain processes, each with a network of its own on the host's bridge.
 
-`docker.py` runs them. Each container has a file below `FOLDER`.
+`docker.py` runs them. Each container has a file below `STATE_DIR`.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from ipaddress import IPv4Interface, IPv4Network
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import subnet_file as subnetfile
+from kvraft.layers.flannel.subnet_file import read_subnet_file
 from kvraft.tools.lab.cables import Bridge, CableError, ip
 
-FOLDER: Final = "/run/docker"
+STATE_DIR: Final = "/run/docker"
 _SUBNET_FILE: Final = "/run/flannel/subnet.env"
 _DEFAULT_ADDRESS: Final = IPv4Interface("172.17.0.1/16")  # without flannel
 _OLD_ADDRESS: Final = "172.17.42.1"  # in older guides
@@ -43,54 +43,56 @@ class Container(NamedTuple):
         return self.exit_code is None and os.path.exists(f"/proc/{self.pid}")
 
 
-def every() -> list[Container]:
+def list_containers() -> list[Container]:
     """All containers, the newest first."""
     found = []
-    if os.path.isdir(FOLDER):
-        for name in os.listdir(FOLDER):
-            with suppress(FileNotFoundError), open(f"{FOLDER}/{name}", encoding="utf-8") as file:
+    if os.path.isdir(STATE_DIR):
+        for name in os.listdir(STATE_DIR):
+            with suppress(FileNotFoundError), open(f"{STATE_DIR}/{name}", encoding="utf-8") as file:
                 if text := file.read():
                     found.append(Container(*json.loads(text)))
     return sorted(found, key=lambda each: -each.created_s)
 
 
-def find(word: str) -> Container | None:
+def find_container(word: str) -> Container | None:
     """The container with this name or beginning of an id."""
-    return next((each for each in every() if each.name == word or each.id.startswith(word)), None)
+    return next(
+        (each for each in list_containers() if each.name == word or each.id.startswith(word)), None
+    )
 
 
-def save(container: Container) -> None:
-    path = f"{FOLDER}/{container.name}"
+def save_container(container: Container) -> None:
+    path = f"{STATE_DIR}/{container.name}"
     with open(f"{path}.new", "w", encoding="utf-8") as file:
         json.dump(container, file)
     os.rename(f"{path}.new", path)
 
 
-def remove(container: Container) -> None:
+def remove_container(container: Container) -> None:
     with suppress(FileNotFoundError):
-        os.unlink(f"{FOLDER}/{container.name}")
+        os.unlink(f"{STATE_DIR}/{container.name}")
     with suppress(CableError):
         ip(f"netns del {container.name}")
 
 
-def connect(container: Container) -> Container:
+def connect_container(container: Container) -> Container:
     """Give it a network, with the next free address of the host. Raises CallerError."""
     with _locked():
-        if find(container.name) is not None:
+        if find_container(container.name) is not None:
             raise CallerError(f"the name {container.name} is in use by another container")
         bridge, network = _bridge()
-        taken = {each.address for each in every()} | {bridge.address}
+        taken = {each.address for each in list_containers()} | {bridge.address}
         address = next(str(each) for each in network.hosts() if str(each) not in taken)
         container = container._replace(address=address)
-        save(container)
+        save_container(container)
     bridge.connect(container.name, f"veth{container.id[:8]}", address)
     return container
 
 
 @contextmanager
 def _locked() -> Iterator[None]:
-    os.makedirs(FOLDER, exist_ok=True)
-    folder = os.open(FOLDER, os.O_RDONLY)
+    os.makedirs(STATE_DIR, exist_ok=True)
+    folder = os.open(STATE_DIR, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)
         yield
@@ -107,7 +109,7 @@ def make_bridge() -> None:
 def _bridge() -> tuple[Bridge, IPv4Network]:
     """The host's bridge and its network, which flannel may have changed."""
     own, mtu = _DEFAULT_ADDRESS, _DEFAULT_MTU
-    if found := subnetfile.read_subnet_file(_SUBNET_FILE):
+    if found := read_subnet_file(_SUBNET_FILE):
         own = IPv4Interface((found.subnet.network_address + 1, found.subnet.prefixlen))
         mtu = found.mtu
         ip(f"addr replace {own} dev {_NAME}")

@@ -13,7 +13,7 @@ import time
 from typing import Any, Final
 
 from kvraft.errors import CallerError
-from kvraft.tools.lab.limits import POLL_S
+from kvraft.tools.lab.plan import POLL_S
 
 DOWN: Final = "down"
 _PEER: Final = struct.Struct("3i")  # pid, uid, gid; see unix(7)

@@ -18,9 +18,9 @@ from typing import Final
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.process.processes import kill_by_environment
 from kvraft.tools.lab.cables import Bridge, inside, ip
-from kvraft.tools.lab.limits import MAX_SHARED_LABS
 from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
 
+MAX_SHARED_LABS: Final = 100  # without namespaces, where each needs addresses of its own
 _OWN_NAMESPACES: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
 _AS_ROOT: Final = "--user --map-root-user".split()
 _SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()

@@ -12,8 +12,7 @@ from pathlib import Path
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.journal import JournalEntry, JournalReader
-from kvraft.layers.fleet.process.limits import FOLLOW_S
+from kvraft.layers.fleet.process.journal import FOLLOW_S, JournalEntry, JournalReader
 from kvraft.layers.fleet.process.statustext import NO_ENTRIES, Source, formatter
 from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
 from kvraft.tools.lab.systemctl import FLEET_UNITS, UNITS, directory_of

@@ -24,10 +24,11 @@ from typing import Final
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
 from kvraft.lib.http.user_gate import ONLY_USER
 from kvraft.tools.lab import containers, disk, programs, systemctl
-from kvraft.tools.lab.limits import BOOT_S, LOG_LINES, POLL_S, SETTLE_S
-from kvraft.tools.lab.plan import CLIENT_PORT, Host
+from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
+SETTLE_S: Final = 20.0  # for units of the user, once those of CoreOS answer
+LOG_LINES: Final = 10  # of a failed unit: they usually have the reason
 _DOCUMENT: Final = "/usr/share/oem/cloud-config.yml"
 # Commands that succeed once the service of a unit answers; other units only have to run.
 _ANSWERS: Final = {
@@ -149,7 +150,7 @@ def main() -> None:
         if not ROOT:
             set_up_network()
         os.environ |= {
-            "PATH": f"{ROOT}{programs.FOLDER}:{programs.PATH}",
+            "PATH": f"{ROOT}{programs.BIN_DIR}:{programs.PATH}",
             "HOME": ROOT or "/root",
             "COREOS_PRIVATE_IPV4": host.address,
             "COREOS_PUBLIC_IPV4": host.address,

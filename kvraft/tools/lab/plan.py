@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+BOOT_S: Final = 180.0  # until all services of a host answer: seconds, on a busy machine minutes
+POLL_S: Final = 0.2  # how late a change is noticed that is not announced
 DISCOVERY_PORT: Final = 8087
 CLIENT_PORT: Final = 2379
 CLIENT_PORTS: Final = (CLIENT_PORT, 4001)  # the first guides use the second one

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 import httptools
 
 from kvraft.lib.http.user_gate import UserGate
-from kvraft.tools.lab.limits import PIPE_BYTES
 
+PIPE_BYTES: Final = 64 << 10  # copied at once between a client outside and a host
 _REFUSAL: Final = (
     b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This lab belongs to another user; `kvraft lab up` starts one of your own.\n"

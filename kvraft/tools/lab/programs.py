@@ -16,9 +16,10 @@ import kvraft
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import model
 
+SSH_S: Final = 10.0  # for a connection, and for its request: each takes no time between neighbours
 ROOT_VARIABLE: Final = model.LAB_VARIABLE
 ROOT: Final = os.environ.get(ROOT_VARIABLE, "")
-FOLDER: Final = "/usr/bin"
+BIN_DIR: Final = "/usr/bin"
 LAB: Final = f"/run{model.LAB_MARK}"  # of a host with a disk of its own
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
 _PROGRAMS: Final = {
@@ -94,7 +95,7 @@ def install(root: str, environ: Mapping[str, str]) -> None:
     exports = "".join(f': "${{{name}={text}}}"; export {name}\n' for name, text in environ.items())
     scripts = {name: f'exec {shlex.join(python(of))} "$@"\n' for name, of in _PROGRAMS.items()}
     for name, script in {**scripts, "hostnamectl": _HOSTNAMECTL, "sudo": _SUDO}.items():
-        path = f"{root}{FOLDER}/{name}"
+        path = f"{root}{BIN_DIR}/{name}"
         write(path, f"#!/bin/sh\n{exports}{script}")
         os.chmod(path, 0o755)
 
@@ -113,7 +114,7 @@ def environment(host: str, root: str, terminal: str) -> dict[str, str]:
         "TERM": terminal,
         "LANG": "C.UTF-8",
         "HOME": root or "/root",
-        "PATH": f"{root}{FOLDER}:{PATH}",
+        "PATH": f"{root}{BIN_DIR}:{PATH}",
         "PS1": f"core@{host} \\w $ ",
         ROOT_VARIABLE: root,
     }

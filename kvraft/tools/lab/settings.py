@@ -7,8 +7,7 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
-from kvraft.tools.lab.limits import MAX_HOSTS
-
+MAX_HOSTS: Final = 50  # each takes some 150 MB, and the network has enough addresses
 _DESCRIPTION: Final = """\
 Hosts on this machine, each with a network, a disk and processes of its own, that begin as
 a cloud-config says: a cluster, the fleet, the network between containers.

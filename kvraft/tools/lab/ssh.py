@@ -14,8 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvraft.tools.lab.limits import SSH_S
-from kvraft.tools.lab.programs import LAB, ROOT
+from kvraft.tools.lab.programs import LAB, ROOT, SSH_S
 
 # The socket of the supervisor. Folders of hosts without a disk of their own lie beside it.
 SOCKET: Final = f"{ROOT}/../../ssh" if ROOT else f"{LAB}/ssh"

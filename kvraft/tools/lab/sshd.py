@@ -13,8 +13,9 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvraft.tools.lab import programs
-from kvraft.tools.lab.limits import MAX_COMMAND_BYTES, SSH_S
+from kvraft.tools.lab.programs import SSH_S
 
+MAX_COMMAND_BYTES: Final = 64 << 10  # for another host; arrives in one piece
 _STREAMS: Final = 3
 # The terminal belongs to the caller's session, so a shell gets a new one.
 _TERMINAL: Final = (

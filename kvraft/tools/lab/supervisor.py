@@ -30,8 +30,7 @@ from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
-from kvraft.tools.lab.limits import BOOT_S, POLL_S
-from kvraft.tools.lab.plan import CLIENT_PORTS, DISCOVERY_PORT, Host, with_token
+from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORTS, DISCOVERY_PORT, POLL_S, Host, with_token
 from kvraft.tools.lab.portforward import Outside, forward
 from kvraft.tools.lab.programs import ROOT_VARIABLE
 from kvraft.tools.lab.sshd import RunningHost, SshServer

@@ -21,12 +21,13 @@ from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, State
 from kvraft.layers.fleet.process.unitdirectory import UNIT, UnitDirectory, relations
 from kvraft.tools.lab import units
-from kvraft.tools.lab.limits import POLL_S, UNIT_START_S
+from kvraft.tools.lab.plan import POLL_S
 from kvraft.tools.lab.programs import ROOT, print_table
 
+UNIT_START_S: Final = 90.0  # for `systemctl start`, as systemd
 UNITS: Final = f"{ROOT}/run/units"
 FLEET_UNITS: Final = f"{ROOT}/run/fleet/units"
-WANTED: Final = f"{units.FOLDERS[0]}/multi-user.target.wants"
+WANTED: Final = f"{units.UNIT_DIRS[0]}/multi-user.target.wants"
 _USAGE: Final = """\
 usage: systemctl start|stop|restart|status|is-active|enable|disable|cat UNIT...
        systemctl list-units|daemon-reload"""
@@ -78,7 +79,7 @@ class Manager:
 
     async def reload(self) -> None:
         """Read all unit files again; running units go on unchanged."""
-        for name in sorted(units.known()):
+        for name in sorted(units.known_units()):
             with suppress(KvraftError):  # starting the unit reports the error
                 await self._load(name)
 
@@ -140,7 +141,7 @@ class Manager:
         """Have the unit started at each boot."""
         os.makedirs(WANTED, exist_ok=True)
         with suppress(FileExistsError):
-            os.symlink(f"{units.FOLDERS[0]}/{name}", f"{WANTED}/{name}")
+            os.symlink(f"{units.UNIT_DIRS[0]}/{name}", f"{WANTED}/{name}")
         return 0
 
     async def disable(self, name: str) -> int:
@@ -154,7 +155,7 @@ class Manager:
 
     def _text(self, name: str) -> str:
         text = (
-            units.text_of(name)
+            units.unit_text(name)
             if self._directory == UNITS
             else UnitDirectory(self._directory, name).read(UNIT)
         )
@@ -165,7 +166,7 @@ class Manager:
     async def _load(self, name: str) -> None:
         if not self._text(name):
             raise SystemctlError(f"Unit {name} is masked.")
-        file = units.find(name)
+        file = units.find_unit(name)
         assert file is not None
         await self._backend.load(name, file)
 

@@ -11,9 +11,9 @@ from typing import Final
 
 from kvraft.layers.fleet import names, unitfile
 from kvraft.layers.fleet.unitfile import UnitFile
-from kvraft.tools.lab.programs import FOLDER, LAB, ROOT
+from kvraft.tools.lab.programs import BIN_DIR, LAB, ROOT
 
-FOLDERS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
+UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
 """Of two files with one name the first counts."""
 _MASKED: Final = "/dev/null"
 _AGAIN: Final = "Restart=always\nRestartSec=3\n"
@@ -40,21 +40,21 @@ if ROOT:  # flanneld must not change the network of the real machine
     BUILT_IN["flanneld.service"] = f"[Service]\nExecStart=/bin/sleep infinity\n{_AGAIN}"
 
 
-def known() -> set[str]:
+def known_units() -> set[str]:
     found = set(BUILT_IN)
-    for folder in filter(os.path.isdir, FOLDERS):
+    for folder in filter(os.path.isdir, UNIT_DIRS):
         found |= {name for name in os.listdir(folder) if name.endswith(".service")}
     return {name for name in found if not names.split(name).is_template}
 
 
-def text_of(name: str) -> str | None:
+def unit_text(name: str) -> str | None:
     """The joined text of all files of a unit; None if there is none, "" if it is masked.
 
     Raises OSError.
     """
     unit = names.split(name)
     for own in filter(None, (name, unit.template)):
-        for folder in FOLDERS:
+        for folder in UNIT_DIRS:
             path = f"{folder}/{own}"
             if os.path.islink(path) and os.readlink(path) == _MASKED:
                 return ""
@@ -65,12 +65,12 @@ def text_of(name: str) -> str | None:
     return None
 
 
-def find(name: str) -> UnitFile | None:
+def find_unit(name: str) -> UnitFile | None:
     """A unit with its drop-ins; None if it does not exist or is masked.
 
     Raises UnitFileError or OSError.
     """
-    text = text_of(name)
+    text = unit_text(name)
     return unitfile.parse(_placed(text)) if text else None
 
 
@@ -78,14 +78,14 @@ def _placed(text: str) -> str:
     """Adapt the paths of programs for a host without a disk of its own."""
     if ROOT:
         text = re.sub(r"(?m)^(EnvironmentFile=-?)/", rf"\1{ROOT}/", text)
-        text = text.replace(f"{FOLDER}/", f"{ROOT}{FOLDER}/")
+        text = text.replace(f"{BIN_DIR}/", f"{ROOT}{BIN_DIR}/")
     return text
 
 
 def _drop_ins(name: str) -> list[str]:
     """The texts of all drop-ins, in the order of their names."""
     found: dict[str, str] = {}
-    for folder in reversed(FOLDERS):
+    for folder in reversed(UNIT_DIRS):
         directory = f"{folder}/{name}.d"
         if os.path.isdir(directory):
             found |= {each: f"{directory}/{each}" for each in os.listdir(directory)}

@@ -11,7 +11,8 @@ import pytest_asyncio
 
 from jepsen_like.sim.layers.fakes import RUNNING, Host, unit, until
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.limits import HEARTBEAT_TTLS, LEAVE_S
+from kvraft.layers.fleet.agent import LEAVE_S
+from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unitfile import parse

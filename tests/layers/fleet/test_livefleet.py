@@ -6,8 +6,7 @@ import pytest
 import pytest_asyncio
 
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.limits import SILENCE_S
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.livefleet import SILENCE_S, LiveFleet
 from kvraft.layers.fleet.model import Machine, Wanted
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unitfile import parse

@@ -8,8 +8,13 @@ import pytest
 
 from jepsen_like.sim.layers.fakes import until
 from kvraft.layers.fleet import machine
-from kvraft.layers.fleet.limits import ADDRESS_INTERVAL_S
-from kvraft.layers.fleet.machine import NoMachineId, Registration, default_device, local_id
+from kvraft.layers.fleet.machine import (
+    ADDRESS_INTERVAL_S,
+    NoMachineId,
+    Registration,
+    default_device,
+    local_id,
+)
 from kvraft.layers.fleet.model import Machine
 from kvraft.testing.virtual import now
 

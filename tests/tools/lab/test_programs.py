@@ -9,7 +9,7 @@ from kvraft.tools.lab import programs
 
 def test_sudo_runs_its_arguments(tmp_path):
     programs.install(str(tmp_path), {})
-    sudo = f"{tmp_path}{programs.FOLDER}/sudo"
+    sudo = f"{tmp_path}{programs.BIN_DIR}/sudo"
     for words in (
         ["printf", "%s|", "-u", "a b"],
         ["-E", "-u", "core", "--", "printf", "%s|", "-u", "a b"],

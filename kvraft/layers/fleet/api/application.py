@@ -20,7 +20,6 @@ from kvraft.client.errors import ClientError, EtcdError, OutcomeUnknown
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.api import metrics, resources
-from kvraft.layers.fleet.api.limits import MAX_BODY_BYTES, REACH_S
 from kvraft.layers.fleet.api.output import Output
 from kvraft.layers.fleet.api.resources import (
     JSON,
@@ -39,6 +38,8 @@ from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
+MAX_BODY_BYTES: Final = 1 << 20  # unit files have some kilobytes, and the store takes no more
+REACH_S: Final = 2.0  # for the own picture to show a change; fleetctl waits 3 s for an answer
 SERVER: Final = f"fleetd/{FLEET_VERSION}"
 AWAY: Final = "fleet server unable to communicate with etcd"
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -59,7 +60,8 @@ def application(
 
     async def show_metrics(_request: web.Request) -> web.Response:
         return web.Response(
-            body=fleet_metrics.exposition(), headers={hdrs.CONTENT_TYPE: metrics.CONTENT_TYPE}
+            body=fleet_metrics.exposition(),
+            headers={hdrs.CONTENT_TYPE: metrics.METRICS_CONTENT_TYPE},
         )
 
     app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_refusing])

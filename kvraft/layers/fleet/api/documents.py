@@ -13,10 +13,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet.api.limits import MAX_TOKEN_NUMBER
 from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.unitfile import Option
 from kvraft.lib.go import gojson
+
+MAX_TOKEN_NUMBER: Final = 0xFFFF  # a page token holds two numbers of 16 bits
 
 Document = dict[str, Any]
 T = TypeVar("T")

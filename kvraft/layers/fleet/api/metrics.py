@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 from kvraft.layers.fleet.engine import EngineMetrics
 from kvraft.layers.fleet.livefleet import LiveFleet
 
-CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class FleetMetrics(Collector):

@@ -14,10 +14,11 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet.api.limits import MAX_FOLLOWERS, MAX_JOURNAL_LINES
 from kvraft.layers.fleet.api.resources import RequestRefused
 from kvraft.layers.fleet.backend import BackendError, UnitBackend
 
+MAX_FOLLOWERS: Final = 64  # of journals: each holds a connection and, with systemd, a process
+MAX_JOURNAL_LINES: Final = 10_000  # a megabyte or so; the machine itself has them all
 EXIT_STATUS: Final = "X-Exit-Status"
 """The header with the exit status of `systemctl status`: 0 for a unit that is active."""
 

@@ -12,13 +12,14 @@ from typing import Any, Final
 from aiohttp import web
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet.api.limits import MAX_CONNECTIONS, SHUTDOWN_S
 from kvraft.lib.http.aiohttp_guard import GuardedApplication
 from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net import urls
 from kvraft.lib.program.logs import logger
 
+SHUTDOWN_S: Final = 1.0  # that open requests have when the daemon ends
+MAX_CONNECTIONS: Final = 256  # to the API: the rest of the descriptors is for the machine's units
 UNIX: Final = "unix://"
 FIRST_PASSED: Final = 3  # the descriptor with which systemd begins, sd_listen_fds(3)
 REFUSALS: Final = RejectionTexts(

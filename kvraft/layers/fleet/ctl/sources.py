@@ -40,13 +40,13 @@ def template_path(path: str) -> str:
     return directory + slash + parts.template if parts.instance else ""
 
 
-def read(path: str) -> UnitFile | None:
+def read_unit_file(path: str) -> UnitFile | None:
     """The unit in a file, None if there is no file. Raises BadSource."""
-    data = load(path)
+    data = read_bytes(path)
     return None if data is None else parse_content(data, path)
 
 
-def load(path: str) -> bytes | None:
+def read_bytes(path: str) -> bytes | None:
     """The content of a file, None if there is no file. Raises BadSource."""
     try:
         with open(path, "rb") as file:

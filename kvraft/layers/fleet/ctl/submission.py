@@ -102,9 +102,9 @@ class Submission:
         """The new content for a unit that the fleet has; None if that is to stay."""
         name = unit.name
         try:
-            file = sources.read(path)
+            file = sources.read_unit_file(path)
             if file is None and (template_file := template_path(path)):
-                file = sources.read(template_file)
+                file = sources.read_unit_file(template_file)
         except BadSource:
             if self._replace:
                 self._local(path, name, "file")
@@ -133,7 +133,7 @@ class Submission:
 
     def _local(self, path: str, name: str, kind: str) -> UnitFile | None:
         try:
-            return sources.read(path)
+            return sources.read_unit_file(path)
         except BadSource as error:
             place = f"\n{error.place}" if error.place else ""
             raise SubmissionRefused(

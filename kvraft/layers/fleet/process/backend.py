@@ -26,9 +26,8 @@ from kvraft.layers.fleet import unitfile
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, statustext
 from kvraft.layers.fleet.process.host import this_host
-from kvraft.layers.fleet.process.journal import SYSTEMD, Journal, JournalReader
+from kvraft.layers.fleet.process.journal import FOLLOW_S, SYSTEMD, Journal, JournalReader
 from kvraft.layers.fleet.process.lifecycle import AT_REST
-from kvraft.layers.fleet.process.limits import FOLLOW_S, STATUS_LINES
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.status import Status
 from kvraft.layers.fleet.process.unitdirectory import (
@@ -41,6 +40,8 @@ from kvraft.layers.fleet.process.unitdirectory import (
 )
 from kvraft.layers.fleet.requirements import Glob
 from kvraft.layers.fleet.unitfile import UnitFile
+
+STATUS_LINES: Final = 10  # of the journal below a status, as systemctl
 
 P = ParamSpec("P")
 T = TypeVar("T")

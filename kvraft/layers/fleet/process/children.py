@@ -39,12 +39,17 @@ class Children:
         read complaints from: see `execution.become`.
         """
         plan = self._plan
-        environ = environment.without({**self._environ(), **variables}, plan.unset)
+        environ = environment.unset_variables({**self._environ(), **variables}, plan.unset)
         environ[processes.MARK] = self._mark
         words = commandline.arguments(command, environ)
         arguments = words[command.renamed :]
         program = execution.Program(
-            words[0], arguments, environ, directive, command, folders.private_paths(plan, private)
+            words[0],
+            arguments,
+            environ,
+            directive,
+            command,
+            folders.private_tmp_paths(plan, private),
         )
         output, writing = os.pipe()
         errors, complaining = os.pipe()
@@ -161,7 +166,7 @@ class Children:
             try:
                 for path in _files(pattern.removeprefix("-")):
                     with open(path, encoding="utf-8", errors="replace") as file:
-                        found.update(environment.read_file(file.read()))
+                        found.update(environment.read_environment_file(file.read()))
             except OSError:
                 if not pattern.startswith("-"):
                     raise

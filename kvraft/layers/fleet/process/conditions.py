@@ -12,10 +12,19 @@ from collections.abc import Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from kvraft.layers.fleet.process.host import ARCHITECTURES
 from kvraft.layers.fleet.process.plan import Condition
-from kvraft.layers.fleet.process.values import size
 
+ARCHITECTURES: Final[Mapping[str, str]] = {
+    "x86_64": "x86-64",
+    "i386": "x86",
+    "i686": "x86",
+    "aarch64": "arm64",
+    "armv7l": "arm",
+    "armv6l": "arm",
+    "ppc64le": "ppc64-le",
+}
+"""Systemd's names, where they differ from the kernel's."""
+_SIZE: Final = re.compile(r"([0-9]+)\s*([KMGTPE]?)B?")
 _COMPARISON: Final = re.compile(r"(<=|>=|!=|<|>|==?)?\s*([0-9]+)([KMGTPE]?)")
 _OPERATORS: Final = {
     "<": operator.lt,
@@ -123,21 +132,31 @@ def _memory(text: str) -> bool:
     return _compares(text, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
 
 
-def _check_path(text: str) -> None:
+def size(text: str) -> int:
+    """A number of bytes such as `4G`. Raises ValueError."""
+    found = _SIZE.fullmatch(text)
+    if found is None:
+        raise ValueError("no number of bytes such as 512M")
+    return int(found[1]) << 10 * "_KMGTPE".index(found[2] or "_")
+
+
+def absolute(text: str) -> str:
+    """A path from `/` on. Raises ValueError."""
     if not text.startswith("/"):
         raise ValueError("no path from / on")
+    return text
 
 
 TESTS: Final[Mapping[str, ConditionTest]] = {
-    "PathExists": ConditionTest(os.path.exists, _check_path),
-    "PathExistsGlob": ConditionTest(lambda path: bool(glob.glob(path)), _check_path),
-    "PathIsDirectory": ConditionTest(os.path.isdir, _check_path),
-    "PathIsSymbolicLink": ConditionTest(os.path.islink, _check_path),
-    "PathIsMountPoint": ConditionTest(os.path.ismount, _check_path),
-    "PathIsReadWrite": ConditionTest(_is_writable, _check_path),
-    "DirectoryNotEmpty": ConditionTest(_has_entries, _check_path),
-    "FileNotEmpty": ConditionTest(_has_content, _check_path),
-    "FileIsExecutable": ConditionTest(_is_program, _check_path),
+    "PathExists": ConditionTest(os.path.exists, absolute),
+    "PathExistsGlob": ConditionTest(lambda path: bool(glob.glob(path)), absolute),
+    "PathIsDirectory": ConditionTest(os.path.isdir, absolute),
+    "PathIsSymbolicLink": ConditionTest(os.path.islink, absolute),
+    "PathIsMountPoint": ConditionTest(os.path.ismount, absolute),
+    "PathIsReadWrite": ConditionTest(_is_writable, absolute),
+    "DirectoryNotEmpty": ConditionTest(_has_entries, absolute),
+    "FileNotEmpty": ConditionTest(_has_content, absolute),
+    "FileIsExecutable": ConditionTest(_is_program, absolute),
     "Host": ConditionTest(_is_host, str),
     "Architecture": ConditionTest(_is_architecture, str),
     "KernelCommandLine": ConditionTest(_is_on_command_line, str),

@@ -24,7 +24,7 @@ def assignments(words: Iterable[str]) -> dict[str, str]:
     return {name: value for name, equals, value in pairs if equals and _NAME.fullmatch(name)}
 
 
-def read_file(text: str) -> dict[str, str]:
+def read_environment_file(text: str) -> dict[str, str]:
     """A file of such assignments, as `/etc/environment` is.
 
     Lines that begin with `#` or `;` are comments. A value may begin with quoted parts, which may
@@ -33,7 +33,7 @@ def read_file(text: str) -> dict[str, str]:
     return {name: value for name, value in _pairs(text) if _NAME.fullmatch(name)}
 
 
-def without(environ: Mapping[str, str], unset: Iterable[str]) -> dict[str, str]:
+def unset_variables(environ: Mapping[str, str], unset: Iterable[str]) -> dict[str, str]:
     """The other variables: `unset` has `NAME`, or `NAME=value` for that value only."""
     gone = frozenset(unset)
     return {
@@ -54,11 +54,11 @@ def _pairs(text: str) -> Iterator[tuple[str, str]]:
         assert key is not None, "it matches the empty text, too"
         at = max(key.end(), at + 1)
         if key[2]:
-            value, at = _value(text, key.end())
+            value, at = _read_value(text, key.end())
             yield key[1].strip(), value
 
 
-def _value(text: str, at: int) -> tuple[str, int]:
+def _read_value(text: str, at: int) -> tuple[str, int]:
     """The value that begins there, and where its line ends."""
     value = ""
     while quoted := _QUOTED.match(text, at):

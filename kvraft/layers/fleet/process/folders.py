@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from typing import Final
 
 from kvraft.layers.fleet.process.identity import identity
-from kvraft.layers.fleet.process.plan import MountKind, Plan
-
-PRIVATE_PATHS: Final = ("/tmp", "/var/tmp")
+from kvraft.layers.fleet.process.plan import PRIVATE_PATHS, MountKind, Plan
 
 
-def make(plan: Plan) -> None:
+def make_directories(plan: Plan) -> None:
     """Make them for the unit's user. Raises OSError, or KeyError for an unknown user."""
     if not plan.folders:
         return
@@ -29,7 +26,7 @@ def make(plan: Plan) -> None:
             os.close(descriptor)
 
 
-def make_private(plan: Plan) -> str:
+def make_private_tmp(plan: Plan) -> str:
     """Make directories that only this run sees as its /tmp; returns their name.
 
     Raises OSError.
@@ -37,33 +34,33 @@ def make_private(plan: Plan) -> str:
     if all(mount.kind != MountKind.PRIVATE for mount in plan.mounts):
         return ""
     name = f"kvraft-private-{os.urandom(8).hex()}"
-    for seen, path in private_paths(plan, name).items():
+    for seen, path in private_tmp_paths(plan, name).items():
         os.mkdir(f"{seen}/{name}", 0o700)  # no other user gets in
         os.mkdir(path)
         os.chmod(path, 0o1777)
     return name
 
 
-def private_paths(plan: Plan, name: str) -> dict[str, str]:
+def private_tmp_paths(plan: Plan, name: str) -> dict[str, str]:
     """Those directories, by the paths where programs see them."""
     seen = [mount.path for mount in plan.mounts if mount.kind == MountKind.PRIVATE]
     return {path: f"{path}/{name}/tmp" for path in seen}
 
 
-def remove_private(name: str) -> None:
+def remove_private_tmp(name: str) -> None:
     """Called at the end of the run, or once a later runner finds that it has ended."""
     for path in PRIVATE_PATHS if name else ():
         _remove(f"{path}/{name}")
 
 
-def remove(plan: Plan, *, restarts: bool) -> None:
+def remove_directories(plan: Plan, *, restarts: bool) -> None:
     """Remove those that end with a run; what cannot be removed stays."""
     for folder in plan.folders:
         if folder.removed == "always" or (folder.removed == "stop" and not restarts):
             _remove(folder.path)
 
 
-def variables(plan: Plan) -> dict[str, str]:
+def directory_variables(plan: Plan) -> dict[str, str]:
     """Variables that tell the unit's programs where they are."""
     found: dict[str, Iterable[str]] = {}
     for folder in plan.folders:

@@ -7,20 +7,10 @@ import os
 import platform
 import pwd
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from kvraft.layers.fleet.process.conditions import ARCHITECTURES
 from kvraft.layers.fleet.process.unitdirectory import boot_id
-
-ARCHITECTURES: Final[Mapping[str, str]] = {
-    "x86_64": "x86-64",
-    "i386": "x86",
-    "i686": "x86",
-    "aarch64": "arm64",
-    "armv7l": "arm",
-    "armv6l": "arm",
-    "ppc64le": "ppc64-le",
-}
-"""Systemd's names, where they differ from the kernel's."""
 
 
 class Host(NamedTuple):

@@ -16,12 +16,13 @@ from typing import Final
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import folders, processes, unitdirectory
 from kvraft.layers.fleet.process.dependencies import Dependencies
-from kvraft.layers.fleet.process.leftovers import is_left_running
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
-from kvraft.layers.fleet.process.limits import STARTER_S
 from kvraft.layers.fleet.process.plan import Relations
+from kvraft.layers.fleet.process.status import Status
 from kvraft.layers.fleet.process.unitdirectory import REFUSAL, START, STATUS, STOP, UnitDirectory
 
+_WITH_MAIN: Final = (State.START, State.START_POST, State.RUNNING)
+STARTER_S: Final = 90.0  # for a start of Python: below a second, but as patient as systemd
 _RUNNER: Final = "kvraft.layers.fleet.process.runner"
 _ERRORS: Final = "errors"  # what a runner prints before it crashes
 
@@ -101,12 +102,12 @@ def _recover(unit: UnitDirectory) -> bool:
     before = unit.last_status()
     if before.state in AT_REST:
         return False
-    if is_left_running(unit, before):
+    if _is_left_running(unit, before):
         _spawn(unit, found=True)
         return True
     if not processes.kill_marked(unit.path):
         raise BackendError(f"{unit.name}: processes of its last run cannot be killed")
-    folders.remove_private(before.private)
+    folders.remove_private_tmp(before.private)
     ended = before._replace(state=State.DEAD, result=Result.SUCCESS, private="")
     unit.write(STATUS, ended.to_json())
     return False
@@ -167,3 +168,17 @@ def _reason(unit: UnitDirectory) -> str:
     if not unit.is_loaded():
         return f"Unit {unit.name} not found."
     return unit.read(REFUSAL) or f"Unit {unit.name} has no plan."
+
+
+def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
+    """Whether a unit still runs without its runner; `before` is the last status that one wrote."""
+    if before.state is State.EXITED:
+        return True
+    main = before.main
+    if main is None or main.exit is not None or before.state not in _WITH_MAIN:
+        return False
+    try:
+        os.close(os.pidfd_open(main.pid))
+    except OSError:  # it has ended, or the kernel is older than 5.3 and would not tell when it does
+        return False
+    return main.pid in processes.marked(unit.path)

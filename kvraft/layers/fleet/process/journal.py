@@ -16,9 +16,12 @@ import select
 import time
 from typing import BinaryIO, Final, NamedTuple
 
-from kvraft.layers.fleet.process.limits import MAX_JOURNAL_BYTES, MAX_LINE_BYTES, READ_BYTES
 from kvraft.lib.files import PosixFiles
 
+MAX_JOURNAL_BYTES: Final = 1 << 20  # some ten thousand lines; twice as much is kept at most
+MAX_LINE_BYTES: Final = 48 << 10  # longer lines come in pieces, as with journald
+READ_BYTES: Final = 64 << 10  # what a pipe holds
+FOLLOW_S: Final = 0.2  # how late a reader sees a new line: at once, for people
 SYSTEMD: Final = "systemd"
 OLDER: Final = ".1"
 _LEVEL: Final = re.compile(rb"^<[0-7]>")  # how important a line is, see sd-daemon(3)

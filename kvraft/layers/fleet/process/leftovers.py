@@ -12,26 +12,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvraft.layers.fleet.process import processes
-from kvraft.layers.fleet.process.lifecycle import State
-from kvraft.layers.fleet.process.status import Status
-from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
 
 _OUTPUTS: Final = (1, 2)  # the descriptors of stdout and stderr
-_WITH_MAIN: Final = (State.START, State.START_POST, State.RUNNING)
-
-
-def is_left_running(unit: UnitDirectory, before: Status) -> bool:
-    """Whether a unit still runs without its runner; `before` is the last status that one wrote."""
-    if before.state is State.EXITED:
-        return True
-    main = before.main
-    if main is None or main.exit is not None or before.state not in _WITH_MAIN:
-        return False
-    try:
-        os.close(os.pidfd_open(main.pid))
-    except OSError:  # it has ended, or the kernel is older than 5.3 and would not tell when it does
-        return False
-    return main.pid in processes.marked(unit.path)
 
 
 class Leftovers:

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.folders import PRIVATE_PATHS
-from kvraft.layers.fleet.process.plan import Mount, MountKind, Plan
-from kvraft.layers.fleet.process.values import Values, absolute, boolean
+from kvraft.layers.fleet.process.conditions import absolute
+from kvraft.layers.fleet.process.plan import PRIVATE_PATHS, Mount, MountKind, Plan
+from kvraft.layers.fleet.process.values import Values, boolean
 
 _SYSTEM: Final = ("/usr", "/boot", "/efi")
 _HOMES: Final = ("/home", "/root", "/run/user")

@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+PRIVATE_PATHS: Final = ("/tmp", "/var/tmp")
+UMASK: Final = 0o022  # of programs, as systemd
 MAIN: Final = "ExecStart"
 FORMAT: Final = 2  # a plan of another one is made anew from the unit file
 _ENDING_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvraft.layers.fleet.process.exitstatus import Exit
-from kvraft.layers.fleet.process.limits import KILL_S
 from kvraft.lib.program.process_tree import (
     adopt_orphans,
     all_pids,
@@ -23,6 +22,8 @@ from kvraft.lib.program.process_tree import (
     reap,
     send,
 )
+
+KILL_S: Final = 30.0  # until what was killed is gone: milliseconds, longer on a machine that swaps
 
 # Runners that were started before an upgrade load newer modules, which use these names from here.
 __all__ = ["adopt_orphans", "descendants", "fork", "kill_all", "send"]

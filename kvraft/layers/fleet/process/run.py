@@ -18,7 +18,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process import folders, lifecycle, processes
 from kvraft.layers.fleet.process.children import Children
 from kvraft.layers.fleet.process.exitstatus import UNSEEN, Exit
-from kvraft.layers.fleet.process.journal import SYSTEMD, Journal, Outputs
+from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, Outputs
 from kvraft.layers.fleet.process.lifecycle import (
     ACTIVE,
     AT_REST,
@@ -29,8 +29,8 @@ from kvraft.layers.fleet.process.lifecycle import (
     Result,
     State,
 )
-from kvraft.layers.fleet.process.limits import KILL_S, POLL_S, READ_BYTES
 from kvraft.layers.fleet.process.plan import MAIN, Command, Condition, Plan
+from kvraft.layers.fleet.process.processes import KILL_S
 from kvraft.layers.fleet.process.relatedunits import RelatedUnits
 from kvraft.layers.fleet.process.status import Process, Status
 from kvraft.layers.fleet.process.unitdirectory import (
@@ -45,6 +45,7 @@ from kvraft.layers.fleet.process.unitdirectory import (
 if TYPE_CHECKING:
     from kvraft.layers.fleet.process.notifysocket import NotifySocket
 
+POLL_S: Final = 0.1  # how late a unit notices that the one it waits for has started
 _CONDITION: Final = "ExecCondition"
 _UNMET: Final = range(1, 255)  # codes of ExecCondition that only say that the unit is not to run
 _AFTER_MAIN: Final = ("ExecStop", "ExecStopPost")
@@ -399,8 +400,8 @@ class Run:
         starts_s = (*self._status.starts_s, time.monotonic())
         self._status = self._status._replace(main=None, processes=(), starts_s=starts_s)
         try:
-            folders.make(self._plan)
-            self._status = self._status._replace(private=folders.make_private(self._plan))
+            folders.make_directories(self._plan)
+            self._status = self._status._replace(private=folders.make_private_tmp(self._plan))
         except (OSError, KeyError) as error:
             self._log(f"{self._plan.name}: Failed to make its directories: {error}")
             self._fail(Result.RESOURCES)
@@ -461,8 +462,8 @@ class Run:
         final = status.asked or self._has_given_up
         state = lifecycle.end_state(status.result, Restart(plan.restart), final=final, force=force)
         if self._begun:
-            folders.remove(plan, restarts=state is State.AUTO_RESTART)
-            folders.remove_private(status.private)
+            folders.remove_directories(plan, restarts=state is State.AUTO_RESTART)
+            folders.remove_private_tmp(status.private)
         self._log_end(state)
         return state
 
@@ -530,7 +531,7 @@ class Run:
 
     def _variables(self, directive: str) -> dict[str, str]:
         """The variables that tell a command of the run so far."""
-        found = folders.variables(self._plan)
+        found = folders.directory_variables(self._plan)
         if self._notices is not None:
             found["NOTIFY_SOCKET"] = self._notices.address
         main = self._status.main

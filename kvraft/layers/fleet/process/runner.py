@@ -18,7 +18,7 @@ import sys
 from typing import Final
 
 from kvraft.layers.fleet.process import processes
-from kvraft.layers.fleet.process.limits import UMASK
+from kvraft.layers.fleet.process.plan import UMASK
 from kvraft.layers.fleet.process.run import Run
 from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
 

@@ -13,14 +13,18 @@ from typing import Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import directives, environment, exitstatus, limits, mounts
-from kvraft.layers.fleet.process.conditions import TESTS
+from kvraft.layers.fleet.process import directives, environment, exitstatus, mounts
+from kvraft.layers.fleet.process.conditions import TESTS, absolute
 from kvraft.layers.fleet.process.host import Host
 from kvraft.layers.fleet.process.lifecycle import Restart
-from kvraft.layers.fleet.process.plan import FORMAT, MAIN, Condition, Folder, Plan, Relations
-from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values, absolute
+from kvraft.layers.fleet.process.plan import FORMAT, MAIN, UMASK, Condition, Folder, Plan, Relations
+from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unitfile import UnitFile
 
+TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
+RESTART_DELAY_S: Final = 0.1  # before a unit is started again by itself, as systemd
+START_LIMIT: Final = 5  # starts within the interval; one more and the unit has failed, as systemd
+START_LIMIT_INTERVAL_S: Final = 10.0  # see above
 COMMANDS: Final = (
     "ExecCondition",
     "ExecStartPre",
@@ -112,7 +116,7 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
 
 
 def _with_times(plan: Plan, values: Values) -> Plan:
-    limit_s = values.seconds("TimeoutSec", limits.TIMEOUT_S)
+    limit_s = values.seconds("TimeoutSec", TIMEOUT_S)
     start_limit_s = None if plan.oneshot and not values.last_raw("TimeoutSec") else limit_s
     interval = "StartLimitIntervalSec"
     if not values.last_raw(interval):
@@ -122,9 +126,9 @@ def _with_times(plan: Plan, values: Values) -> Plan:
         stop_timeout_s=values.seconds("TimeoutStopSec", limit_s) or None,
         run_limit_s=values.seconds("RuntimeMaxSec", None) or None,
         run_limit_extra_s=values.seconds("RuntimeRandomizedExtraSec", None) or 0.0,
-        restart_delay_s=values.seconds("RestartSec", limits.RESTART_DELAY_S) or 0.0,
-        start_limit=values.parsed("StartLimitBurst", int, limits.START_LIMIT),
-        start_limit_interval_s=values.seconds(interval, limits.START_LIMIT_INTERVAL_S) or 0.0,
+        restart_delay_s=values.seconds("RestartSec", RESTART_DELAY_S) or 0.0,
+        start_limit=values.parsed("StartLimitBurst", int, START_LIMIT),
+        start_limit_interval_s=values.seconds(interval, START_LIMIT_INTERVAL_S) or 0.0,
     )
 
 
@@ -219,7 +223,7 @@ def _with_rights(plan: Plan, values: Values) -> Plan:
         groups=values.words("SupplementaryGroups"),
         root="" if root == "/" else root,
         root_for_main=values.yes("RootDirectoryStartOnly"),
-        umask=values.mode("UMask", limits.UMASK),
+        umask=values.mode("UMask", UMASK),
         has_kernel_in_root=values.yes("MountAPIVFS", True),
         capabilities=None if kept == ALL_CAPABILITIES else tuple(sorted(kept)),
         given=tuple(sorted(given)),

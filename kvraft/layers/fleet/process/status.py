@@ -30,14 +30,14 @@ class Status(NamedTuple):
     processes: tuple[Process, ...] = ()  # the others
     asked: bool = False  # it was stopped on purpose
     restarts: int = 0
-    private: str = ""  # see `folders.make_private`
+    private: str = ""  # see `folders.make_private_tmp`
     starts_s: tuple[float, ...] = ()  # monotonic: too many recent ones prevent another
 
     def to_json(self) -> str:
         return json.dumps(self._asdict())
 
 
-def from_json(text: str) -> Status:
+def status_from_json(text: str) -> Status:
     fields: dict[str, Any] = json.loads(text)
     known = {name: value for name, value in fields.items() if name in Status._fields}
     main = known["main"]

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import commandline, directives, exitstatus
+from kvraft.layers.fleet.process.conditions import size
 from kvraft.layers.fleet.process.plan import Command, Exits
 from kvraft.layers.fleet.unitfile import UnitFile
 
@@ -24,7 +25,6 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("1", "yes", "y", "true", "t", "on"), True),
     **dict.fromkeys(("0", "no", "n", "false", "f", "off"), False),
 }
-_SIZE: Final = re.compile(r"([0-9]+)\s*([KMGTPE]?)B?")
 _INFINITE: Final = -1
 _UNITS_S: Final = {
     "us usec µs μs": 1e-6,
@@ -157,21 +157,6 @@ def boolean(text: str) -> bool:
     if text.lower() not in _BOOLEANS:
         raise ValueError("neither yes nor no")
     return _BOOLEANS[text.lower()]
-
-
-def size(text: str) -> int:
-    """A number of bytes such as `4G`. Raises ValueError."""
-    found = _SIZE.fullmatch(text)
-    if found is None:
-        raise ValueError("no number of bytes such as 512M")
-    return int(found[1]) << 10 * "_KMGTPE".index(found[2] or "_")
-
-
-def absolute(text: str) -> str:
-    """A path from `/` on. Raises ValueError."""
-    if not text.startswith("/"):
-        raise ValueError("no path from / on")
-    return text
 
 
 def _octal(text: str) -> int:

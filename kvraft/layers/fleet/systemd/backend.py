@@ -19,11 +19,11 @@ from typing import Final
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.systemd import output as printed
-from kvraft.layers.fleet.systemd.limits import STOPPING_INTERVAL_S
 from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
 from kvraft.layers.fleet.systemd.unitfolder import UnitFolder
 from kvraft.layers.fleet.unitfile import UnitFile
 
+STOPPING_INTERVAL_S: Final = 0.5  # to see that a unit has stopped, which may take long: one call
 _REPLACE: Final = "replace"  # a job of the unit that is still waiting gives way
 
 
@@ -104,12 +104,12 @@ class SystemdBackend:
         await self._manager.close()
 
     async def status(self, name: str) -> tuple[str, int]:
-        return await printed.status(name, self._user)
+        return await printed.unit_status(name, self._user)
 
     def journal(
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"
     ) -> AsyncIterator[str]:
-        return printed.journal(name, self._user, lines, follow=follow, output=output)
+        return printed.unit_journal(name, self._user, lines, follow=follow, output=output)
 
     async def _clean_up(self) -> None:
         """Forget each unit that was unloaded as soon as it has stopped."""

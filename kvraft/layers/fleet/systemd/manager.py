@@ -15,8 +15,9 @@ from importlib import import_module
 from typing import Any, Final
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.systemd.limits import CALL_TIMEOUT_S, CONNECT_TIMEOUT_S
 
+CONNECT_TIMEOUT_S: Final = 10.0  # a bus that is well answers within milliseconds
+CALL_TIMEOUT_S: Final = 90.0  # reading thousands of units again takes long; as systemctl waits
 _SERVICE: Final = "org.freedesktop.systemd1"
 _OBJECT: Final = "/org/freedesktop/systemd1"
 _SYSTEM_BUS: Final = "unix:path=/run/dbus/system_bus_socket"

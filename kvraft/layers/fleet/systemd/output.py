@@ -9,12 +9,13 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.systemd.limits import MAX_LINE_BYTES, STATUS_TIMEOUT_S
 
+STATUS_TIMEOUT_S: Final = 30.0  # systemctl looks through the whole journal for the last lines
+MAX_LINE_BYTES: Final = 1 << 20  # of the journal, which cuts what programs print at 48 KiB
 _SINCE: Final = "StateChangeTimestampMonotonic"
 
 
-async def status(name: str, user: bool) -> tuple[str, int]:
+async def unit_status(name: str, user: bool) -> tuple[str, int]:
     return await _systemctl(user, "status", "--no-pager", "-l", "--", name)
 
 
@@ -40,7 +41,7 @@ async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
     return said.decode(errors="replace"), process.returncode or 0
 
 
-async def journal(
+async def unit_journal(
     name: str, user: bool, lines: int, *, follow: bool, output: str
 ) -> AsyncIterator[str]:
     unit = f"--user-unit={name}" if user else f"--unit={name}"

@@ -12,7 +12,8 @@ from yarl import URL
 
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.api import application as api
-from kvraft.layers.fleet.api import limits, output
+from kvraft.layers.fleet.api import output
+from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.engine import EngineMetrics
 from kvraft.layers.fleet.livefleet import LiveFleet
@@ -190,7 +191,7 @@ async def test_a_unit_that_another_client_destroys_first(world):
 
 
 async def test_a_body_has_a_bound(world):
-    body = io.BytesIO(b" " * (limits.MAX_BODY_BYTES + 1))
+    body = io.BytesIO(b" " * (MAX_BODY_BYTES + 1))
     status, text = await world.ask("PUT", UNIT, data=body)
     assert status == 413
     assert json.loads(text)["error"]["message"] == "the body has more than 1048576 bytes"

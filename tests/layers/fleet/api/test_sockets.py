@@ -10,8 +10,7 @@ import pytest
 from aiohttp import web
 
 from kvraft.layers.fleet.api import sockets
-from kvraft.layers.fleet.api.limits import MAX_CONNECTIONS
-from kvraft.layers.fleet.api.sockets import CannotListen, serve
+from kvraft.layers.fleet.api.sockets import MAX_CONNECTIONS, CannotListen, serve
 
 
 async def hello(_request):

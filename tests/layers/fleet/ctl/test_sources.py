@@ -44,11 +44,11 @@ def test_files_of_arguments(tmp_path):
     assert sources.path_of("./units/web@1.socket") == "./units/web@1.socket"
     assert sources.template_path("units/web@1.service") == "units/web@.service"
     assert sources.template_path("web@.service") == sources.template_path("web.service") == ""
-    assert sources.read(f"{tmp_path}/web.service") is None
-    assert sources.read(f"{tmp_path}/none/web.service") is None
+    assert sources.read_unit_file(f"{tmp_path}/web.service") is None
+    assert sources.read_unit_file(f"{tmp_path}/none/web.service") is None
     with pytest.raises(sources.BadSource, match="is a directory"):
-        sources.read(str(tmp_path))
+        sources.read_unit_file(str(tmp_path))
     big = tmp_path / "big.service"
     big.write_bytes(b"#" * (sources.MAX_BYTES + 1))
     with pytest.raises(sources.BadSource, match="larger than"):
-        sources.read(str(big))
+        sources.read_unit_file(str(big))

@@ -2,7 +2,11 @@
 
 import pytest
 
-from kvraft.layers.fleet.process.environment import assignments, read_file, without
+from kvraft.layers.fleet.process.environment import (
+    assignments,
+    read_environment_file,
+    unset_variables,
+)
 
 
 def test_assignments():
@@ -25,8 +29,8 @@ FILES = [
 
 @pytest.mark.parametrize(("text", "variables"), FILES)
 def test_files(text, variables):
-    assert read_file(text) == variables
+    assert read_environment_file(text) == variables
 
 
 def test_variables_are_taken_away_by_name_or_with_their_value():
-    assert without({"A": "1", "B": "2", "C": "3"}, ["A", "B=2", "C=4"]) == {"C": "3"}
+    assert unset_variables({"A": "1", "B": "2", "C": "3"}, ["A", "B=2", "C=4"]) == {"C": "3"}

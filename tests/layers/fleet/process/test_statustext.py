@@ -8,7 +8,7 @@ import pytest
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import JournalEntry
 from kvraft.layers.fleet.process.lifecycle import Result, State
-from kvraft.layers.fleet.process.status import Exit, Process, Status, from_json
+from kvraft.layers.fleet.process.status import Exit, Process, Status, status_from_json
 from kvraft.layers.fleet.process.statustext import Source, ago, describe, formatter
 
 NOW_S = 1_795_197_635.5  # Fri 2026-11-20 18:00:35 UTC
@@ -120,7 +120,7 @@ def test_an_unknown_output_is_refused():
 
 def test_a_status_survives_its_file():
     found = Status(State.STOP, Result.TIMEOUT, "b", 1, 2.5, MAIN, (PRE,), asked=True, restarts=3)
-    assert from_json(found.to_json()) == found
+    assert status_from_json(found.to_json()) == found
 
 
 def test_a_unit_that_is_refused_says_why():

@@ -21,15 +21,15 @@ def programs(tmp_path, monkeypatch):
 
 
 async def read(*, user=False, follow=False):
-    lines = output.journal("a.service", user, 10, follow=follow, output="cat")
+    lines = output.unit_journal("a.service", user, 10, follow=follow, output="cat")
     return [line async for line in lines]
 
 
 async def test_the_status_comes_with_the_exit_status(programs):
     programs("systemctl", 'echo "$@"; echo 中 >&2; exit 3')
     asked = "status --no-pager -l -- a.service\n中\n"
-    assert await output.status("a.service", False) == (asked, 3)
-    assert await output.status("a.service", True) == (f"--user {asked}", 3)
+    assert await output.unit_status("a.service", False) == (asked, 3)
+    assert await output.unit_status("a.service", True) == (f"--user {asked}", 3)
 
 
 async def test_since_when_a_unit_is_what_it_is(programs):
@@ -56,4 +56,4 @@ async def test_a_line_without_an_end_is_refused(programs, monkeypatch):
 
 async def test_a_missing_program_is_named(programs):
     with pytest.raises(BackendError, match="systemctl cannot be run: No such file"):
-        await output.status("a.service", False)
+        await output.unit_status("a.service", False)
