@@ -25,7 +25,7 @@ from kvraft.client.errors import ClientError, LockLost
 from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.limits import (
+from kvraft.layers.fleet.agent import (
     CONTENT_PATIENCE_S,
     LEASE_INTERVALS,
     PLANNED_INLINE,
