@@ -12,8 +12,8 @@ from kvraft.layers.confd import watcher
 from kvraft.layers.confd.watcher import after_run
 from kvraft.layers.flannel.leases import LostLeases
 from kvraft.layers.fleet import agent
-from kvraft.layers.fleet.lostmachines import LostMachines
 from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.scheduler import LostMachines
 
 
 def _never_given_up() -> list[Patch]:

@@ -12,9 +12,9 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.routes import Attachment, Entry, Tunnel
+from kvraft.layers.fleet.agent import Origin
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.daemon import Daemon
-from kvraft.layers.fleet.origin import Origin
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.requirements import expand
 from kvraft.layers.fleet.settings import FleetSettings

@@ -16,7 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Set
+import os
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Set
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvraft.client.refresher import Clock, boot_time
@@ -26,9 +28,80 @@ from kvraft.layers.fleet.boundunits import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
 from kvraft.layers.fleet.livefleet import SETTLE_S, LiveFleet
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
-from kvraft.layers.fleet.origin import Origin
 from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, obstacle
+from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
+
+REGISTRY_ID_FILE = ".registry"
+
+_log = logger("fleet")
+
+
+class Origin:
+    """The registry that this machine trusts; without a path, only as long as the process lives."""
+
+    def __init__(self, path: str = "", replaces_key: str = "") -> None:
+        self._path = path
+        self._replaces_key = replaces_key
+        self._trusted = _read_id(path)
+        self._logged: frozenset[str] = frozenset()
+
+    def orphans(self, fleet: Fleet, loaded: Collection[str]) -> frozenset[str]:
+        """Units that stay here although the registry does not know them, or where they are."""
+        if fleet.registry == self._trusted:
+            return frozenset()
+        unknown = frozenset(name for name in loaded if not _is_placed(fleet.units.get(name)))
+        if unknown and self._trusted and fleet.replaces != self._trusted:
+            self._log_orphans(unknown)
+            return unknown
+        if fleet.registry:
+            self._trust(fleet.registry)
+        return frozenset()
+
+    def forget(self) -> None:
+        """Trust the next registry, whichever it is: there are no units here any more."""
+        self._trusted = ""
+        with suppress(OSError):
+            os.unlink(self._path)
+
+    def _log_orphans(self, unknown: frozenset[str]) -> None:
+        if not unknown <= self._logged:
+            _log.error(
+                "the registry is empty, or another one than before: what it does not know runs on "
+                "(%s). Start these units again to keep them; to end them everywhere: "
+                "kvraftctl set %s %s",
+                ", ".join(sorted(unknown)),
+                self._replaces_key,
+                self._trusted,
+            )
+        self._logged = unknown
+
+    def _trust(self, registry: str) -> None:
+        self._trusted = registry
+        self._logged = frozenset()
+        if not self._path:
+            return
+        try:
+            os.makedirs(os.path.dirname(self._path), exist_ok=True)
+            with AtomicFile(self._path) as staged:
+                staged.fill(registry.encode(), None, None, None)
+                staged.replace()
+        except (FileError, OSError) as error:
+            _log.warning("the id of the registry is not kept: %s", error)
+
+
+def _is_placed(unit: Unit | None) -> bool:
+    """Whether a unit has been given to a machine; one that is being submitted has not."""
+    return unit is not None and bool(unit.target or unit.needs.everywhere)
+
+
+def _read_id(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8") as file:
+            return file.read()
+    except (OSError, ValueError):
+        return ""  # a new machine
+
 
 RECONCILE_INTERVAL_S: Final = 5.0  # until a task that failed is tried again, as in fleet
 TOGETHER_S: Final = 1.0  # for the registry to show all units that were loaded, before one starts

@@ -34,10 +34,17 @@ from kvraft.layers.fleet.agent import (
     WRITES_AT_ONCE,
 )
 from kvraft.layers.fleet.livefleet import LiveFleet
-from kvraft.layers.fleet.lostmachines import LostMachines
 from kvraft.layers.fleet.model import SHORT_ID
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.scheduler import Patience, Schedule, Unschedule, orphans, plan, starting
+from kvraft.layers.fleet.scheduler import (
+    LostMachines,
+    Patience,
+    Schedule,
+    Unschedule,
+    orphans,
+    plan,
+    starting,
+)
 from kvraft.lib.program.logs import logger
 
 _log = logger("fleet")

@@ -20,11 +20,11 @@ from typing import Final, NamedTuple
 from kvraft.client.client import Client
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet import settings
+from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, Origin
 from kvraft.layers.fleet.api.sockets import serve
 from kvraft.layers.fleet.backend import UnitBackend, open_backend
 from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.machine import local_id
-from kvraft.layers.fleet.origin import REGISTRY_ID_FILE, Origin
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.lib.program import daemon, logs, process

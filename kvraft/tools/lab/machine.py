@@ -23,7 +23,8 @@ from typing import Final
 
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
 from kvraft.lib.http.user_gate import ONLY_USER
-from kvraft.tools.lab import containers, disk, programs, systemctl
+from kvraft.tools.lab import disk, programs, systemctl
+from kvraft.tools.lab import docker as containers
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 

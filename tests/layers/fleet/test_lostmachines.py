@@ -1,7 +1,7 @@
 """Silent machines, and how long they keep their units."""
 
-from kvraft.layers.fleet.lostmachines import LostMachines
 from kvraft.layers.fleet.model import Machine
+from kvraft.layers.fleet.scheduler import LostMachines
 from tests.layers.fleet.fleets import a_fleet, a_unit
 
 NOBODY = frozenset()

@@ -8,8 +8,9 @@ import os
 import pytest
 
 from kvraft.errors import CallerError
-from kvraft.tools.lab import containers, docker
-from kvraft.tools.lab.containers import Container
+from kvraft.tools.lab import docker
+from kvraft.tools.lab import docker as containers
+from kvraft.tools.lab.docker import Container
 
 
 @pytest.fixture(autouse=True)

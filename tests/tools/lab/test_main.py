@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.tools.lab import main, settings
+from kvraft.tools.lab import main
+from kvraft.tools.lab import main as settings
 
 
 def test_a_first_word_that_is_no_command(tmp_path, capsys):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.tools.lab import systemctl, units
+from kvraft.tools.lab import systemctl
+from kvraft.tools.lab import systemctl as units
 from kvraft.tools.lab.systemctl import Manager, SystemctlError
 from tests.layers.fleet.process.units import backend_in, service
 

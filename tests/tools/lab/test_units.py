@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from kvraft.tools.lab import units
+from kvraft.tools.lab import systemctl as units
 
 
 @pytest.fixture(autouse=True)

@@ -9,18 +9,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import select
-from collections.abc import Awaitable, Callable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from http import HTTPStatus
 from typing import Final
 
 from aiohttp import hdrs, web
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
 
 from kvraft.client.errors import ClientError, EtcdError, OutcomeUnknown
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import names
-from kvraft.layers.fleet.api import metrics, resources
-from kvraft.layers.fleet.api.output import Output
+from kvraft.layers.fleet.api import application as metrics
+from kvraft.layers.fleet.api import resources
 from kvraft.layers.fleet.api.resources import (
     JSON,
     ApiRequest,
@@ -31,12 +37,80 @@ from kvraft.layers.fleet.api.resources import (
     Submit,
     Want,
 )
-from kvraft.layers.fleet.backend import UnitBackend
+from kvraft.layers.fleet.backend import BackendError, UnitBackend
 from kvraft.layers.fleet.engine import EngineMetrics
 from kvraft.layers.fleet.livefleet import LiveFleet
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
+
+MAX_FOLLOWERS: Final = 64  # of journals: each holds a connection and, with systemd, a process
+MAX_JOURNAL_LINES: Final = 10_000  # a megabyte or so; the machine itself has them all
+EXIT_STATUS: Final = "X-Exit-Status"
+"""The header with the exit status of `systemctl status`: 0 for a unit that is active."""
+
+MACHINE_ID: Final = "X-Machine-Id"
+"""The header with this machine's id, as several machines may have a unit."""
+
+_NUMBER: Final = re.compile("[0-9]{1,9}")
+
+
+class Output:
+    """The answers about output."""
+
+    def __init__(self, machine: str, backend: UnitBackend) -> None:
+        self._machine = machine
+        self._backend = backend
+        self._followers: set[asyncio.Timeout] = set()
+
+    async def status(self, request: web.Request) -> web.Response:
+        """`.../status`"""
+        text, code = await self._backend.status(request.match_info["name"])
+        headers = {EXIT_STATUS: str(code), MACHINE_ID: self._machine}
+        return web.Response(text=text, headers=headers)
+
+    async def journal(self, request: web.Request) -> web.StreamResponse:
+        """`.../journal?lines=10&follow=true&output=short`"""
+        name, count = request.match_info["name"], _count(request.query.get("lines", "10"))
+        output = request.query.get("output", "short")
+        if request.query.get("follow") != "true":
+            lines = self._backend.journal(name, count, output=output)
+            return web.Response(text="".join([f"{line}\n" async for line in lines]))
+        if len(self._followers) >= MAX_FOLLOWERS:
+            message = f"{MAX_FOLLOWERS} clients follow journals here already"
+            raise RequestRefused(HTTPStatus.TOO_MANY_REQUESTS, message)
+        response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "text/plain; charset=utf-8"})
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None) as timeout:
+                self._followers.add(timeout)
+                try:
+                    await response.prepare(request)
+                    await self._write_lines(name, count, output, response)
+                finally:
+                    self._followers.discard(timeout)
+        return response
+
+    async def _write_lines(
+        self, name: str, count: int, output: str, response: web.StreamResponse
+    ) -> None:
+        """Write lines as they come, until the client leaves."""
+        try:
+            async for line in self._backend.journal(name, count, follow=True, output=output):
+                await response.write(f"{line}\n".encode())
+        except BackendError as error:  # too late for a status
+            await response.write(f"{error}\n".encode())
+
+    async def end_followers(self, _application: web.Application) -> None:
+        """End the answers that would never end by themselves."""
+        for timeout in self._followers:
+            timeout.reschedule(asyncio.get_running_loop().time())
+
+
+def _count(text: str) -> int:
+    if not _NUMBER.fullmatch(text) or int(text) > MAX_JOURNAL_LINES:
+        raise CallerError(f"lines: a number up to {MAX_JOURNAL_LINES} is needed")
+    return int(text)
+
 
 MAX_BODY_BYTES: Final = 1 << 20  # unit files have some kilobytes, and the store takes no more
 REACH_S: Final = 2.0  # for the own picture to show a change; fleetctl waits 3 s for an answer
@@ -203,3 +277,73 @@ async def _name_server(_request: web.Request, response: web.StreamResponse) -> N
     response.headers[hdrs.SERVER] = SERVER
     if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
         del response.headers[hdrs.SERVER]
+
+
+METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class FleetMetrics(Collector):
+    """Metrics of this machine's engine, and of the fleet as it is now."""
+
+    def __init__(self, live: LiveFleet, engine: EngineMetrics) -> None:
+        self._live = live
+        self._engine = engine
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def exposition(self) -> bytes:
+        return generate_latest(self._registry)
+
+    def collect(self) -> Iterator[Metric]:
+        """Called by the registry."""
+        engine = self._engine
+        yield GaugeMetricFamily(
+            "fleet_engine_leader_start_time",
+            "When this engine began to lead, in seconds since 1970; 0 while another one leads.",
+            engine.leader_since_s,
+        )
+        yield CounterMetricFamily(
+            "fleet_engine_reconcile_count", "Passes of this engine over the fleet.", engine.passes
+        )
+        for name, text, counts in (
+            ("task_count", "Tasks that this engine has carried out.", engine.done),
+            ("task_failure_count", "Tasks of this engine that have failed.", engine.failed),
+        ):
+            tasks = CounterMetricFamily(f"fleet_engine_{name}", text, labels=["type"])
+            for kind, count in sorted(counts.items()):
+                tasks.add_metric([kind], count)
+            yield tasks
+        yield GaugeMetricFamily(
+            "fleet_store_connected", "1 if the store answers.", self._live.connected
+        )
+        if self._live.changes:
+            yield from self._fleet()
+
+    def _fleet(self) -> Iterator[Metric]:
+        fleet = self._live.fleet()
+        yield GaugeMetricFamily(
+            "fleet_picture_age_seconds",
+            "For how long nothing was heard from the store.",
+            self._live.age_s(),
+        )
+        yield GaugeMetricFamily("fleet_machines", "Machines that take part.", len(fleet.machines))
+        yield _numbers(
+            "fleet_units",
+            "Units, by how far they are wanted.",
+            "desired",
+            (str(unit.wanted or "unknown") for unit in fleet.units.values()),
+        )
+        yield _numbers(
+            "fleet_unit_states",
+            "Units on machines, by what systemd says of them.",
+            "active",
+            (state.active for state in fleet.states.values()),
+        )
+
+
+def _numbers(name: str, text: str, label: str, values: Iterable[str]) -> Metric:
+    family = GaugeMetricFamily(name, text, labels=[label])
+    for value, count in sorted(Counter(values).items()):
+        family.add_metric([value], count)
+    return family

@@ -25,17 +25,17 @@ from typing import Final, ParamSpec, TypeVar
 from kvraft.layers.fleet import unitfile
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, statustext
-from kvraft.layers.fleet.process.host import this_host
 from kvraft.layers.fleet.process.journal import FOLLOW_S, SYSTEMD, Journal, JournalReader
 from kvraft.layers.fleet.process.lifecycle import AT_REST
 from kvraft.layers.fleet.process.plan import Relations
-from kvraft.layers.fleet.process.status import Status
+from kvraft.layers.fleet.process.service import this_host
 from kvraft.layers.fleet.process.unitdirectory import (
     PLAN,
     REFUSAL,
     RELATIONS,
     STATUS,
     UNIT,
+    Status,
     UnitDirectory,
 )
 from kvraft.layers.fleet.requirements import Glob

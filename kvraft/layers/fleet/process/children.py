@@ -12,11 +12,13 @@ import select
 import signal
 from collections.abc import Collection, Iterator, Mapping
 
-from kvraft.layers.fleet.process import commandline, environment, execution, folders, processes
+from kvraft.layers.fleet.process import commandline, execution, processes
+from kvraft.layers.fleet.process import commandline as environment
+from kvraft.layers.fleet.process import execution as folders
 from kvraft.layers.fleet.process.exitstatus import Exit
 from kvraft.layers.fleet.process.journal import Outputs
-from kvraft.layers.fleet.process.leftovers import Leftovers
 from kvraft.layers.fleet.process.plan import Command, Plan
+from kvraft.layers.fleet.process.processes import Leftovers
 
 
 class Children:

@@ -14,9 +14,60 @@ import signal
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, NoReturn
 
+from kvraft.layers.fleet.process.execution import identity
 from kvraft.layers.fleet.process.exitstatus import CODES
-from kvraft.layers.fleet.process.identity import identity
-from kvraft.layers.fleet.process.plan import MAIN, Command, Plan
+from kvraft.layers.fleet.process.plan import MAIN, PRIVATE_PATHS, Command, MountKind, Plan
+
+_HOMELESS: Final = ("", "/", "/nonexistent")
+_NO_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false", "/usr/bin/false")
+
+
+class Identity(NamedTuple):
+    """A user for the kernel and the environment; `groups` is None to keep those of the runner."""
+
+    uid: int
+    gid: int
+    groups: tuple[int, ...] | None = None
+    variables: tuple[tuple[str, str], ...] = ()
+
+    def take(self) -> None:
+        """Become this user. Raises OSError."""
+        if self.groups is not None and set(self.groups) != set(os.getgroups()):
+            os.setgroups(self.groups)
+        if self.gid != os.getgid():
+            os.setgid(self.gid)
+        if self.uid != os.getuid():
+            os.setuid(self.uid)
+
+
+def identity(plan: Plan) -> Identity:
+    """The identity that a plan names; raises KeyError for an unknown user or group."""
+    if not plan.user and not plan.group and not plan.groups:
+        return Identity(os.getuid(), os.getgid())
+    import grp
+    import pwd
+
+    def group(name: str) -> int:
+        return int(name) if name.isdecimal() else grp.getgrnam(name).gr_gid
+
+    user = plan.user or str(os.getuid())
+    entry = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+    gid = group(plan.group) if plan.group else entry.pw_gid
+    groups = os.getgrouplist(entry.pw_name, gid) if plan.user else [gid]
+    variables = {"USER": entry.pw_name, "LOGNAME": entry.pw_name} if plan.user else {}
+    if plan.user and entry.pw_dir not in _HOMELESS:
+        variables["HOME"] = entry.pw_dir
+    if plan.user and entry.pw_shell not in _NO_SHELLS:
+        variables["SHELL"] = entry.pw_shell
+    own = (entry.pw_uid, gid) == (os.getuid(), os.getgid())
+    return Identity(
+        entry.pw_uid,
+        gid,
+        # Without a change of user, root's rights are not needed.
+        None if own and not plan.groups else (*groups, *map(group, plan.groups)),
+        tuple(variables.items()),
+    )
+
 
 # All that a program may change. What is ignored stays so in the program that is started: Python
 # ignores some, and nohup, for one, others.
@@ -207,3 +258,68 @@ def kernel_error(what: str = "") -> OSError:
     number = ctypes.get_errno()
     reason = os.strerror(number)
     return OSError(number, f"{what}: {reason}" if what else reason)
+
+
+def make_directories(plan: Plan) -> None:
+    """Make them for the unit's user. Raises OSError, or KeyError for an unknown user."""
+    if not plan.folders:
+        return
+    who = identity(plan)
+    for folder in plan.folders:
+        os.makedirs(folder.path, exist_ok=True)
+        # The unit's user may have put a link there, to get the directory of another user.
+        descriptor = os.open(folder.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            os.fchmod(descriptor, folder.mode)
+            if (who.uid, who.gid) != (os.getuid(), os.getgid()):
+                os.fchown(descriptor, who.uid, who.gid)
+        finally:
+            os.close(descriptor)
+
+
+def make_private_tmp(plan: Plan) -> str:
+    """Make directories that only this run sees as its /tmp; returns their name.
+
+    Raises OSError.
+    """
+    if all(mount.kind != MountKind.PRIVATE for mount in plan.mounts):
+        return ""
+    name = f"kvraft-private-{os.urandom(8).hex()}"
+    for seen, path in private_tmp_paths(plan, name).items():
+        os.mkdir(f"{seen}/{name}", 0o700)  # no other user gets in
+        os.mkdir(path)
+        os.chmod(path, 0o1777)
+    return name
+
+
+def private_tmp_paths(plan: Plan, name: str) -> dict[str, str]:
+    """Those directories, by the paths where programs see them."""
+    seen = [mount.path for mount in plan.mounts if mount.kind == MountKind.PRIVATE]
+    return {path: f"{path}/{name}/tmp" for path in seen}
+
+
+def remove_private_tmp(name: str) -> None:
+    """Called at the end of the run, or once a later runner finds that it has ended."""
+    for path in PRIVATE_PATHS if name else ():
+        _remove(f"{path}/{name}")
+
+
+def remove_directories(plan: Plan, *, restarts: bool) -> None:
+    """Remove those that end with a run; what cannot be removed stays."""
+    for folder in plan.folders:
+        if folder.removed == "always" or (folder.removed == "stop" and not restarts):
+            _remove(folder.path)
+
+
+def directory_variables(plan: Plan) -> dict[str, str]:
+    """Variables that tell the unit's programs where they are."""
+    found: dict[str, Iterable[str]] = {}
+    for folder in plan.folders:
+        found[folder.variable] = (*found.get(folder.variable, ()), folder.path)
+    return {name: ":".join(paths) for name, paths in found.items()}
+
+
+def _remove(path: str) -> None:
+    import shutil  # few units need it, and each runner is a process of its own
+
+    shutil.rmtree(path, ignore_errors=True)

@@ -14,12 +14,19 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import folders, processes, unitdirectory
+from kvraft.layers.fleet.process import execution as folders
+from kvraft.layers.fleet.process import processes, unitdirectory
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
-from kvraft.layers.fleet.process.status import Status
-from kvraft.layers.fleet.process.unitdirectory import REFUSAL, START, STATUS, STOP, UnitDirectory
+from kvraft.layers.fleet.process.unitdirectory import (
+    REFUSAL,
+    START,
+    STATUS,
+    STOP,
+    Status,
+    UnitDirectory,
+)
 
 _WITH_MAIN: Final = (State.START, State.START_POST, State.RUNNING)
 STARTER_S: Final = 90.0  # for a start of Python: below a second, but as patient as systemd

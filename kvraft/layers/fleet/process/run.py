@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.errors import KvraftError
-from kvraft.layers.fleet.process import folders, lifecycle, processes
+from kvraft.layers.fleet.process import execution as folders
+from kvraft.layers.fleet.process import lifecycle, processes
 from kvraft.layers.fleet.process.children import Children
 from kvraft.layers.fleet.process.exitstatus import UNSEEN, Exit
 from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, Outputs
@@ -32,12 +33,13 @@ from kvraft.layers.fleet.process.lifecycle import (
 from kvraft.layers.fleet.process.plan import MAIN, Command, Condition, Plan
 from kvraft.layers.fleet.process.processes import KILL_S
 from kvraft.layers.fleet.process.relatedunits import RelatedUnits
-from kvraft.layers.fleet.process.status import Process, Status
 from kvraft.layers.fleet.process.unitdirectory import (
     LEFT,
     START,
     STATUS,
     STOP,
+    Process,
+    Status,
     UnitDirectory,
     start_id,
 )

@@ -6,20 +6,96 @@ refused; the meaning of the others is here.
 
 from __future__ import annotations
 
+import grp
+import os
+import platform
+import pwd
 import re
 import signal
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import directives, environment, exitstatus, mounts
-from kvraft.layers.fleet.process.conditions import TESTS, absolute
-from kvraft.layers.fleet.process.host import Host
+from kvraft.layers.fleet.process import commandline as environment
+from kvraft.layers.fleet.process import directives, exitstatus, mounts
+from kvraft.layers.fleet.process.conditions import ARCHITECTURES, TESTS, absolute
 from kvraft.layers.fleet.process.lifecycle import Restart
 from kvraft.layers.fleet.process.plan import FORMAT, MAIN, UMASK, Condition, Folder, Plan, Relations
+from kvraft.layers.fleet.process.unitdirectory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unitfile import UnitFile
+
+
+class Host(NamedTuple):
+    """One machine and one user."""
+
+    machine_id: str = ""
+    boot_id: str = ""
+    name: str = ""
+    kernel: str = ""
+    architecture: str = ""
+    system: Mapping[str, str] = {}  # as os-release has it
+    user: str = "root"
+    uid: int = 0
+    group: str = "root"
+    gid: int = 0
+    home: str = "/root"
+    shell: str = "/bin/sh"
+    runtime: str = "/run"
+    state: str = "/var/lib"
+    cache: str = "/var/cache"
+    logs: str = "/var/log"
+    configuration: str = "/etc"
+    units: str = ""  # where the directories of units are
+
+
+def this_host(machine_id: str, units: str) -> Host:
+    """The machine and the user of this process."""
+    machine = os.uname()
+    uid, gid = os.getuid(), os.getgid()
+    try:
+        entry = pwd.getpwuid(uid)
+        user, folder, shell = entry.pw_name, entry.pw_dir, entry.pw_shell
+    except KeyError:
+        user, folder, shell = str(uid), os.environ.get("HOME", "/"), "/bin/sh"
+    try:
+        group = grp.getgrgid(gid).gr_name
+    except KeyError:
+        group = str(gid)
+    found = Host(
+        machine_id,
+        boot_id(),
+        machine.nodename,
+        machine.release,
+        ARCHITECTURES.get(machine.machine, machine.machine),
+        _os_release(),
+        user,
+        uid,
+        group,
+        gid,
+        folder,
+        shell,
+        units=units,
+    )
+    if uid == 0:
+        return found
+    state = os.environ.get("XDG_STATE_HOME", f"{folder}/.local/state")
+    return found._replace(
+        runtime=os.environ.get("XDG_RUNTIME_DIR", "/run"),
+        state=state,
+        cache=os.environ.get("XDG_CACHE_HOME", f"{folder}/.cache"),
+        logs=f"{state}/log",
+        configuration=os.environ.get("XDG_CONFIG_HOME", f"{folder}/.config"),
+    )
+
+
+def _os_release() -> Mapping[str, str]:
+    try:
+        return platform.freedesktop_os_release()
+    except OSError:
+        return {}
+
 
 TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
 RESTART_DELAY_S: Final = 0.1  # before a unit is started again by itself, as systemd

@@ -12,16 +12,77 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
+import os
 import time
+from asyncio.subprocess import DEVNULL, PIPE, STDOUT, Process
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
-from kvraft.layers.fleet.systemd import output as printed
+from kvraft.layers.fleet.systemd import backend as printed
 from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
-from kvraft.layers.fleet.systemd.unitfolder import UnitFolder
 from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.lib.program.logs import logger
+
+_FILE_MODE: Final = 0o644
+
+_log = logger("fleet")
+
+
+class UnitFolder:
+    """Unit files by name."""
+
+    def __init__(self, directory: str) -> None:
+        self._directory = os.path.abspath(directory)
+        self._foreign: set[str] = set()
+
+    def path(self, name: str) -> str:
+        return f"{self._directory}/{name}"
+
+    def has(self, name: str) -> bool:
+        return os.path.isfile(self.path(name))
+
+    def hashes(self) -> dict[str, str]:
+        """The units there, by name, with the hash of their content."""
+        found = {}
+        foreign = set()
+        for name in self._names():
+            if name.startswith("."):
+                continue  # the daemon's own
+            path = self.path(name)
+            if name.rpartition(".")[2] in names.TYPES and os.path.isfile(path):
+                found[name] = _hash(path)
+            else:
+                foreign.add(path)
+        for path in sorted(foreign - self._foreign):
+            _log.warning("Found unrecognized file in %s, ignoring", path)
+        self._foreign = foreign
+        return found
+
+    def _names(self) -> list[str]:
+        try:
+            return os.listdir(self._directory)
+        except FileNotFoundError:
+            return []
+
+    def write(self, name: str, file: UnitFile) -> None:
+        """Put a unit there. A file that was not written to its end has another hash."""
+        os.makedirs(self._directory, exist_ok=True)
+        with open(self.path(name), "wb") as target:
+            os.fchmod(target.fileno(), _FILE_MODE)
+            target.write(file.text.encode("utf-8", "replace"))
+
+    def remove(self, name: str) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(self.path(name))
+
+
+def _hash(path: str) -> str:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, lambda: hashlib.sha1(usedforsecurity=False)).hexdigest()
+
 
 STOPPING_INTERVAL_S: Final = 0.5  # to see that a unit has stopped, which may take long: one call
 _REPLACE: Final = "replace"  # a job of the unit that is still waiting gives way
@@ -155,3 +216,69 @@ def _can_run(name: str) -> bool:
     except names.UnitNameError:
         return False
     return not names.split(name).is_template
+
+
+STATUS_TIMEOUT_S: Final = 30.0  # systemctl looks through the whole journal for the last lines
+MAX_LINE_BYTES: Final = 1 << 20  # of the journal, which cuts what programs print at 48 KiB
+_SINCE: Final = "StateChangeTimestampMonotonic"
+
+
+async def unit_status(name: str, user: bool) -> tuple[str, int]:
+    return await _systemctl(user, "status", "--no-pager", "-l", "--", name)
+
+
+async def unchanged_since_s(name: str, user: bool) -> float:
+    """The time of a unit's last change, by `time.monotonic`; 0 if there was none."""
+    said, _ = await _systemctl(user, "show", f"--property={_SINCE}", "--", name)
+    since_us = said.strip().removeprefix(f"{_SINCE}=")
+    if not since_us.isdecimal():
+        raise BackendError(f"systemctl does not say since when {name} is so: {said.strip()}")
+    return int(since_us) / 1_000_000
+
+
+async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
+    """Returns its output and its exit status."""
+    scope = ["--user"] if user else []
+    async with _running("systemctl", *scope, *words) as process:
+        try:
+            async with asyncio.timeout(STATUS_TIMEOUT_S):
+                said, _ = await process.communicate()
+        except TimeoutError:
+            reason = f"systemctl {words[0]} {words[-1]} has not ended in {STATUS_TIMEOUT_S:.0f} s"
+            raise BackendError(reason) from None
+    return said.decode(errors="replace"), process.returncode or 0
+
+
+async def unit_journal(
+    name: str, user: bool, lines: int, *, follow: bool, output: str
+) -> AsyncIterator[str]:
+    unit = f"--user-unit={name}" if user else f"--unit={name}"
+    words = [unit, "--no-pager", f"--lines={lines}", f"--output={output}"]
+    if follow:
+        words.append("--follow")
+    async with _running("journalctl", *words) as process:
+        assert process.stdout is not None
+        try:
+            async for line in process.stdout:
+                yield line.decode(errors="replace").removesuffix("\n")
+        except ValueError:
+            reason = f"{name} has put out a line of more than {MAX_LINE_BYTES} bytes"
+            raise BackendError(reason) from None
+
+
+@contextlib.asynccontextmanager
+async def _running(*command: str) -> AsyncIterator[Process]:
+    """A program that ends with the block at the latest."""
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, limit=MAX_LINE_BYTES
+        )
+    except OSError as error:
+        raise BackendError(f"{command[0]} cannot be run: {error.strerror}") from None
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()  # to the end of the pipe, which closes it

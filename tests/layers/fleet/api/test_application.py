@@ -12,7 +12,7 @@ from yarl import URL
 
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.api import application as api
-from kvraft.layers.fleet.api import output
+from kvraft.layers.fleet.api import application as output
 from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.engine import EngineMetrics

@@ -16,8 +16,7 @@ from kvraft.layers.fleet.process.directives import (
     refusals,
     without_effect,
 )
-from kvraft.layers.fleet.process.host import Host
-from kvraft.layers.fleet.process.service import translate
+from kvraft.layers.fleet.process.service import Host, translate
 from kvraft.layers.fleet.process.values import Values
 from kvraft.layers.fleet.unitfile import parse
 from tests.layers.fleet.process.directivetable import PAGE, table

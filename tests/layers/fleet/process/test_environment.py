@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.process.environment import (
+from kvraft.layers.fleet.process.commandline import (
     assignments,
     read_environment_file,
     unset_variables,

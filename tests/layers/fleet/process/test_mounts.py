@@ -7,9 +7,8 @@ import sys
 import pytest
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.host import Host
 from kvraft.layers.fleet.process.plan import Mount, MountKind
-from kvraft.layers.fleet.process.service import translate
+from kvraft.layers.fleet.process.service import Host, translate
 from tests.layers.fleet.process.units import service
 
 

@@ -7,9 +7,8 @@ import pytest
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.host import Host
 from kvraft.layers.fleet.process.plan import Exits, Folder
-from kvraft.layers.fleet.process.service import specifiers, translate
+from kvraft.layers.fleet.process.service import Host, specifiers, translate
 from kvraft.layers.fleet.unitfile import parse
 from tests.layers.fleet.process.units import service
 

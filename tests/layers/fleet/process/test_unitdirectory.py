@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from kvraft.layers.fleet.process.lifecycle import Result, State
-from kvraft.layers.fleet.process.status import Status
 from kvraft.layers.fleet.process.unitdirectory import (
     START,
     STATUS,
     STOP,
     UNIT,
+    Status,
     UnitDirectory,
     start_id,
 )

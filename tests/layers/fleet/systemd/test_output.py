@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.systemd import output
+from kvraft.layers.fleet.systemd import backend as output
 
 pytestmark = pytest.mark.asyncio
 

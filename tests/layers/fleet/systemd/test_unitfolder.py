@@ -2,7 +2,7 @@
 
 import logging
 
-from kvraft.layers.fleet.systemd.unitfolder import UnitFolder
+from kvraft.layers.fleet.systemd.backend import UnitFolder
 from kvraft.layers.fleet.unitfile import parse
 
 UNIT = parse("[Service]\nExecStart=/bin/echo café 中\n")

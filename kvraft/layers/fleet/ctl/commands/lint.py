@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.layers.fleet import names, requirements, unitfile
-from kvraft.layers.fleet.ctl import sources
+from kvraft.layers.fleet.ctl import submission as sources
 from kvraft.layers.fleet.requirements import SECTION, Requirements
 from kvraft.layers.fleet.unitfile import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure

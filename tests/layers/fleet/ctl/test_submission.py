@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.ctl import sources
+from kvraft.layers.fleet.ctl import submission as sources
 from kvraft.layers.fleet.unitfile import parse
 
 CLEAN = "# why\n[Service]\nExecStart=/bin/sh -c \\\n  'sleep 9' \\\n  --\nNice=1\n"

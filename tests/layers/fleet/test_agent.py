@@ -8,8 +8,8 @@ import pytest_asyncio
 from jepsen_like.sim.layers.fakes import Host, unit, until
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
+from kvraft.layers.fleet.agent import Origin
 from kvraft.layers.fleet.model import Fleet, Wanted
-from kvraft.layers.fleet.origin import Origin
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registryview import RegistryView
 from tests.layers.fleet.fleets import read_fleet
