@@ -36,7 +36,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "fates": ("jepsen_like.sim.layers.command", "fleets, networks, locks and files under faults"),
     "replay": ("jepsen_like.sim.replay", "show a simulated run, as text or as a page"),
     "shrink": ("jepsen_like.sim.shrink", "make a failing simulated run short"),
-    "mutants": ("jepsen_like.mutants.command", "plant known bugs, see that each is caught"),
+    "mutants": ("jepsen_like.campaign.mutants", "plant known bugs, see that each is caught"),
     "check": ("jepsen_like.check.command", "judge recorded histories again"),
     "fuzz": (
         "jepsen_like.sim.storage.command",

@@ -9,16 +9,18 @@ from __future__ import annotations
 import json
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.check import perf as measures
-from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, StageVerdict
 from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, Trial
-from jepsen_like.check.history import Evidence, LastLook, Moment
+from jepsen_like.check import perf
 from jepsen_like.check.checkers import judge
+from jepsen_like.check.history import Evidence, LastLook, Moment
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.workloads.clients import ROOT
 
@@ -29,40 +31,26 @@ MIN_WRITES: Final = 50  # fewer prove nothing
 CLOCKS_APART_NS: Final = 2 * 3600 * SECOND_NS  # where a first leader's clock may be set
 
 
-def all_verdicts(trial: Trial, directory: Path) -> list[StageVerdict]:
-    asked: dict[str, Callable[[], StageVerdict]] = {
-        "settled": lambda: _settled(trial),
-        "recovery": lambda: _recovery(trial),
-        "logs": lambda: _logs(trial),
+def all_verdicts(trial: Trial, directory: Path) -> list[CheckResult]:
+    checks: dict[str, Callable[[], list[CheckResult]]] = {
+        "history": lambda: judge(evidence_of(trial)),
+        "settled": lambda: [CheckResult.of(partial(_settled, trial), "settled")],
+        "recovery": lambda: [CheckResult.of(partial(_recovery, trial), "recovery")],
+        "logs": lambda: [CheckResult.of(partial(_logs, trial), "logs")],
+        "workloads": lambda: _workloads(trial),
     }
-    found = [verdict_of(directory, name, ask) for name, ask in asked.items()]
-    return [*_checked(trial, directory), *found, *_workloads(trial, directory)]
+    results = []
+    for name, check in checks.items():
+        try:
+            results += check()
+        except Exception as error:
+            with (directory / HARNESS_LOG).open("a") as log:
+                traceback.print_exception(error, file=log)
+            results.append(CheckResult(Verdict.UNKNOWN, f"the checker failed: {error!r}", name))
+    return results
 
 
-def verdict_of(directory: Path, name: str, ask: Callable[[], StageVerdict]) -> StageVerdict:
-    """Make a verdict out of any outcome, an error included."""
-    try:
-        return ask()
-    except Violation as violation:
-        return StageVerdict(name, FAILED, str(violation))
-    except Exception as error:
-        return _checker_failed(directory, name, error)
-
-
-def _checked(trial: Trial, directory: Path) -> list[StageVerdict]:
-    try:
-        return [StageVerdict(*finding) for finding in judge(evidence_of(trial))]
-    except Exception as error:
-        return [_checker_failed(directory, "history", error)]
-
-
-def _checker_failed(directory: Path, name: str, error: Exception) -> StageVerdict:
-    with (directory / HARNESS_LOG).open("a") as log:
-        traceback.print_exception(error, file=log)
-    return StageVerdict(name, UNKNOWN, f"the checker failed: {error!r}")
-
-
-def _settled(trial: Trial) -> StageVerdict:
+def _settled(trial: Trial) -> str:
     shown = trial.shown
     assert shown is not None
     text = (
@@ -71,31 +59,31 @@ def _settled(trial: Trial) -> StageVerdict:
     )
     if shown.compared_index:
         text += f", and have the same digest at log index {shown.compared_index}"
-    return StageVerdict("settled", PASSED, text)
+    return text
 
 
-def _recovery(trial: Trial) -> StageVerdict:
+def _recovery(trial: Trial) -> str:
     operations = trial.recorder.history.operations
-    ends = measures.acknowledged(operations, trial.began_ns, trial.ended_ns)
+    ends = perf.acknowledged(operations, trial.began_ns, trial.ended_ns)
     return recovery(ends, trial.healed_ns)
 
 
-def recovery(ends_ns: list[int], healed_ns: list[int]) -> StageVerdict:
+def recovery(ends_ns: list[int], healed_ns: list[int]) -> str:
     """Whether writes succeeded again in time, each time everything was healed.
 
     `ends_ns`: when writes were acknowledged. Raises Violation.
     """
-    longest_s = max(measures.recoveries_s(ends_ns, healed_ns), default=0.0)
+    longest_s = max(perf.recoveries_s(ends_ns, healed_ns), default=0.0)
     text = (
         f"{len(ends_ns)} writes; {len(healed_ns)} times waited for, {longest_s:.1f} s at most "
         f"(promised: {RECOVERY_LIMIT_S:.0f} s)"
     )
     if longest_s > RECOVERY_LIMIT_S:
         raise Violation(text)
-    return StageVerdict("recovery", PASSED, text)
+    return text
 
 
-def _logs(trial: Trial) -> StageVerdict:
+def _logs(trial: Trial) -> str:
     logs = [member.log_file for member in trial.cluster.members]
     logs += [daemon.log_file for daemon in trial.cluster.daemons]
     files = [file for file in logs if file.exists()]
@@ -106,19 +94,13 @@ def _logs(trial: Trial) -> StageVerdict:
         if TRACEBACK in text:
             begin = text.index(TRACEBACK)
             raise Violation(f"{file.name}: {text[begin : begin + 2000]}")
-    return StageVerdict("logs", PASSED, f"{lines} lines of {len(files)} processes, no traceback")
+    return f"{lines} lines of {len(files)} processes, no traceback"
 
 
-def _workloads(trial: Trial, directory: Path) -> Iterator[StageVerdict]:
-    try:
-        findings = trial.load.check()
-    except Exception as error:
-        yield _checker_failed(directory, "workloads", error)
-        return
-    for name, finding in findings.items():
-        yield StageVerdict(f"workload {name}", finding.verdict, finding.text)
-    for name, reason in trial.work.skipped.items():
-        yield StageVerdict(f"workload {name}", SKIPPED, reason)
+def _workloads(trial: Trial) -> list[CheckResult]:
+    results = trial.load.check()
+    results |= {name: CheckResult(Verdict.SKIPPED, why) for name, why in trial.work.skipped.items()}
+    return [replace(result, checker=f"workload {name}") for name, result in results.items()]
 
 
 def evidence_of(trial: Trial) -> Evidence:

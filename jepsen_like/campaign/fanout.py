@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.campaign.plan import SIZES
-from jepsen_like.campaign.report.result import STATUSES, Stage
+from jepsen_like.campaign.report.result import Stage
 from jepsen_like.campaign.runner import Bar
 from jepsen_like.campaign.stages import run_stage
 from jepsen_like.campaign.testrun import Job, Trial
@@ -25,8 +25,7 @@ from jepsen_like.cluster.connection import Connection, NotSentError
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import raise_file_limit
 from jepsen_like.faults import observers
-from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.fault import Mix
+from jepsen_like.faults.fault import Fault, Mix
 from jepsen_like.options import NO_VERDICT, add_seed, natural, output_directory, positive, set_help
 from jepsen_like.workloads.fanout.load import CrowdWork
 
@@ -122,7 +121,7 @@ def run(options: argparse.Namespace) -> int:
         stage = run_stage(job, place / "run", keep=options.keep, make=make)
     for text in told(stage, runs[0].crowd.figures if runs else []):
         print(text)
-    return STATUSES[stage.verdict]
+    return stage.verdict.exit_status
 
 
 def crowded(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:

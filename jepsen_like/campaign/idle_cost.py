@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from jepsen_like.cluster import probes
+from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.cluster.connection import once
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Setting, Wires
 from jepsen_like.options import (
     NO_VERDICT,
     add_seed,

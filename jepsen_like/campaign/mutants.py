@@ -1,18 +1,31 @@
-"""Planted bugs in real processes: one stage of the campaign, without the mistake and with it."""
+"""`python -m jepsen_like mutants`, with the part that needs real members (`--procs`).
+
+A stage is run without the mutant and then with it. The rest of the command is `mutants.command`.
+"""
 
 from __future__ import annotations
 
+import argparse
 import re
 import tempfile
 from pathlib import Path
 
-from jepsen_like.campaign.report.result import FAILED, PASSED, Stage
+from jepsen_like.campaign.report.result import Stage
 from jepsen_like.campaign.stages import run_stage
 from jepsen_like.campaign.testrun import Job
+from jepsen_like.check.result import Verdict
 from jepsen_like.faults.registry import BY_NAME
+from jepsen_like.mutants import command
 from jepsen_like.mutants.mutant import Mutant, Staged
 
 SEEDS = (1, 2, 3)
+
+
+add_arguments = command.add_arguments
+
+
+def run(options: argparse.Namespace) -> int:
+    return command.run(options, try_stage)
 
 
 def try_stage(mutant: Mutant, run: Staged) -> tuple[str, bool, str]:
@@ -22,12 +35,12 @@ def try_stage(mutant: Mutant, run: Staged) -> tuple[str, bool, str]:
     if missing:
         return where, False, f"not run: {missing}"
     clean = _stage(run, SEEDS[0], "")
-    if clean.verdict != PASSED:
+    if clean.verdict != Verdict.PASSED:
         return where, False, f"without the mistake: {clean.verdict}: {clean.reason}"
     reason = "survived"
     for seed in SEEDS:
         stage = _stage(run, seed, mutant.name)
-        if stage.verdict == FAILED:
+        if stage.verdict == Verdict.FAILED:
             reason = stage.reason
             found = re.search(run.expects, reason, re.MULTILINE)
             if found and "harness: " not in reason:

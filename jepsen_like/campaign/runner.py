@@ -13,20 +13,11 @@ from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
 from jepsen_like.campaign.plan import Budget, Planned
-from jepsen_like.campaign.report import page
-from jepsen_like.campaign.report import formatting as words
-from jepsen_like.campaign.report.result import (
-    FAILED,
-    PASSED,
-    SKIPPED,
-    STATUSES,
-    UNKNOWN,
-    Campaign,
-    Stage,
-    save,
-)
+from jepsen_like.campaign.report import formatting, page
+from jepsen_like.campaign.report.result import Campaign, Stage, save
 from jepsen_like.campaign.stages import place_of, run_stage, skipped
 from jepsen_like.campaign.testrun import Job
+from jepsen_like.check.result import Verdict
 from jepsen_like.options import commit
 from kvraft import __version__
 
@@ -103,16 +94,16 @@ def status(campaign: Campaign, planned: int) -> int:
 
     Fewer stages than were planned: it was interrupted, which matters if nothing had failed.
     """
-    if len(campaign.stages) < planned and campaign.verdict() != FAILED:
+    if len(campaign.stages) < planned and campaign.verdict() != Verdict.FAILED:
         return INTERRUPTED
-    return STATUSES[campaign.verdict()]
+    return campaign.verdict().exit_status
 
 
 def line(stage: Stage) -> str:
-    head = f"{stage.fault:<43} {words.members(stage.members):<9}  {stage.verdict:<8}"
-    if stage.verdict == SKIPPED:
+    head = f"{stage.fault:<43} {formatting.members(stage.members):<9}  {stage.verdict:<8}"
+    if stage.verdict == Verdict.SKIPPED:
         return f"{head} {stage.reason}"
-    told = " ".join(f"{stage.counts.get(name, 0):>5} {name}" for name in words.OUTCOMES)
+    told = " ".join(f"{stage.counts.get(name, 0):>5} {name}" for name in formatting.OUTCOMES)
     return (
         f"{head} {told}  available {stage.availability:6.1%}  "
         f"longest gap {stage.longest_gap_s:4.1f} s  recovered {stage.recovered_s:4.1f} s"
@@ -120,18 +111,23 @@ def line(stage: Stage) -> str:
 
 
 def _explanation(stage: Stage) -> list[str]:
-    if stage.verdict == PASSED:
-        left_out = [each for each in stage.verdicts if each.verdict == SKIPPED]
+    if stage.verdict == Verdict.PASSED:
+        left_out = [each for each in stage.verdicts if each.verdict == Verdict.SKIPPED]
         return [f"{each.checker} is skipped: {each.text}" for each in left_out]
-    return [words.gist(stage.reason), f"kept: {stage.kept}", f"again: {stage.again}"]
+    return [formatting.gist(stage.reason), f"kept: {stage.kept}", f"again: {stage.again}"]
 
 
 def summary(campaign: Campaign) -> list[str]:
-    verdicts = words.verdicts(campaign.stages)
-    each = ", ".join(f"{verdicts[one]} {one}" for one in (PASSED, FAILED, UNKNOWN, SKIPPED))
-    answers = ", ".join(f"{count} {name}" for name, count in words.operations(campaign).items())
+    verdicts = formatting.verdicts(campaign.stages)
+    each = ", ".join(
+        f"{verdicts[one]} {one}"
+        for one in (Verdict.PASSED, Verdict.FAILED, Verdict.UNKNOWN, Verdict.SKIPPED)
+    )
+    answers = ", ".join(
+        f"{count} {name}" for name, count in formatting.operations(campaign).items()
+    )
     strikes = sum(stage.counts.get("strikes", 0) for stage in campaign.stages)
-    slowest_s = max((stage.recovered_s for stage in words.ran(campaign)), default=0.0)
+    slowest_s = max((stage.recovered_s for stage in formatting.ran(campaign)), default=0.0)
     return [
         f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}",
         f"operations: {answers}; {strikes} strikes",

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.check import perf as measures
-from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, Stage, StageVerdict
-from jepsen_like.campaign.testrun import Job, Trial
 from jepsen_like.campaign.checks import HARNESS_LOG, all_verdicts, evidence_of
-from jepsen_like.check import records
+from jepsen_like.campaign.report.result import Stage
+from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.check import perf, records
+from jepsen_like.check.result import CheckResult, Verdict, worst
 from jepsen_like.faults.fault import Mix, parts_of
 from jepsen_like.options import run_interruptibly
 
@@ -38,7 +38,7 @@ def run_stage(
     Never raises but for an interruption, which leaves nothing behind unless all is kept.
     """
     fault = job.fault
-    stage = Stage(fault.name, fault.row, job.members, job.seed, UNKNOWN, again=again(job))
+    stage = Stage(fault.name, fault.row, job.members, job.seed, Verdict.UNKNOWN, again=again(job))
     began_s = time.monotonic()
     directory.mkdir(parents=True)
     trial: Trial | None = None
@@ -56,7 +56,7 @@ def run_stage(
             shutil.rmtree(directory, ignore_errors=True)
         raise
     stage.seconds = time.monotonic() - began_s
-    if keep or stage.verdict != PASSED:
+    if keep or stage.verdict != Verdict.PASSED:
         stage.kept = str(directory)
         if trial is not None:
             records.save(evidence_of(trial), directory / HISTORY)
@@ -66,7 +66,7 @@ def run_stage(
 
 
 def skipped(job: Job, reason: str) -> Stage:
-    return Stage(job.fault.name, job.fault.row, job.members, job.seed, SKIPPED, reason)
+    return Stage(job.fault.name, job.fault.row, job.members, job.seed, Verdict.SKIPPED, reason)
 
 
 def again(job: Job) -> str:
@@ -94,7 +94,7 @@ def _carry_out(trial: Trial, stage: Stage, directory: Path) -> None:
         run_interruptibly(trial.execute())
     except* Violation as group:
         texts = [str(error) for error in _leaves(group)]
-        stage.verdicts.append(StageVerdict("trial", FAILED, "; ".join(texts)))
+        stage.verdicts.append(CheckResult(Verdict.FAILED, "; ".join(texts), "trial"))
     except* Exception as group:
         _harness_failed(stage, group, directory)
     _fill_in(stage, trial)
@@ -108,36 +108,33 @@ def _harness_failed(stage: Stage, error: BaseException, directory: Path) -> None
         traceback.print_exception(error, file=log)
     first = _leaves(error)[0] if isinstance(error, BaseExceptionGroup) else error
     text = f"the harness failed, see {HARNESS_LOG}: {first!r}"
-    stage.verdicts.append(StageVerdict("harness", FAILED, text))
+    stage.verdicts.append(CheckResult(Verdict.FAILED, text, "harness"))
     _conclude(stage)
 
 
 def _conclude(stage: Stage) -> None:
-    """Take over the worst verdict and its reasons."""
-    for worst in (FAILED, UNKNOWN):
-        bad = [each for each in stage.verdicts if each.verdict == worst]
-        if bad:
-            stage.verdict = worst
-            stage.reason = "; ".join(f"{each.checker}: {each.text}" for each in bad)
-            return
-    stage.verdict = PASSED if stage.verdicts else UNKNOWN
-    stage.reason = "" if stage.verdicts else "nobody gave a verdict"
+    """Give the stage the worst verdict of its checks, with the reasons."""
+    stage.verdict = worst(each.verdict for each in stage.verdicts)
+    if stage.verdict is not Verdict.PASSED:
+        bad = [each for each in stage.verdicts if each.verdict is stage.verdict]
+        reasons = "; ".join(f"{each.checker}: {each.text}" for each in bad)
+        stage.reason = reasons or "nobody gave a verdict"
 
 
 def _fill_in(stage: Stage, trial: Trial) -> None:
     operations = trial.recorder.history.operations
     began_ns, ended_ns = trial.began_ns or trial.ended_ns, trial.ended_ns
-    ends = measures.acknowledged(operations, began_ns, ended_ns)
-    recoveries = measures.recoveries_s(ends, trial.healed_ns)
+    ends = perf.acknowledged(operations, began_ns, ended_ns)
+    recoveries = perf.recoveries_s(ends, trial.healed_ns)
     stage.strikes = trial.arena.strikes
-    stage.counts = measures.counts(operations)
+    stage.counts = perf.counts(operations)
     stage.counts["strikes"] = sum(strike.until_s > strike.at_s for strike in stage.strikes)
     stage.counts["slowest recovery ms"] = round(1000 * max(recoveries, default=0.0))
-    stage.availability = measures.availability(ends, began_ns, ended_ns)
-    stage.longest_gap_s = measures.longest_gap_s(ends, began_ns, ended_ns)
+    stage.availability = perf.availability(ends, began_ns, ended_ns)
+    stage.longest_gap_s = perf.longest_gap_s(ends, began_ns, ended_ns)
     stage.recovered_s = recoveries[-1] if recoveries else 0.0
-    stage.slices = measures.slices(operations, began_ns, ended_ns)
-    stage.latencies_ms = measures.latencies_ms(operations)
+    stage.slices = perf.slices(operations, began_ns, ended_ns)
+    stage.latencies_ms = perf.latencies_ms(operations)
 
 
 def _leaves(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:

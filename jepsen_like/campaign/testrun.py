@@ -20,17 +20,16 @@ from typing import Final, NamedTuple, Protocol
 from jepsen_like.campaign.convergence import Convergence, SharedState
 from jepsen_like.campaign.report.result import Strike
 from jepsen_like.check.history import Outcome
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.fault import Mix, parts_of
+from jepsen_like.faults.fault import Fault, Mix, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.load import Load, work_of
 from jepsen_like.workloads.watchers import ServerWatcher, watch_all
-from jepsen_like.workloads.workload import WorkloadVerdict
 
 ELECTION_MS: Final = 1000
 MEMBER_FLAGS: Final = ("--heartbeat-interval=100", f"--election-timeout={ELECTION_MS}")
@@ -73,7 +72,7 @@ class TrialLoad(Protocol):
     async def finish(self) -> None:
         """After all faults have ended and all members are up. Raises Violation."""
 
-    def check(self) -> dict[str, WorkloadVerdict]:
+    def check(self) -> dict[str, CheckResult]:
         """The findings of each part."""
 
 

@@ -21,10 +21,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.campaign.report.result import FAILED, PASSED, STATUSES, UNKNOWN, Stage
+from jepsen_like.campaign.report.result import Stage
 from jepsen_like.campaign.runner import Bar
 from jepsen_like.campaign.stages import place_of, run_stage
 from jepsen_like.campaign.testrun import ELECTION_MS, Job, Trial
+from jepsen_like.check.result import Verdict, worst
 from jepsen_like.cluster import packages
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
@@ -124,7 +125,7 @@ def run(options: argparse.Namespace) -> int:
     pairs = [pair for pair in itertools.product(old, new) if programs.keys() >= {*pair}]
     print(f"seed {options.seed}")
     print(ROW.format("from", "to", "writes", "lost", "longest pause", *ALONE), flush=True)
-    found = set() if pairs else {UNKNOWN}
+    verdicts = []
     with output_directory("kvraft-upgrades-") as place:
         for number, pair in enumerate(pairs):
             fault = Fault(f"upgrade from {pair[0]} to {pair[1]}", 28, steps.heal, MEMBERS)
@@ -132,10 +133,10 @@ def run(options: argparse.Namespace) -> int:
             with Bar(number, len(pairs), job, sys.stderr):
                 stage, figures = upgraded(job, place, [programs[name] for name in pair])
             print(ROW.format(*pair, *figures), flush=True)
-            if stage.verdict != PASSED:
+            if stage.verdict != Verdict.PASSED:
                 print(f"    {stage.verdict}: {stage.reason}\n    kept: {stage.kept}", flush=True)
-            found.add(stage.verdict)
-    return STATUSES[next(worst for worst in (FAILED, UNKNOWN, PASSED) if worst in found)]
+            verdicts.append(stage.verdict)
+    return worst(verdicts).exit_status
 
 
 def upgraded(job: Job, place: Path, programs: Sequence[Program]) -> tuple[Stage, list[str]]:

@@ -5,17 +5,18 @@ A checker that rests on another one's result says `unknown` when there is none: 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.check.responses import check_reads
 from jepsen_like.check.coverage import Coverage, merge
 from jepsen_like.check.explain import Explanation, silent_indexes
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.linearizability import BUDGET_STEPS, SearchVerdict
+from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.check.order import check_local_reads
 from jepsen_like.check.registers import judge_registers
 from jepsen_like.check.replay import check_converged, check_final_state, check_real_time, replay
+from jepsen_like.check.responses import check_reads
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.check.ttls import check_expiries, check_overdue
 from jepsen_like.check.watches import check_watches
 
@@ -25,26 +26,9 @@ if TYPE_CHECKING:
     from jepsen_like.check.history import Evidence, Operation
     from jepsen_like.check.model import Model
 
-PASSED: Final = "passed"
-FAILED: Final = "failed"
-UNKNOWN: Final = "unknown"
 
-
-class CheckerVerdict(NamedTuple):
-    checker: str
-    verdict: str
-    """`passed`, `failed` or `unknown`."""
-    text: str
-
-
-def judge(evidence: Evidence, budget_steps: int = BUDGET_STEPS) -> list[CheckerVerdict]:
+def judge(evidence: Evidence, budget_steps: int = BUDGET_STEPS) -> list[CheckResult]:
     return _Judge(evidence, budget_steps).findings()
-
-
-def worst(findings: list[CheckerVerdict]) -> str:
-    """The verdict over all: failed, unknown or passed."""
-    found = {finding.verdict for finding in findings}
-    return next((verdict for verdict in (FAILED, UNKNOWN) if verdict in found), PASSED)
 
 
 class _Missing(Exception):
@@ -65,7 +49,7 @@ class _Judge:
         self._model: Model | None = None
         self._unseen = 0
 
-    def findings(self) -> list[CheckerVerdict]:
+    def findings(self) -> list[CheckResult]:
         checkers: dict[str, Callable[[], str]] = {
             "watchers": self._watchers,
             "order": self._order,
@@ -83,16 +67,16 @@ class _Judge:
         }
         return [self._ask(name, checker) for name, checker in checkers.items()]
 
-    def _ask(self, name: str, checker: Callable[[], str]) -> CheckerVerdict:
+    def _ask(self, name: str, checker: Callable[[], str]) -> CheckResult:
         try:
-            return CheckerVerdict(name, PASSED, checker())
+            return CheckResult(Verdict.PASSED, checker(), name)
         except Violation as violation:
             rests = name in ("replay", "reads", "watches", "expiry", "final state")
             if rests and self._unseen:  # changes that no watcher saw may explain it
-                return CheckerVerdict(name, UNKNOWN, f"with changes out of sight: {violation}")
-            return CheckerVerdict(name, FAILED, str(violation))
+                return CheckResult(Verdict.UNKNOWN, f"with changes out of sight: {violation}", name)
+            return CheckResult(Verdict.FAILED, str(violation), name)
         except _Missing as missing:
-            return CheckerVerdict(name, UNKNOWN, str(missing))
+            return CheckResult(Verdict.UNKNOWN, str(missing), name)
 
     # --- what the others need ---------------------------------------------------------
 
@@ -182,9 +166,9 @@ class _Judge:
     def _registers(self) -> str:
         results = judge_registers(self._evidence.operations, budget_steps=self._budget_steps)
         for path, result in results.items():
-            if result.verdict is SearchVerdict.VIOLATION:
+            if result.verdict is Verdict.FAILED:
                 raise Violation(f"{path.decode()}: {result.explanation}")
-        unknown = [path for path, one in results.items() if one.verdict is SearchVerdict.UNKNOWN]
+        unknown = [path for path, one in results.items() if one.verdict is Verdict.UNKNOWN]
         if unknown:
             raise _Missing(f"no verdict within the budget on {len(unknown)} of {len(results)} keys")
         steps = sum(result.steps for result in results.values())

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from jepsen_like.check import records
-from jepsen_like.check.checkers import FAILED, UNKNOWN, judge, worst
+from jepsen_like.check.checkers import judge
 from jepsen_like.check.linearizability import BUDGET_STEPS
+from jepsen_like.check.result import worst
 from jepsen_like.options import error_text, natural, set_help
 
 if TYPE_CHECKING:
     import argparse
-
-STATUS: Final = {FAILED: 1, UNKNOWN: 3}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -49,5 +48,5 @@ def run(options: argparse.Namespace) -> int:
         print(f"{name}: {evidence.server}, {len(evidence.operations)} operations")
         for finding in findings:
             print(f"  {finding.checker:<12} {finding.verdict:<8} {finding.text}")
-        statuses.append(STATUS.get(worst(findings), 0))
+        statuses.append(worst(finding.verdict for finding in findings).exit_status)
     return next((status for status in (1, 2, 3) if status in statuses), 0)

@@ -19,18 +19,14 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from jepsen_like.check.result import Verdict
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 BUDGET_STEPS: Final = 5_000_000
 CACHE_LIMIT: Final = 2_000_000  # combinations remembered; about 200 MB at 200 calls
 SHOWN_CALLS: Final = 12  # of the longest explanation, its end
-
-
-class SearchVerdict(Enum):
-    LINEARIZABLE = "linearizable"
-    VIOLATION = "violation"
-    UNKNOWN = "unknown"
 
 
 class Needs(Enum):
@@ -67,7 +63,7 @@ class Call(NamedTuple):
 
 
 class Result(NamedTuple):
-    verdict: SearchVerdict
+    verdict: Verdict
     steps: int
     explanation: str
     """Why it is a violation, or why there is no verdict; lines for people."""
@@ -171,7 +167,7 @@ class _Search:
         while left:
             steps += 1
             if steps > budget_steps or len(seen) > CACHE_LIMIT:
-                return Result(SearchVerdict.UNKNOWN, steps, self._gave_up(len(seen)))
+                return Result(Verdict.UNKNOWN, steps, self._gave_up(len(seen)))
             if not place & 1:  # never the head: what is left has its return before it
                 n = place >> 1
                 need = needs[n]
@@ -206,9 +202,9 @@ class _Search:
                 if leaves[n] >= 0:
                     break
             else:
-                return Result(SearchVerdict.VIOLATION, steps, self._explain())
+                return Result(Verdict.FAILED, steps, self._explain())
             place = following[2 * n]
-        return Result(SearchVerdict.LINEARIZABLE, steps, "")
+        return Result(Verdict.PASSED, steps, "")
 
     def _lift(self, n: int, lasting: bool) -> None:
         following, previous = self.next, self.previous

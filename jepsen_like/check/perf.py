@@ -5,15 +5,29 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from jepsen_like.campaign.report.result import Slice
 from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.store.request import Op
 
 SLICE_NS: Final = 100_000_000  # availability is counted in tenths of a second
 NS_PER_S: Final = 1e9
 NS_PER_MS: Final = 1e6
+
+
+@dataclass
+class Slice:
+    """A tenth of a second of answers: how many of each outcome, and latencies in ms (ok ones)."""
+
+    at_s: float
+    ok: int
+    refused: int
+    failed: int
+    unknown: int
+    p50_ms: float
+    p99_ms: float
+    longest_ms: float
 
 
 def counts(operations: Iterable[Operation]) -> dict[str, int]:

@@ -12,16 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.linearizability import (
-    BUDGET_STEPS,
-    KEEP,
-    Call,
-    Keep,
-    Needs,
-    Result,
-    SearchVerdict,
-    search,
-)
+from jepsen_like.check.linearizability import BUDGET_STEPS, KEEP, Call, Keep, Needs, Result, search
+from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
@@ -67,7 +59,7 @@ def judge_registers(
 def check_registers(operations: Iterable[Operation]) -> None:
     """No register of the history may be without an order that explains it."""
     for path, result in judge_registers(operations, unknown_max=UNKNOWN_MAX).items():
-        if result.verdict is not SearchVerdict.LINEARIZABLE:
+        if result.verdict is not Verdict.PASSED:
             raise Violation(f"{path.decode()} is no register: {result.explanation}")
 
 

@@ -28,6 +28,7 @@ from typing import Final
 from jepsen_like.base import Closing, Violation
 from jepsen_like.cluster import released
 from jepsen_like.cluster.clocks import Clocks
+from jepsen_like.cluster.config import Disk, Setting, Wires
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import (
@@ -40,7 +41,6 @@ from jepsen_like.cluster.members import (
 )
 from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.cluster.proxies import Proxies
-from jepsen_like.faults.fault import Disk, Setting, Wires
 from jepsen_like.member.control import Control
 
 ASK_TIMEOUT_S: Final = 0.5

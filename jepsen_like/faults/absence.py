@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from jepsen_like.cluster.config import Setting
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault, Setting
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import kill, names
 
 # Under the harness, whose members keep few entries behind a snapshot; others keep 5000.

@@ -10,8 +10,9 @@ import asyncio
 from functools import partial
 from typing import Final
 
+from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import HARNESSED, Arena, Fault
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 SHORTEST_S: Final = 0.1

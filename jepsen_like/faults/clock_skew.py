@@ -13,8 +13,9 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.cluster.clocks import SEEN_S, Clocks
+from jepsen_like.cluster.config import Setting
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault, Setting
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import kill, names
 from jepsen_like.faults.steps import Victims, anybody, everybody
 

@@ -18,7 +18,6 @@ from typing import Final
 from jepsen_like.base import Violation
 from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.cluster.deadline import POLL_S
-from jepsen_like.faults import corruption as filedamage
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.membership import Scene
@@ -33,7 +32,7 @@ OLDER_WRITES: Final = 50
 NOTICED_S: Final = 10.0
 
 
-async def damage(arena: Arena, spoil: filedamage.Spoil, *, must_refuse: bool) -> None:
+async def damage(arena: Arena, spoil: Spoil, *, must_refuse: bool) -> None:
     """The files of a stopped member are spoiled.
 
     Unless it `must_refuse` it may also start: what was spoiled may not be needed, or there is
@@ -49,14 +48,14 @@ async def damage(arena: Arena, spoil: filedamage.Spoil, *, must_refuse: bool) ->
         arena.note("no such file yet")
         cluster.start([number])
         return
-    before = filedamage.contents(data_dir)
+    before = contents(data_dir)
     if await try_to_start(arena, number):
         if must_refuse:
             raise Violation(f"{cluster.member(number).name} started with {path} spoiled")
         arena.note(f"started without {path.name}")
         return
     check_refusal(arena, number, ADVICE)
-    if filedamage.contents(data_dir) != before:
+    if contents(data_dir) != before:
         raise Violation(f"{cluster.member(number).name} refused to start, and changed its data")
     await replace(arena, number)
 
@@ -138,24 +137,8 @@ async def replace(arena: Arena, number: int) -> None:
     await steps.wait_until_serving(arena, await scene.add())
 
 
-def _damaged(name: str, spoil: filedamage.Spoil, *, must_refuse: bool) -> Fault:
+def _damaged(name: str, spoil: Spoil, *, must_refuse: bool) -> Fault:
     return Fault(name, 12, partial(damage, spoil=spoil, must_refuse=must_refuse), 3, HARNESSED)
-
-
-FAULTS: Final = (
-    _damaged("flipped bit in the log", filedamage.last_segment, must_refuse=True),
-    _damaged("flipped bit in the last record", filedamage.last_record, must_refuse=True),
-    _damaged("flipped bit in a record's length", filedamage.record_length, must_refuse=True),
-    _damaged("flipped bit in an old segment", filedamage.old_segment, must_refuse=False),
-    _damaged("truncated old segment", filedamage.cut_segment, must_refuse=False),
-    _damaged("lost old segment", filedamage.lost_segment, must_refuse=False),
-    _damaged("flipped bit in the newest snapshot", filedamage.newest_snapshot, must_refuse=False),
-    _damaged("truncated newest snapshot", filedamage.cut_snapshot, must_refuse=False),
-    _damaged("flipped bit in every snapshot", filedamage.all_snapshots, must_refuse=False),
-    Fault("empty data directory", 13, empty, 3, HARNESSED),
-    Fault("lose a disk", 13, empty, 3),
-    Fault("data directory of an earlier time", 13, set_back, 3, HARNESSED),
-)
 
 
 Spoil = Callable[[Path, random.Random], Path | None]
@@ -249,3 +232,19 @@ def _cut(path: Path, rng: random.Random) -> Path:
     data = path.read_bytes()
     path.write_bytes(data[: rng.randrange(HEADER_BYTES, len(data))])
     return path
+
+
+FAULTS: Final = (
+    _damaged("flipped bit in the log", last_segment, must_refuse=True),
+    _damaged("flipped bit in the last record", last_record, must_refuse=True),
+    _damaged("flipped bit in a record's length", record_length, must_refuse=True),
+    _damaged("flipped bit in an old segment", old_segment, must_refuse=False),
+    _damaged("truncated old segment", cut_segment, must_refuse=False),
+    _damaged("lost old segment", lost_segment, must_refuse=False),
+    _damaged("flipped bit in the newest snapshot", newest_snapshot, must_refuse=False),
+    _damaged("truncated newest snapshot", cut_snapshot, must_refuse=False),
+    _damaged("flipped bit in every snapshot", all_snapshots, must_refuse=False),
+    Fault("empty data directory", 13, empty, 3, HARNESSED),
+    Fault("lose a disk", 13, empty, 3),
+    Fault("data directory of an earlier time", 13, set_back, 3, HARNESSED),
+)

@@ -12,9 +12,10 @@ import signal
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from jepsen_like.cluster.config import Setting
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault, Setting
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import ANYTHING, restore_daemons
 from jepsen_like.workloads.fleet_machine import runners
 from jepsen_like.workloads.workload import AGENT_TTL_S, LAYERS, MENDED_S

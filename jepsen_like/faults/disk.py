@@ -15,8 +15,9 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.config import HARNESSED, Disk, Setting
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import HARNESSED, Arena, Disk, Fault, Setting
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.steps import Victims, everybody, leader, one
 
 FAILED: Final = 1

@@ -10,8 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import HARNESSED, Act, Arena, Fault
+from jepsen_like.faults.fault import Act, Arena, Fault
 
 ROUND: Final = (
     "before save",

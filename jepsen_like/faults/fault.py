@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import Disk, Setting, Wires
-from jepsen_like.faults.fault import ROWS
 
 if TYPE_CHECKING:
     import random

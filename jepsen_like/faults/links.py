@@ -15,13 +15,14 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.cluster.deadline import Deadline
+from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.cluster.proxy import Link
-from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.faults import absence, steps
-from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majority, one
 

@@ -10,9 +10,10 @@ import re
 from functools import partial
 from typing import Final
 
+from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.partition import Cuts, Shape, between, partition
 from jepsen_like.faults.processes import kill, names, on, pause
 from jepsen_like.faults.steps import Victims

@@ -12,9 +12,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
+from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault, Setting, Wires
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import names
 
 SETTING: Final = Setting(wires=Wires.NAMESPACES)

@@ -11,9 +11,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.config import Setting
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Act, Arena, Fault, Setting
+from jepsen_like.faults.fault import Act, Arena, Fault
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 PENDING_SHARE: Final = 10 / 11  # ten times likelier while a write is pending

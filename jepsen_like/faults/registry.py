@@ -7,9 +7,14 @@ from typing import Final
 
 from jepsen_like.faults import (
     absence,
+    blocked_loops,
+    clock_skew,
+    corruption,
     daemons,
     disk,
     failpoints,
+    foreign_peers,
+    links,
     membership,
     observers,
     partition,
@@ -18,20 +23,15 @@ from jepsen_like.faults import (
     versions,
     worker,
 )
-from jepsen_like.faults import blocked_loops as blockedloops
-from jepsen_like.faults import clock_skew as clockfaults
-from jepsen_like.faults import corruption as damage
-from jepsen_like.faults import foreign_peers as strangers
-from jepsen_like.faults import links as wirefaults
 from jepsen_like.faults.fault import ROWS, Fault
 from jepsen_like.options import set_help
 
 KINDS: Final = (
     absence,
-    blockedloops,
-    clockfaults,
+    blocked_loops,
+    clock_skew,
     daemons,
-    damage,
+    corruption,
     disk,
     failpoints,
     membership,
@@ -39,8 +39,8 @@ KINDS: Final = (
     partition,
     power,
     processes,
-    strangers,
-    wirefaults,
+    foreign_peers,
+    links,
     versions,
     worker,
 )

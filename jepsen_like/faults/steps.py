@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 from jepsen_like.base import Violation
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Arena
 
 if TYPE_CHECKING:
@@ -201,7 +200,7 @@ async def one(arena: Arena) -> list[int]:
 
 
 async def leader(arena: Arena) -> list[int]:
-    return [await steps.a_leader(arena)]
+    return [await a_leader(arena)]
 
 
 async def majority(arena: Arena) -> list[int]:

@@ -11,8 +11,9 @@ import os
 import signal
 from typing import Final
 
+from jepsen_like.cluster.config import Setting
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault, Setting
+from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.processes import ANYTHING, names
 
 UPGRADE_SHARE: Final = 0.4

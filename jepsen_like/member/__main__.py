@@ -15,7 +15,7 @@ import sys
 import time
 from typing import Any, Final, NoReturn
 
-from jepsen_like.member import wrapped_calls as wrappedcalls
+from jepsen_like.member import wrapped_calls
 from jepsen_like.member.control import Calls, serve
 from jepsen_like.member.failpoints import FailpointOrder, Failpoints, parse_order
 from jepsen_like.member.file_failpoints import WatchedFiles
@@ -24,8 +24,7 @@ from kvraft import main
 from kvraft.core.storage import Files, PosixFiles
 from kvraft.core.storage.wal import Wal
 from kvraft.server import lifecycle
-from kvraft.server.bootstrap import initial_state as initialstate
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import initial_state, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
 
 SEGMENT_BYTES: Final = 1 << 16
@@ -61,7 +60,7 @@ class Harness:
         _give_files(self.files)
         _cut_segments_at(segment_bytes)
         _keep_entries(kept_entries)
-        wrappedcalls.install(self.points)
+        wrapped_calls.install(self.points)
         run = lifecycle.run
 
         async def running(settings: Any) -> Any:
@@ -101,7 +100,7 @@ def _lossy(words: list[str], seed: int) -> LossyFiles | None:
 
 def _give_files(files: Files) -> None:
     """Where a member would take the real disk, it gets this one."""
-    for module in (lifecycle, initialstate):
+    for module in (lifecycle, initial_state):
         if vars(module).get("PosixFiles") is not PosixFiles:
             raise AttributeError(f"{module.__name__} takes its disk from elsewhere now")
         module.PosixFiles = lambda: files  # type: ignore[attr-defined]
@@ -117,9 +116,9 @@ def _cut_segments_at(size_bytes: int) -> None:
 
 
 def _keep_entries(number: int) -> None:
-    if "SNAPSHOT_KEEP_ENTRIES" not in vars(bootstrap):
+    if "SNAPSHOT_KEEP_ENTRIES" not in vars(replica_builder):
         raise AttributeError("how many entries are kept behind a snapshot is set elsewhere now")
-    vars(bootstrap)["SNAPSHOT_KEEP_ENTRIES"] = number
+    vars(replica_builder)["SNAPSHOT_KEEP_ENTRIES"] = number
 
 
 def _plant(name: str) -> None:

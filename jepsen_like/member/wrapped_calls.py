@@ -13,15 +13,15 @@ from typing import Any, Final, NamedTuple
 
 from jepsen_like.member.failpoints import Failpoints, storage_error
 from kvraft.core.replica.proposals import ProposalTable
-from kvraft.core.replica.replica import Replica
 from kvraft.core.replica.ready_loop import ReadyLoop
+from kvraft.core.replica.replica import Replica
 from kvraft.core.storage import datadir
 from kvraft.core.storage import recover as recovery
 from kvraft.core.storage.datadir import SnapshotWriter, Storage
 from kvraft.core.storage.snapshots import SnapshotFile
 from kvraft.core.storage.wal import Wal
 from kvraft.server import lifecycle
-from kvraft.server.bootstrap import initial_state as initialstate
+from kvraft.server.bootstrap import initial_state
 from kvraft.server.driver import Driver
 
 When = Callable[..., bool]
@@ -64,8 +64,8 @@ WRAPPED: Final = (
     # a start
     WrappedCall("recovery", recovery, "recover", fails=True),
     WrappedCall("recovery repair", datadir, "_repair", fails=True),
-    WrappedCall("recovery restore", initialstate, "restore", fails=True),
-    WrappedCall("recovery start number", initialstate, "next_start", fails=True),
+    WrappedCall("recovery restore", initial_state, "restore", fails=True),
+    WrappedCall("recovery start number", initial_state, "next_start", fails=True),
     WrappedCall("serving", lifecycle.MemberServer, "start"),
 )
 

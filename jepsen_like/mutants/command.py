@@ -45,7 +45,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
 
 
-def run(options: argparse.Namespace) -> int:
+def run(options: argparse.Namespace, try_stage: trial.StageRunner | None = None) -> int:
+    """`--procs` needs `try_stage`, which `campaign.mutants` passes in."""
     try:
         chosen = [by_name(name) for name in options.only] or list(MUTANTS)
     except KeyError as missing:
@@ -65,7 +66,7 @@ def run(options: argparse.Namespace) -> int:
     survived = []
     if options.procs:
         chosen = [one for one in chosen if any(isinstance(run, Staged) for run in one.caught_by)]
-    for done, (mutant, findings) in enumerate(_hunted(chosen, options), 1):
+    for done, (mutant, findings) in enumerate(_hunted(chosen, options, try_stage), 1):
         _progress("")
         _print_findings(mutant, findings)
         if not all(finding.caught for finding in findings):
@@ -80,10 +81,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _hunted(
-    chosen: Sequence[Mutant], options: argparse.Namespace
+    chosen: Sequence[Mutant], options: argparse.Namespace, try_stage: trial.StageRunner | None
 ) -> Iterator[tuple[Mutant, list[trial.MutantVerdict]]]:
     if options.procs:
-        yield from ((mutant, trial.hunt(mutant, on_processes=True)) for mutant in chosen)
+        yield from ((mutant, trial.hunt(mutant, try_stage)) for mutant in chosen)
         return
     jobs = min(options.jobs, len(chosen))
     if jobs <= 1:

@@ -55,10 +55,14 @@ class TooLong(Exception):
     """A run did not end."""
 
 
-def hunt(mutant: Mutant, *, on_processes: bool = False) -> list[MutantVerdict]:
-    """All named runs of one mutant: those in this process, or those on real ones."""
-    runs = [run for run in mutant.caught_by if isinstance(run, Staged) == on_processes]
-    return [_judge(mutant, run) for run in runs]
+StageRunner = Callable[[Mutant, Staged], tuple[str, bool, str]]
+"""Runs a mutant on real members; see `campaign.mutants`."""
+
+
+def hunt(mutant: Mutant, try_stage: StageRunner | None = None) -> list[MutantVerdict]:
+    """Try a mutant's runs in this process or, given `try_stage`, those on real members."""
+    runs = [run for run in mutant.caught_by if isinstance(run, Staged) == (try_stage is not None)]
+    return [_judge(mutant, run, try_stage) for run in runs]
 
 
 def describe(run: NamedRun) -> str:
@@ -75,14 +79,15 @@ def describe(run: NamedRun) -> str:
     return f"{path}::{function}" + (f"[{values}]" if values else "")
 
 
-def _judge(mutant: Mutant, run: NamedRun) -> MutantVerdict:
+def _judge(mutant: Mutant, run: NamedRun, try_stage: StageRunner | None) -> MutantVerdict:
     began = time.monotonic()
     try:
         with _limited():
             if isinstance(run, Simulated | LayerRuns):
                 where, caught, verdict = _try_seeds(mutant.patches, run)
             elif isinstance(run, Staged):
-                where, caught, verdict = _stage(mutant, run)
+                assert try_stage is not None
+                where, caught, verdict = try_stage(mutant, run)
             else:
                 where, caught, verdict = _call(mutant.patches, run)
     except TooLong:
@@ -104,12 +109,6 @@ def _limited() -> Iterator[None]:
     finally:
         signal.alarm(0)
         signal.signal(signal.SIGALRM, before)
-
-
-def _stage(mutant: Mutant, run: Staged) -> tuple[str, bool, str]:
-    from jepsen_like.campaign import mutants as processes  # much to import, and seldom wanted
-
-    return processes.try_stage(mutant, run)
 
 
 # --- seeds of the simulator, and of the layers -------------------------------------------

@@ -14,10 +14,11 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from jepsen_like.base import Violation
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.lock_holder import HOLD, TAKE
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import Context
 
 PROGRAM: Final = (sys.executable, "-m", "jepsen_like.workloads.lock_holder")
 KINDS: Final = ("async", "async", "sync")
@@ -95,13 +96,13 @@ class ClientLocks:
             await asyncio.to_thread(program.kill)
             program.at_work = False
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         lines = self._lines()
         taken = sum(line.kind == TAKE for line in lines)
         text = (
             f"taken {taken} times by {len(KINDS)} programs, sure of it {len(lines) - taken} times"
         )
-        return judged(self._problems + judge_holders(lines), text, taken)
+        return CheckResult.from_problems(self._problems + judge_holders(lines), text, taken)
 
     def _lines(self) -> list[HolderLine]:
         return [

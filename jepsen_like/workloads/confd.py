@@ -10,11 +10,11 @@ import sys
 from pathlib import Path
 from typing import Final, TextIO
 
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CONFD: Final = (sys.executable, "-m", "kvraft.layers.confd")
@@ -150,14 +150,14 @@ class ConfdFiles(ClientWorkload):
             await asyncio.to_thread(daemon.kill)
             daemon.at_work = False
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         versions = sum(file.versions for file in self._files)
         text = (
             f"{versions} versions of {len(self._files)} files, read "
             f"{sum(file.reads for file in self._files)} times; in the end as the keys after "
             f"{self._equal_s:.1f} s"
         )
-        return judged(self._problems, text, versions > len(self._files))
+        return CheckResult.from_problems(self._problems, text, versions > len(self._files))
 
 
 def is_whole(text: str) -> bool:

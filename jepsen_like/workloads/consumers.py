@@ -20,11 +20,12 @@ from jepsen_like.base import Violation
 from jepsen_like.check.coverage import merge
 from jepsen_like.check.explain import Explanation
 from jepsen_like.check.history import Operation
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.keys import Keys, keys_below, queue_below
 from jepsen_like.workloads.memberwatches import MemberWatches
-from jepsen_like.workloads.workload import Context, WorkloadVerdict
+from jepsen_like.workloads.workload import Context
 from kvraft.client.client import Client
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.core.store.request import Op, Request
@@ -195,12 +196,12 @@ class Consumers(Keys):
         for failure in await end_tasks(self._tasks):
             raise failure
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         """Compare what each consumer was told with the order of all changes."""
         try:
-            return WorkloadVerdict("passed", self._compared())
+            return CheckResult(Verdict.PASSED, self._compared())
         except Violation as violation:
-            return WorkloadVerdict("failed", str(violation))
+            return CheckResult(Verdict.FAILED, str(violation))
 
     def _compared(self) -> str:
         order = changes(Explanation(self._operations(), merge(self._member_watches.sessions())))

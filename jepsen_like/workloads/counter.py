@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.result import CheckResult
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 4
@@ -40,7 +40,7 @@ class Counter(ClientWorkload):
         tree = await client.last_look(self._ordered)
         self._keys = {path: value for path, (value, _) in tree.items()}
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         swaps = self._asked_for(Op.COMPARE_AND_SWAP, self._swapped)
         posts = self._asked_for(Op.CREATE_IN_ORDER, self._ordered)
         problems = judge_total(self._total, swaps) + judge_keys(self._keys, posts)
@@ -48,7 +48,7 @@ class Counter(ClientWorkload):
         unknown = _count(swaps, Outcome.UNKNOWN) + _count(posts, Outcome.UNKNOWN)
         counted = number_of(self._total) + len(self._keys)
         text = f"{counted} counted, {acknowledged} acknowledged, {unknown} of unknown outcome"
-        return judged(problems, text, acknowledged)
+        return CheckResult.from_problems(problems, text, acknowledged)
 
     async def _act(self, client: Client) -> None:
         if self._context.rng.random() < ORDERED_SHARE:

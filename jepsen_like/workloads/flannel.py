@@ -18,11 +18,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.namespaces import Namespaces, ip, socket_in
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
-from kvraft.layers.flannel import subnet_file as subnetfile
+from jepsen_like.workloads.workload import Context
+from kvraft.layers.flannel import subnet_file
 
 FLANNELD: Final = (sys.executable, "-m", "kvraft.layers.flannel.main")
 FIRST: Final = 100
@@ -171,7 +172,7 @@ class FlannelPackets:
     async def _container(self, number: int) -> socket.socket:
         """A socket at the first address of a host's subnet, as soon as it has one."""
         deadline = Deadline(BEGIN_S + len(self._numbers))
-        while (found := subnetfile.read_subnet_file(str(self._file(number)))) is None:
+        while (found := subnet_file.read_subnet_file(str(self._file(number)))) is None:
             await deadline.wait(f"host {number} has no subnet")
         address, namespace = str(found.subnet[1]), self._hosts.namespace(number)
         ip(f"addr add {address}/{found.subnet.prefixlen} dev {BRIDGE}", namespace=namespace)
@@ -202,9 +203,9 @@ class FlannelPackets:
             await asyncio.to_thread(daemon.kill)
             daemon.at_work = False
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         traffic = self._traffic
         problems = [f"{count} packets lost on {way}" for way, count in traffic.lost.items()]
         hosts = f"{len(self._numbers)} hosts by {self._backend}"
         text = f"{traffic.sent} packets between {hosts}, none lost"
-        return judged(problems, text, traffic.sent)
+        return CheckResult.from_problems(problems, text, traffic.sent)

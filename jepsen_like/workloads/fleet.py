@@ -14,20 +14,14 @@ from collections import defaultdict
 from typing import Any, Final
 
 from jepsen_like.base import Violation
+from jepsen_like.check.result import CheckResult
 from jepsen_like.check.units import NOT_AT_ALL, FleetLook, judge_units
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import LOCALHOST, call, free_ports, release_ports
-from jepsen_like.workloads import fleet_machine as fleetmachine
+from jepsen_like.workloads import fleet_machine
 from jepsen_like.workloads.fleet_machine import UnitProcesses
-from jepsen_like.workloads.workload import (
-    AGENT_TTL_S,
-    MENDED_S,
-    Context,
-    WorkloadVerdict,
-    judged,
-    set_within,
-)
+from jepsen_like.workloads.workload import AGENT_TTL_S, MENDED_S, Context, set_within
 
 MACHINES: Final = 4
 STEADY: Final = 6
@@ -60,7 +54,7 @@ class FleetUnits:
         self._cluster.afterwards(lambda: release_ports(self._ports))
         self._processes = UnitProcesses(f"{os.getpid()}-{self._ports[0]}")
         self._machines = [
-            fleetmachine.new_machine(self._cluster, number, port, agent_ttl_s)
+            fleet_machine.new_machine(self._cluster, number, port, agent_ttl_s)
             for number, port in enumerate(self._ports)
         ]
         self._urls = {
@@ -196,14 +190,14 @@ class FleetUnits:
                 return f"{name} tells {told}, but {real} run"
         return ""
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         report = judge_units(self._looks, MENDED_S)
         text = (
             f"{self._orders} orders; {len(self._looks)} looks at {len(self._machines)} machines, "
             f"{report.moves} starts of units, {report.longest_wait_s:.1f} s at most until one was "
             "as ordered"
         )
-        return judged(self._problems + report.problems, text, self._looks)
+        return CheckResult.from_problems(self._problems + report.problems, text, self._looks)
 
 
 def active(cluster: dict[str, Any]) -> dict[str, list[str]]:

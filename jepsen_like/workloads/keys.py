@@ -10,10 +10,10 @@ from collections import Counter
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import Client, Recorder
-from jepsen_like.workloads.workload import ClientWorkload
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
 KEYS: Final = 10
@@ -110,9 +110,9 @@ class Keys(ClientWorkload):
     async def finish(self) -> None:
         """Nothing is left to be read."""
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         """Only figures: the history's checkers give the verdict."""
         outcomes = Counter(operation.outcome for operation in self._operations())
         done = outcomes[Outcome.OK] + outcomes[Outcome.REFUSED]
         text = f"{outcomes.total()} operations on {KEYS} keys and a queue, {done} answered"
-        return judged((), text, done)
+        return CheckResult.from_problems((), text, done)

@@ -18,9 +18,9 @@ from typing import Final
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.order import sweep
+from jepsen_like.check.result import CheckResult
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import clients_of, work
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import Context, clients_of, work
 from kvraft.core.store.request import Op, Request
 
 CONTENDERS: Final = 4
@@ -103,7 +103,7 @@ class Lock:
             await self._hold_once(journal)
             journal.note(await self._contenders[0].client.last_read(journal.resource))
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         """Compare tokens with the order of time and of indexes."""
         problems = [problem for journal in self._journals for problem in judge(journal)]
         journals = self._journals
@@ -114,7 +114,7 @@ class Lock:
             f"thought it held it; {changes} changes of the resources, "
             f"{sum(journal.fenced for journal in journals)} refused to an older token"
         )
-        return judged(problems, text, changes)
+        return CheckResult.from_problems(problems, text, changes)
 
     # --- holders ----------------------------------------------------------------------------
 

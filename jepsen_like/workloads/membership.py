@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.workloads.workload import work
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import Context, work
 
 TARGET: Final = "/v2/members"
 LIMIT_S: Final = 60.0
@@ -49,12 +49,12 @@ class Membership:
                 return
             await deadline.wait(f"the members do not agree about who they are: {lists}")
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         problems = judge(self._seen, self._final)
         looks = sum(map(len, self._seen.values()))
         ever = {one for lists in self._seen.values() for members in lists for one in members}
         text = f"{looks} changes of lists seen, {len(ever)} members in all, {len(self._final)} left"
-        return judged(problems, text, self._final)
+        return CheckResult.from_problems(problems, text, self._final)
 
     async def _look(self, timeout_s: float) -> None:
         cluster = self._context.cluster

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.order import sweep
+from jepsen_like.check.result import CheckResult
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 4
@@ -60,7 +60,7 @@ class Queue(ClientWorkload):
         tree = await self._clients[0].last_look(self._path)
         self._left = {path: value for path, (value, _) in tree.items()}
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         journal = QueueJournal()
         journal.pushes = self._asked_for(Op.CREATE_IN_ORDER, self._path)
         journal.takes = self._asked_for(Op.COMPARE_AND_DELETE, self._path)
@@ -73,7 +73,7 @@ class Queue(ClientWorkload):
             f"{taken[Outcome.OK]} taken (and {taken[Outcome.UNKNOWN]} perhaps), "
             f"{len(self._left)} left, {len(journal.looks)} looks at the head"
         )
-        return judged(problems, text, taken[Outcome.OK])
+        return CheckResult.from_problems(problems, text, taken[Outcome.OK])
 
     async def _act(self, client: Client) -> None:
         if self._length < LONGEST and self._context.rng.random() < 0.5:

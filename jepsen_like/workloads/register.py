@@ -9,15 +9,14 @@ only, like everything in the history.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.linearizability import Result, SearchVerdict
+from jepsen_like.check.linearizability import Result
 from jepsen_like.check.registers import judge_registers
+from jepsen_like.check.result import CheckResult, Verdict, worst
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 KEYS: Final = 10
@@ -60,7 +59,7 @@ class Register(ClientWorkload):
         for slot in self._slots:
             await self._clients[0].last_read(slot.path)
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         return summary(judge_registers(self._operations()))
 
     async def _act(self, client: Client) -> None:
@@ -81,17 +80,14 @@ class Register(ClientWorkload):
             slot.seen = operation.node_value
 
 
-def summary(results: dict[bytes, Result]) -> WorkloadVerdict:
-    """One verdict of many: a violation anywhere is one, and `unknown` is not a pass."""
-    steps = sum(result.steps for result in results.values())
-    for verdict, name in ((SearchVerdict.VIOLATION, "failed"), (SearchVerdict.UNKNOWN, "unknown")):
-        bad = [path for path, result in results.items() if result.verdict is verdict]
-        if bad:
-            return WorkloadVerdict(name, f"{_shown(bad)}: {results[bad[0]].explanation}")
+def summary(results: dict[bytes, Result]) -> CheckResult:
+    """Combine the searches of all keys; the worst one counts."""
     if not results:
-        return WorkloadVerdict("unknown", "no operation was recorded")
-    return WorkloadVerdict("passed", f"{len(results)} keys linearizable, {steps} steps of search")
-
-
-def _shown(paths: Sequence[bytes]) -> str:
-    return f"{len(paths)} keys, the first {paths[0].decode()}"
+        return CheckResult(Verdict.UNKNOWN, "no operation was recorded")
+    verdict = worst(result.verdict for result in results.values())
+    if verdict is Verdict.PASSED:
+        steps = sum(result.steps for result in results.values())
+        return CheckResult(verdict, f"{len(results)} keys linearizable, {steps} steps of search")
+    bad = [path for path, result in results.items() if result.verdict is verdict]
+    text = f"{len(bad)} keys, the first {bad[0].decode()}: {results[bad[0]].explanation}"
+    return CheckResult(verdict, text)

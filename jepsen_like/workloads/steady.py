@@ -10,12 +10,12 @@ import time
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Final
 
-from jepsen_like.check import perf as measures
+from jepsen_like.check import perf
 from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
 ANSWER_S: Final = 3.0  # until a client asks the next member
@@ -78,7 +78,7 @@ class Steady(ClientWorkload):
     def lost(self) -> list[bytes]:
         return lost(self._operations(), self._found)
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         """Whether every key is there, and no client had to wait for too long.
 
         Pauses count while something was done by `during`, or else over the whole run.
@@ -93,7 +93,9 @@ class Steady(ClientWorkload):
             for name, pause_s in self.pauses_s.items()
             if pause_s > self._longest_s
         ]
-        return judged(problems, f"{len(self._found)} keys are there", self._found)
+        return CheckResult.from_problems(
+            problems, f"{len(self._found)} keys are there", self._found
+        )
 
     async def _act(self, client: Client) -> None:
         value = client.value()
@@ -108,8 +110,8 @@ def longest_pause_s(
 ) -> float:
     """The longest time without an acknowledged write of this client, others' do not count."""
     own = [operation for operation in operations if operation.client == client]
-    ends_ns = measures.acknowledged(own, began_ns, ended_ns)
-    return measures.longest_gap_s(ends_ns, began_ns, ended_ns)
+    ends_ns = perf.acknowledged(own, began_ns, ended_ns)
+    return perf.longest_gap_s(ends_ns, began_ns, ended_ns)
 
 
 def lost(

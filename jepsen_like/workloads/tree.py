@@ -14,9 +14,9 @@ import time
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.result import CheckResult
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
@@ -208,13 +208,13 @@ class Tree(ClientWorkload):
             self._problems += filter(None, [subtree.compare(below.get(subtree.root))])
         self._looks += len(subtrees)
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         doubtful = sum(subtree.doubtful for subtree in self._ended)
         text = (
             f"{len(self._ended) + len(self._subtrees)} subtrees ({doubtful} with a last change of "
             f"unknown outcome), {self._changes} changes, compared {self._looks} times"
         )
-        return judged(self._problems, text, self._looks)
+        return CheckResult.from_problems(self._problems, text, self._looks)
 
     async def _act(self, client: Client) -> None:
         subtree = self._subtrees.get(client.number)

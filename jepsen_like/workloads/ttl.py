@@ -19,10 +19,10 @@ from typing import Final, NamedTuple
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.coverage import Seen
 from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.memberwatches import MemberWatches
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
@@ -104,7 +104,7 @@ class Ttl(ClientWorkload):
         await self._hear_of_the_last(time.monotonic() + NEWS_LIMIT_S)
         await self._member_watches.stop()
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         """Compare what was told of each key's end with what was asked for."""
         ends = ends_of(self._member_watches.events())
         error_ns = round(self._context.clock_error_s * SECOND_NS)
@@ -112,19 +112,19 @@ class Ttl(ClientWorkload):
         problems = self._problems + judge(self._leases, ends, error_ns)
         problems += judge_last(self._last, ends, late_ns)
         if problems:
-            return WorkloadVerdict("failed", "; ".join(problems[:5]))
+            return CheckResult(Verdict.FAILED, "; ".join(problems[:5]))
         late = [
             (ends[path].first_ns - lease.until_ns) / SECOND_NS
             for path, lease in self._leases.items()
             if lease.certain and lease.until_ns and path in ends
         ]
         if not late:
-            return WorkloadVerdict("unknown", "no key with a time to live has ended")
+            return CheckResult(Verdict.UNKNOWN, "no key with a time to live has ended")
         text = (
             f"{len(ends)} keys expired, none early, each at one index; after their time "
             f"{statistics.median(late):.2f} s in the middle, {max(late):.2f} s at most"
         )
-        return WorkloadVerdict("passed", text)
+        return CheckResult(Verdict.PASSED, text)
 
     async def _act(self, client: Client) -> None:
         rng = self._context.rng

@@ -16,12 +16,12 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.check.history import Outcome
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.workloads import watchverdict
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.followers import Follower, FollowerSettings, ShownEvents
-from jepsen_like.workloads.workload import ClientWorkload, clients_of
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
@@ -87,7 +87,7 @@ class WatchWork(ClientWorkload):
         if failures:
             raise failures[0]
 
-    def check(self) -> WorkloadVerdict:
+    def check(self) -> CheckResult:
         watches = [watch for follower in self._followers for watch in follower.watches]
         problems = self._shown.conflicts + watchverdict.judge(watches, self._shown.events)
         problems += self._behind
@@ -99,7 +99,7 @@ class WatchWork(ClientWorkload):
             f"{len(self._shown.events)} changes, {refused} too late for the history, "
             f"{overflows} ended for slowness"
         )
-        return judged(problems, text, shown)
+        return CheckResult.from_problems(problems, text, shown)
 
     # --- watchers ---------------------------------------------------------------------------
 

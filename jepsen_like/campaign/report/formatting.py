@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, Campaign, Stage
+from jepsen_like.campaign.report.result import Campaign, Stage
+from jepsen_like.check.result import Verdict
 
-VERDICTS: Final = (FAILED, UNKNOWN, PASSED, SKIPPED)  # the worst first
 OUTCOMES: Final = ("ok", "refused", "failed", "unknown")
 QUANTILES: Final = ("p50", "p90", "p99", "longest")
 MAX_GIST_CHARS: Final = 600  # longer reasons are cut, each of their lines at half of it
@@ -60,14 +60,14 @@ def gist(text: str) -> str:
 
 def recovered(stage: Stage) -> str:
     """From the end of the last fault to the next write; nothing if a failure came before it."""
-    if stage.verdict == FAILED and not stage.recovered_s:
+    if stage.verdict == Verdict.FAILED and not stage.recovered_s:
         return "-"
     return seconds(stage.recovered_s)
 
 
-def verdicts(stages: Iterable[Stage]) -> dict[str, int]:
+def verdicts(stages: Iterable[Stage]) -> dict[Verdict, int]:
     found = [stage.verdict for stage in stages]
-    return {verdict: found.count(verdict) for verdict in VERDICTS}
+    return {verdict: found.count(verdict) for verdict in Verdict}
 
 
 def operations(campaign: Campaign) -> dict[str, int]:
@@ -80,7 +80,7 @@ def operations(campaign: Campaign) -> dict[str, int]:
 def worst(stages: Iterable[Stage]) -> str:
     """The worst verdict of some stages; skipped if all were, and nothing for none."""
     found = {stage.verdict for stage in stages}
-    return next((verdict for verdict in VERDICTS if verdict in found), "")
+    return next((verdict for verdict in Verdict if verdict in found), "")
 
 
 def slowest_ms(stage: Stage) -> list[float]:
@@ -95,4 +95,4 @@ def slowest_recovery_s(stage: Stage) -> float:
 
 
 def ran(campaign: Campaign) -> list[Stage]:
-    return [stage for stage in campaign.stages if stage.verdict != SKIPPED]
+    return [stage for stage in campaign.stages if stage.verdict != Verdict.SKIPPED]

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.campaign.report import formatting as words
+from jepsen_like.campaign.report import formatting
 from jepsen_like.campaign.report.plot import stage_plot
-from jepsen_like.campaign.report.result import PASSED, SKIPPED, Campaign, Stage
+from jepsen_like.campaign.report.result import Campaign, Stage
+from jepsen_like.check.result import Verdict
 from jepsen_like.faults.fault import ROWS
 
 STYLE: Final = Path(__file__).parent / "page.css"
@@ -60,17 +61,19 @@ def _badge(verdict: str) -> str:
 
 
 def _head(campaign: Campaign) -> Iterator[str]:
-    ended = words.verdicts(campaign.stages)
-    ran = words.ran(campaign)
-    told = words.operations(campaign)
-    recoveries_s = sorted(words.slowest_recovery_s(one) for one in ran if one.verdict == PASSED)
+    ended = formatting.verdicts(campaign.stages)
+    ran = formatting.ran(campaign)
+    told = formatting.operations(campaign)
+    recoveries_s = sorted(
+        formatting.slowest_recovery_s(one) for one in ran if one.verdict == Verdict.PASSED
+    )
     tiles = [
         (str(len(ran)), "stages run"),
         *((str(number), verdict) for verdict, number in ended.items() if number),
-        (words.count(sum(told.values())), "operations"),
-        (words.count(told["unknown"]), "of unknown outcome"),
-        *((words.seconds(slowest_s), "slowest recovery") for slowest_s in recoveries_s[-1:]),
-        (words.duration(campaign.seconds), "in all"),
+        (formatting.count(sum(told.values())), "operations"),
+        (formatting.count(told["unknown"]), "of unknown outcome"),
+        *((formatting.seconds(slowest_s), "slowest recovery") for slowest_s in recoveries_s[-1:]),
+        (formatting.duration(campaign.seconds), "in all"),
     ]
     yield f"<header><h1>Campaign {_badge(campaign.verdict())}</h1>"
     yield f"<p>{ABOUT}</p>"
@@ -84,14 +87,14 @@ def _head(campaign: Campaign) -> Iterator[str]:
 
 def _wrong(campaign: Campaign) -> Iterator[str]:
     """A sentence for each stage that did not pass."""
-    bad = [stage for stage in words.ran(campaign) if stage.verdict != PASSED]
+    bad = [stage for stage in formatting.ran(campaign) if stage.verdict != Verdict.PASSED]
     if not bad:
         return
     yield '<section><h2>What went wrong</h2><ul class="wrong">'
     for stage in bad:
-        first, *rest = words.gist(stage.reason).splitlines() or ["no reason given"]
+        first, *rest = formatting.gist(stage.reason).splitlines() or ["no reason given"]
         yield f"<li>{_badge(stage.verdict)} {_link(campaign, stage)}, "
-        yield f"{words.members(stage.members)}: "
+        yield f"{formatting.members(stage.members)}: "
         yield f"{_text(' '.join([first, *rest[-1:]]))}</li>"  # the last line of a log says why
     yield "</ul></section>"
 
@@ -121,7 +124,7 @@ def _rows(campaign: Campaign, rows: Iterable[int], head: str) -> Iterator[str]:
         name, elsewhere = ROWS.get(row, ("", ""))
         stages = [stage for stage in campaign.stages if stage.row == row]
         yield (
-            f'<tr class="{_text(words.worst(stages) or "none")}"><td>{row}</td>'
+            f'<tr class="{_text(formatting.worst(stages) or "none")}"><td>{row}</td>'
             f"<td>{_text(name)}</td><td>{''.join(_covered(campaign, stages))}</td>"
             f"<td>{_text(elsewhere)}</td></tr>"
         )
@@ -132,8 +135,10 @@ def _covered(campaign: Campaign, stages: Sequence[Stage]) -> Iterator[str]:
     """The stages of a row: one line for each fault, a chip for each size."""
     for fault in dict.fromkeys(stage.fault for stage in stages):
         mine = [stage for stage in stages if stage.fault == fault]
-        chips = "".join(_chip(campaign, stage) for stage in mine if stage.verdict != SKIPPED)
-        reasons = dict.fromkeys(stage.reason for stage in mine if stage.verdict == SKIPPED)
+        chips = "".join(
+            _chip(campaign, stage) for stage in mine if stage.verdict != Verdict.SKIPPED
+        )
+        reasons = dict.fromkeys(stage.reason for stage in mine if stage.verdict == Verdict.SKIPPED)
         skipped = "".join(f' <span class="soft">skipped: {_text(one)}</span>' for one in reasons)
         yield f"<div>{_text(fault)} {chips}{skipped}</div>"
 
@@ -158,14 +163,14 @@ def _anchor(campaign: Campaign, stage: Stage) -> str:
 
 
 def _summary(campaign: Campaign) -> Iterator[str]:
-    stages = words.ran(campaign)
+    stages = formatting.ran(campaign)
     yield "<section><h2>Stages</h2>"
     if not stages:
         yield "<p>No stage was run.</p></section>"
         return
     heads = (
-        "fault", "members", "verdict", *words.OUTCOMES, "available", "longest gap", "recovered",
-        *(f"{name} ms" for name in words.QUANTILES),
+        "fault", "members", "verdict", *formatting.OUTCOMES, "available", "longest gap",
+        "recovered", *(f"{name} ms" for name in formatting.QUANTILES),
     )  # fmt: skip
     yield '<div class="wide"><table class="figures"><thead><tr>'
     for head in heads:
@@ -187,29 +192,29 @@ def _summary(campaign: Campaign) -> Iterator[str]:
 
 
 def _figures(stage: Stage) -> Iterator[str]:
-    for outcome in words.OUTCOMES:
-        yield words.count(stage.counts.get(outcome, 0))
-    yield words.percent(stage.availability)
-    yield words.seconds(stage.longest_gap_s)
-    yield words.recovered(stage)
-    latencies = words.slowest_ms(stage)
-    for place in range(len(words.QUANTILES)):
-        yield words.milliseconds(latencies[place]) if place < len(latencies) else "-"
+    for outcome in formatting.OUTCOMES:
+        yield formatting.count(stage.counts.get(outcome, 0))
+    yield formatting.percent(stage.availability)
+    yield formatting.seconds(stage.longest_gap_s)
+    yield formatting.recovered(stage)
+    latencies = formatting.slowest_ms(stage)
+    for place in range(len(formatting.QUANTILES)):
+        yield formatting.milliseconds(latencies[place]) if place < len(latencies) else "-"
 
 
 # --- each stage ------------------------------------------------------------------------
 
 
 def _stages(campaign: Campaign) -> Iterator[str]:
-    for stage in words.ran(campaign):
-        opened = " open" if stage.verdict != PASSED or len(campaign.stages) == 1 else ""
+    for stage in formatting.ran(campaign):
+        opened = " open" if stage.verdict != Verdict.PASSED or len(campaign.stages) == 1 else ""
         yield f'<details class="stage"{opened}>'
         yield (
             f"<summary>{_badge(stage.verdict)} <span><b>{_text(stage.fault)}</b>, "
-            f"{words.members(stage.members)}</span> "
-            f"<span>row {stage.row}, {words.seconds(stage.seconds)}, "
-            f"available {words.percent(stage.availability)}, longest gap "
-            f"{words.seconds(stage.longest_gap_s)}</span></summary>"
+            f"{formatting.members(stage.members)}</span> "
+            f"<span>row {stage.row}, {formatting.seconds(stage.seconds)}, "
+            f"available {formatting.percent(stage.availability)}, longest gap "
+            f"{formatting.seconds(stage.longest_gap_s)}</span></summary>"
         )
         # inside, for a browser opens what surrounds the target of a link
         yield f'<div id="{_anchor(campaign, stage)}">'
@@ -219,12 +224,12 @@ def _stages(campaign: Campaign) -> Iterator[str]:
 
 def _stage(stage: Stage) -> Iterator[str]:
     if stage.reason:
-        yield f'<p class="reason">{_text(words.gist(stage.reason))}</p>'
+        yield f'<p class="reason">{_text(formatting.gist(stage.reason))}</p>'
     plot = stage_plot(stage)
     if plot:
         yield f'<div class="wide">{plot}</div>'
         yield '<p class="legend">' + "".join(
-            f'<span><i class="{outcome}"></i>{outcome}</span>' for outcome in words.OUTCOMES
+            f'<span><i class="{outcome}"></i>{outcome}</span>' for outcome in formatting.OUTCOMES
         )
         yield '<span><i class="strike"></i>fault in force</span></p>'
     yield from _checkers(stage)
@@ -242,8 +247,8 @@ def _facts(stage: Stage) -> Iterator[tuple[str, str]]:
     if stage.kept:
         yield "kept", stage.kept
     for name, value in stage.counts.items():
-        if name not in words.OUTCOMES:
-            yield name, words.count(value)
+        if name not in formatting.OUTCOMES:
+            yield name, formatting.count(value)
 
 
 def _checkers(stage: Stage) -> Iterator[str]:
@@ -260,11 +265,11 @@ def _latencies(stage: Stage) -> Iterator[str]:
     if stage.latencies_ms:
         rows = (
             f"<tr><td>{_text(kind)}</td>"
-            + "".join(f"<td>{words.milliseconds(value)}</td>" for value in values)
+            + "".join(f"<td>{formatting.milliseconds(value)}</td>" for value in values)
             + "</tr>"
             for kind, values in stage.latencies_ms.items()
         )
-        heads = ("answers ok", *(f"{name} ms" for name in words.QUANTILES))
+        heads = ("answers ok", *(f"{name} ms" for name in formatting.QUANTILES))
         yield from _table("figures", heads, rows)
 
 

@@ -12,8 +12,9 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from jepsen_like.campaign.report import formatting as words
-from jepsen_like.campaign.report.result import Slice, Stage, Strike
+from jepsen_like.campaign.report import formatting
+from jepsen_like.campaign.report.result import Stage, Strike
+from jepsen_like.check.perf import Slice
 
 COLUMNS: Final = 240
 WIDTH: Final = 960
@@ -131,12 +132,16 @@ def _rates(columns: Sequence[Slice], width_s: float, across: Across, top: float)
 
     yield from _value_axis([(rate, f"{rate:,.0f}") for rate in (0.0, highest / 2, highest)], y)
     yield f'<text class="name" x="{LEFT}" y="{top - 6}">answers per second</text>'
-    for place in range(len(words.OUTCOMES), 0, -1):  # the whole stack first, in the last colour
-        counts = [sum(getattr(one, name) for name in words.OUTCOMES[:place]) for one in columns]
-        if any(getattr(one, words.OUTCOMES[place - 1]) for one in columns):
+    for place in range(
+        len(formatting.OUTCOMES), 0, -1
+    ):  # the whole stack first, in the last colour
+        counts = [
+            sum(getattr(one, name) for name in formatting.OUTCOMES[:place]) for one in columns
+        ]
+        if any(getattr(one, formatting.OUTCOMES[place - 1]) for one in columns):
             rates = [count / width_s for count in counts]
             line = _steps(columns, width_s, rates, across, y)
-            yield f'<path class="{words.OUTCOMES[place - 1]}" d="{line}V{y(0):.0f}Z"/>'
+            yield f'<path class="{formatting.OUTCOMES[place - 1]}" d="{line}V{y(0):.0f}Z"/>'
 
 
 def _total(one: Slice) -> int:

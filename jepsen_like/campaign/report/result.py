@@ -10,12 +10,9 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-PASSED: Final = "passed"
-FAILED: Final = "failed"
-UNKNOWN: Final = "unknown"
-SKIPPED: Final = "skipped"
-STATUSES: Final = {PASSED: 0, FAILED: 1, UNKNOWN: 3}
-"""Exit statuses by verdict."""
+from jepsen_like.check.perf import Slice
+from jepsen_like.check.result import CheckResult, Verdict, worst
+
 FORMAT: Final = 1
 
 
@@ -29,33 +26,12 @@ class Strike:
 
 
 @dataclass
-class StageVerdict:
-    checker: str
-    verdict: str
-    text: str
-
-
-@dataclass
-class Slice:
-    """A tenth of a second of answers: how many of each outcome, and latencies in ms (ok ones)."""
-
-    at_s: float
-    ok: int
-    refused: int
-    failed: int
-    unknown: int
-    p50_ms: float
-    p99_ms: float
-    longest_ms: float
-
-
-@dataclass
 class Stage:
     fault: str
     row: int
     members: int
     seed: int
-    verdict: str
+    verdict: Verdict
     reason: str = ""
     """Why it failed, is unknown, or was skipped."""
     seconds: float = 0.0
@@ -71,7 +47,7 @@ class Stage:
     slices: list[Slice] = field(default_factory=list)
     latencies_ms: dict[str, list[float]] = field(default_factory=dict)
     """Kind of operation -> p50, p90, p99, maximum of its ok answers."""
-    verdicts: list[StageVerdict] = field(default_factory=list)
+    verdicts: list[CheckResult] = field(default_factory=list)
     kept: str = ""
     """Directory with data, logs and history, where they were kept."""
     again: str = ""
@@ -90,10 +66,9 @@ class Campaign:
     stages: list[Stage]
     format: int = FORMAT
 
-    def verdict(self) -> str:
+    def verdict(self) -> Verdict:
         """The worst of all stages; skipped ones do not count, and none at all prove nothing."""
-        found = {stage.verdict for stage in self.stages}
-        return next((worst for worst in (FAILED, UNKNOWN, PASSED) if worst in found), UNKNOWN)
+        return worst(stage.verdict for stage in self.stages)
 
 
 def save(campaign: Campaign, path: Path) -> None:
@@ -117,5 +92,9 @@ def load(path: Path) -> Campaign:
 def _stage(record: dict[str, Any]) -> Stage:
     record["strikes"] = [Strike(**each) for each in record["strikes"]]
     record["slices"] = [Slice(**each) for each in record["slices"]]
-    record["verdicts"] = [StageVerdict(**each) for each in record["verdicts"]]
+    record["verdict"] = Verdict(record["verdict"])
+    record["verdicts"] = [
+        CheckResult(Verdict(each["verdict"]), each["text"], each["checker"])
+        for each in record["verdicts"]
+    ]
     return Stage(**record)

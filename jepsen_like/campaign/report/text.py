@@ -8,20 +8,24 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.campaign.report import page
-from jepsen_like.campaign.report import result
-from jepsen_like.campaign.report import formatting as words
-from jepsen_like.campaign.report.result import PASSED, SKIPPED, Campaign, Stage
+from jepsen_like.campaign.report import formatting, page, result
+from jepsen_like.campaign.report.result import Campaign, Stage
+from jepsen_like.check.result import Verdict
 from jepsen_like.options import USAGE_ERROR, error_text, output, set_help
 
 HEAD: Final = (
-    "fault", "members", "verdict", *words.OUTCOMES, "available", "longest gap", "recovered",
+    "fault", "members", "verdict", *formatting.OUTCOMES, "available", "longest gap", "recovered",
     "p99 ms",
 )  # fmt: skip
 
 
 def render(campaign: Campaign) -> str:
-    parts = [*_table(words.ran(campaign)), *_bad(campaign), *_skipped(campaign), *_end(campaign)]
+    parts = [
+        *_table(formatting.ran(campaign)),
+        *_bad(campaign),
+        *_skipped(campaign),
+        *_end(campaign),
+    ]
     return "\n".join(parts) + "\n"
 
 
@@ -40,21 +44,21 @@ def _cells(row: Sequence[str], widths: Sequence[int]) -> Iterator[str]:
 
 
 def _row(stage: Stage) -> tuple[str, ...]:
-    latencies = words.slowest_ms(stage)
+    latencies = formatting.slowest_ms(stage)
     return (
         stage.fault, str(stage.members), stage.verdict,
-        *(words.count(stage.counts.get(outcome, 0)) for outcome in words.OUTCOMES),
-        words.percent(stage.availability), words.seconds(stage.longest_gap_s),
-        words.recovered(stage),
-        words.milliseconds(latencies[2]) if latencies else "-",
+        *(formatting.count(stage.counts.get(outcome, 0)) for outcome in formatting.OUTCOMES),
+        formatting.percent(stage.availability), formatting.seconds(stage.longest_gap_s),
+        formatting.recovered(stage),
+        formatting.milliseconds(latencies[2]) if latencies else "-",
     )  # fmt: skip
 
 
 def _bad(campaign: Campaign) -> Iterator[str]:
-    for stage in words.ran(campaign):
-        if stage.verdict == PASSED:
+    for stage in formatting.ran(campaign):
+        if stage.verdict == Verdict.PASSED:
             continue
-        reason = words.gist(stage.reason or "no reason given")
+        reason = formatting.gist(stage.reason or "no reason given")
         yield ""
         yield f"{stage.verdict.upper()}: {stage.fault}, {stage.members} members: {reason}"
         if stage.again:
@@ -67,7 +71,7 @@ def _skipped(campaign: Campaign) -> Iterator[str]:
     """By reason, since a missing tool skips many."""
     reasons: dict[str, list[str]] = {}
     for stage in campaign.stages:
-        if stage.verdict == SKIPPED:
+        if stage.verdict == Verdict.SKIPPED:
             names = reasons.setdefault(stage.reason, [])
             if stage.fault not in names:
                 names.append(stage.fault)
@@ -79,13 +83,14 @@ def _skipped(campaign: Campaign) -> Iterator[str]:
 
 def _end(campaign: Campaign) -> Iterator[str]:
     ended = ", ".join(
-        f"{number} {verdict}" for verdict, number in words.verdicts(campaign.stages).items()
+        f"{number} {verdict}" for verdict, number in formatting.verdicts(campaign.stages).items()
     )
     operations = ", ".join(
-        f"{words.count(number)} {outcome}" for outcome, number in words.operations(campaign).items()
+        f"{formatting.count(number)} {outcome}"
+        for outcome, number in formatting.operations(campaign).items()
     )
     yield ""
-    yield f"{len(campaign.stages)} stages in {words.duration(campaign.seconds)}: {ended}"
+    yield f"{len(campaign.stages)} stages in {formatting.duration(campaign.seconds)}: {ended}"
     yield f"operations: {operations}; seed {campaign.seed}"
     yield f"verdict: {campaign.verdict()}"
 
@@ -110,4 +115,4 @@ def run(options: argparse.Namespace) -> int:
     if options.output is not None:
         options.output.write_text(page.render(campaign), "utf-8")
         print(f"page: {options.output}")
-    return result.STATUSES[campaign.verdict()]
+    return campaign.verdict().exit_status

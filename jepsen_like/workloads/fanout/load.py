@@ -18,13 +18,13 @@ from typing import Final
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.coverage import Session, below, merge
+from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Client, Recorder
 from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, CrowdStatus, Directory, HolderSettings
-from jepsen_like.workloads.workload import clients_of, work
 from jepsen_like.workloads.watchers import ServerWatcher
-from jepsen_like.workloads.workload import Context, WorkloadVerdict, judged
+from jepsen_like.workloads.workload import Context, clients_of, work
 from kvraft.core.store.request import Op, Request
 
 REACHED: Final = (1 / 40, 1 / 20, 1 / 8, 1 / 4, 1 / 2, 1.0)
@@ -140,7 +140,7 @@ class CrowdWork:
         for holder in self.holders:
             await holder.close()
 
-    def check(self) -> dict[str, WorkloadVerdict]:
+    def check(self) -> dict[str, CheckResult]:
         """Compare what the watchers were told with what the trial's own have seen."""
         sessions = [session for one in self._server_watchers for session in one.sessions]
         seen = merge(sessions).events
@@ -159,7 +159,11 @@ class CrowdWork:
             f"{self.breaks} times a watcher went on after a break",
             f"an observer was behind for {behind_s(sessions):.1f} s at most, faults included",
         ]
-        return {"crowd": judged(self._problems(expected), "; ".join(self.figures), self.events)}
+        return {
+            "crowd": CheckResult.from_problems(
+                self._problems(expected), "; ".join(self.figures), self.events
+            )
+        }
 
     # --- figures --------------------------------------------------------------------------
 

@@ -9,10 +9,10 @@ import pytest
 
 from jepsen_like.campaign import runner
 from jepsen_like.campaign.plan import Budget, Planned, UnknownNameError, chosen, stages
-from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, Stage, load
+from jepsen_like.campaign.report.result import Stage, load
 from jepsen_like.campaign.testrun import Job
-from jepsen_like.faults.fault import ROWS
-from jepsen_like.faults.fault import mixed, parts_of
+from jepsen_like.check.result import Verdict
+from jepsen_like.faults.fault import ROWS, mixed, parts_of
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 from tests.harness.campaign.faults import FakeFault
 
@@ -36,7 +36,9 @@ def planned(*faults: FakeFault) -> list[Planned]:
     return [Planned(fault, 3, 1) for fault in faults]
 
 
-@pytest.mark.parametrize(("verdict", "status"), [(PASSED, 0), (FAILED, 1), (UNKNOWN, 3)])
+@pytest.mark.parametrize(
+    ("verdict", "status"), [(Verdict.PASSED, 0), (Verdict.FAILED, 1), (Verdict.UNKNOWN, 3)]
+)
 def test_the_worst_stage_counts(
     verdict: str, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -51,18 +53,18 @@ def test_the_worst_stage_counts(
     assert [job.fault.name for job in seen] == ["one"]
     assert {stage.fault: stage.verdict for stage in campaign.stages} == {
         "one": verdict,
-        "two": SKIPPED,
+        "two": Verdict.SKIPPED,
     }
     text = capsys.readouterr().out
     assert "no such thing" in text
     for words in ("because", "m3| empty segment"):  # of a log the end is shown
-        assert (words in text) == (verdict != PASSED)
+        assert (words in text) == (verdict != Verdict.PASSED)
     assert load(tmp_path / "out" / runner.RESULT).verdict() == verdict
 
 
 def test_an_interruption_ends_with_what_is_there(tmp_path: Path) -> None:
     seen: list[Job] = []
-    good = made_up(PASSED, seen)
+    good = made_up(Verdict.PASSED, seen)
 
     def run(job: Job, place: Path) -> Stage:
         if len(seen) == 1:
@@ -75,7 +77,7 @@ def test_an_interruption_ends_with_what_is_there(tmp_path: Path) -> None:
     assert [stage.fault for stage in campaign.stages] == ["one"]
     assert len(load(tmp_path / runner.RESULT).stages) == 1
     assert runner.status(campaign, 3) == runner.INTERRUPTED
-    campaign.stages[0].verdict = FAILED
+    campaign.stages[0].verdict = Verdict.FAILED
     assert runner.status(campaign, 3) == 1
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED
 from jepsen_like.campaign.stages import again, place_of, run_stage, skipped
 from jepsen_like.campaign.testrun import Job
+from jepsen_like.check.result import Verdict
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 from tests.harness.campaign.faults import BROKEN, FakeFault
@@ -23,7 +23,7 @@ def test_a_broken_promise_fails_the_stage_and_everything_is_kept(tmp_path: Path)
     fault = FakeFault("break a promise", error=BROKEN)
     place = tmp_path / "stage"
     stage = run_stage(Job(fault, 1, 7, LOAD_S), place)
-    assert stage.verdict == FAILED
+    assert stage.verdict == Verdict.FAILED
     assert str(BROKEN) in stage.reason
     assert stage.kept == str(place)
     assert (place / "m1.log").exists()
@@ -36,7 +36,7 @@ def test_a_broken_promise_fails_the_stage_and_everything_is_kept(tmp_path: Path)
 def test_a_defect_of_the_harness_is_no_pass(tmp_path: Path) -> None:
     fault = FakeFault(error=ZeroDivisionError("a defect of the harness"))
     stage = run_stage(Job(fault, 1, 7, LOAD_S), tmp_path / "stage")
-    assert stage.verdict == FAILED
+    assert stage.verdict == Verdict.FAILED
     assert "ZeroDivisionError" in stage.reason
     assert "a defect of the harness" in (tmp_path / "stage" / "harness.txt").read_text()
 
@@ -46,7 +46,7 @@ def test_the_leader_is_killed_and_every_answer_is_explained(
     tmp_path: Path, seed: int, record_property: Callable[[str, object], None]
 ) -> None:
     stage = run_stage(Job(BY_NAME["kill the leader"], 3, seed, LOAD_S), tmp_path / "stage")
-    assert stage.verdict == PASSED, (seed, stage.reason)
+    assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
     assert stage.counts["ok"] > 50
     assert 0 < stage.availability <= 1
     assert sum(part.ok for part in stage.slices) <= stage.counts["ok"]
@@ -58,12 +58,12 @@ def test_the_leader_is_killed_and_every_answer_is_explained(
 @pytest.mark.timeout(240)
 def test_nothing_is_lost_while_all_members_are_replaced(tmp_path: Path, seed: int) -> None:
     stage = run_stage(Job(BY_NAME["replace all members"], 3, seed, LOAD_S), tmp_path / "stage")
-    assert stage.verdict == PASSED, (seed, stage.reason)
+    assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
 
 
 def test_a_skipped_stage_says_why() -> None:
     stage = skipped(Job(FakeFault("odd one"), 3, 7, 0.0), "there is no odd thing here")
-    assert (stage.verdict, stage.reason) == (SKIPPED, "there is no odd thing here")
+    assert (stage.verdict, stage.reason) == (Verdict.SKIPPED, "there is no odd thing here")
 
 
 def test_the_command_repeats_the_stage() -> None:
@@ -90,4 +90,4 @@ def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> N
     if reason:
         pytest.skip(reason)
     stage = run_stage(Job(fault, max(3, fault.smallest), seed, LOAD_S), tmp_path / "stage")
-    assert stage.verdict == PASSED, (seed, stage.reason)
+    assert stage.verdict == Verdict.PASSED, (seed, stage.reason)

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.check.linearizability import KEEP, Call, Keep, Needs, SearchVerdict, search
+from jepsen_like.check.linearizability import KEEP, Call, Keep, Needs, search
+from jepsen_like.check.result import Verdict
 
 
 def read(value: bytes | None, start: int, end: int | None) -> Call:
@@ -96,12 +97,12 @@ def any_call(draw: st.DrawFn) -> Call:
 @settings(max_examples=400, deadline=None)
 @given(calls=st.lists(any_call(), max_size=6))
 def test_agrees_with_trying_all_orders(calls: list[Call]) -> None:
-    expected = SearchVerdict.LINEARIZABLE if by_trying_all(calls) else SearchVerdict.VIOLATION
+    expected = Verdict.PASSED if by_trying_all(calls) else Verdict.FAILED
     assert search(calls).verdict is expected
 
 
 def test_nothing_at_all_is_linearizable() -> None:
-    assert search([]).verdict is SearchVerdict.LINEARIZABLE
+    assert search([]).verdict is Verdict.PASSED
 
 
 VIOLATIONS = {
@@ -134,7 +135,7 @@ VIOLATIONS = {
 @pytest.mark.parametrize("name", VIOLATIONS)
 def test_violations_are_found_and_explained(name: str) -> None:
     result = search(VIOLATIONS[name])
-    assert result.verdict is SearchVerdict.VIOLATION
+    assert result.verdict is Verdict.FAILED
     assert "this does not fit: " in result.explanation
 
 
@@ -146,16 +147,16 @@ def test_the_explanation_names_the_call_and_the_state() -> None:
 
 def test_an_unknown_write_may_happen_late() -> None:
     calls = [write(b"1", 0, None), read(None, 10, 11), read(b"1", 20, 21), read(b"1", 22, 23)]
-    assert search(calls).verdict is SearchVerdict.LINEARIZABLE
+    assert search(calls).verdict is Verdict.PASSED
 
 
 def test_an_unknown_write_may_never_happen() -> None:
-    assert search([write(b"1", 0, None), read(None, 10, 11)]).verdict is SearchVerdict.LINEARIZABLE
+    assert search([write(b"1", 0, None), read(None, 10, 11)]).verdict is Verdict.PASSED
 
 
 def test_a_write_that_nobody_read_may_be_what_an_update_needs() -> None:
     calls = [write(b"1", 0, None), update(b"2", 1, None), read(b"2", 3, 4)]
-    assert search(calls).verdict is SearchVerdict.LINEARIZABLE
+    assert search(calls).verdict is Verdict.PASSED
 
 
 def concurrent(ops: int, clients: int, unknown: float, seed: int) -> list[Call]:
@@ -188,7 +189,7 @@ def concurrent(ops: int, clients: int, unknown: float, seed: int) -> list[Call]:
 
 def test_long_histories_are_cheap() -> None:
     result = search(concurrent(5000, 5, 0.02, seed=1))
-    assert result.verdict is SearchVerdict.LINEARIZABLE
+    assert result.verdict is Verdict.PASSED
     assert result.steps < 500_000
 
 
@@ -196,11 +197,11 @@ def test_a_wrong_history_with_unknown_outcomes_is_cheap_enough() -> None:
     calls = concurrent(200, 5, 0.05, seed=2)
     calls.append(read(b"nobody's", 1 << 30, 1 << 31))
     result = search(calls)
-    assert result.verdict is SearchVerdict.VIOLATION
+    assert result.verdict is Verdict.FAILED
     assert result.steps < 2_000_000
 
 
 def test_beyond_the_budget_there_is_no_verdict() -> None:
     result = search(concurrent(400, 20, 0.0, seed=3), budget_steps=1000)
-    assert result.verdict is SearchVerdict.UNKNOWN
+    assert result.verdict is Verdict.UNKNOWN
     assert "no order was found" in result.explanation

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.check import perf as measures
+from jepsen_like.check import perf
 from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.store.request import Op, Request
 
@@ -30,19 +30,19 @@ HISTORY = [
 
 
 def test_only_acknowledged_writes_are_progress() -> None:
-    ends = measures.acknowledged(HISTORY, 0, 1000 * MS)
+    ends = perf.acknowledged(HISTORY, 0, 1000 * MS)
     assert ends == [10 * MS, 550 * MS, 990 * MS]
-    assert measures.availability(ends, 0, 1000 * MS) == 0.3
-    assert measures.longest_gap_s(ends, 0, 1000 * MS) == 0.54
-    assert measures.recoveries_s(ends, [400 * MS, 999 * MS]) == [0.15]
+    assert perf.availability(ends, 0, 1000 * MS) == 0.3
+    assert perf.longest_gap_s(ends, 0, 1000 * MS) == 0.54
+    assert perf.recoveries_s(ends, [400 * MS, 999 * MS]) == [0.15]
 
 
 def test_what_was_broken_off_is_unknown() -> None:
-    assert measures.counts(HISTORY) == {"ok": 4, "refused": 1, "failed": 1, "unknown": 2}
+    assert perf.counts(HISTORY) == {"ok": 4, "refused": 1, "failed": 1, "unknown": 2}
 
 
 def test_tenths_of_a_second() -> None:
-    found = measures.slices(HISTORY, 0, 1000 * MS)
+    found = perf.slices(HISTORY, 0, 1000 * MS)
     assert [part.ok for part in found] == [2, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0]
     assert found[1].refused == found[4].unknown == found[4].failed == 1
     assert found[0].p50_ms == 40.0
@@ -50,8 +50,8 @@ def test_tenths_of_a_second() -> None:
 
 
 def test_latencies_by_kind() -> None:
-    found = measures.latencies_ms(HISTORY)
+    found = perf.latencies_ms(HISTORY)
     assert found["read"] == [40.0] * 4
     assert found["set"][0] == 50.0
     assert found["set"][-1] == 90.0
-    assert measures.quantile([], 0.5) == 0.0
+    assert perf.quantile([], 0.5) == 0.0

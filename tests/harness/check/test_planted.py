@@ -15,11 +15,12 @@ import pytest
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check import records
+from jepsen_like.check.checkers import judge
 from jepsen_like.check.coverage import Seen, Session, merge
 from jepsen_like.check.explain import Explanation
 from jepsen_like.check.history import Evidence, Operation, Outcome, Watch
-from jepsen_like.check.checkers import FAILED, PASSED, UNKNOWN, judge
 from jepsen_like.check.replay import replay
+from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
 
 CLEAN = Path(__file__).parent / "data" / "clean.jsonl"
@@ -28,7 +29,7 @@ Plant = Callable[[Evidence], None]
 PLANTS: dict[str, tuple[Plant, str, str, str]] = {}
 
 
-def plant(checker: str, words: str, verdict: str = FAILED) -> Callable[[Plant], Plant]:
+def plant(checker: str, words: str, verdict: str = Verdict.FAILED) -> Callable[[Plant], Plant]:
     """Has to be found by this checker, which says so in these words."""
 
     def add(function: Plant) -> Plant:
@@ -40,7 +41,7 @@ def plant(checker: str, words: str, verdict: str = FAILED) -> Callable[[Plant], 
 
 def test_nobody_objects_to_the_history_itself() -> None:
     found = judge(records.load(CLEAN))
-    assert [one for one in found if one.verdict != PASSED] == []
+    assert [one for one in found if one.verdict != Verdict.PASSED] == []
     texts = {one.checker: one.text for one in found}
     explained = "181 changes explained, 19 of them of unknown outcome, and 15 expiries"
     assert texts["order"] == explained
@@ -302,7 +303,7 @@ def two_watchers_are_told_different_things(evidence: Evidence) -> None:
     session.events[place] = seen._replace(text=b"planted", document=document)
 
 
-@plant("sight", "7 of 204 changes were seen by nobody", UNKNOWN)
+@plant("sight", "7 of 204 changes were seen by nobody", Verdict.UNKNOWN)
 def the_beginning_was_seen_by_nobody(evidence: Evidence) -> None:
     for session in evidence.sessions:
         session.events = session.events[20:]
@@ -423,7 +424,7 @@ def one_member_stays_behind(evidence: Evidence) -> None:
     evidence.finals[1] = look._replace(store_index=look.store_index - 1)
 
 
-@plant("convergence", "nobody looked", UNKNOWN)
+@plant("convergence", "nobody looked", Verdict.UNKNOWN)
 def nobody_looked_in_the_end(evidence: Evidence) -> None:
     evidence.finals.clear()
 
@@ -438,7 +439,7 @@ def test_a_watch_that_ended_owes_nothing_more() -> None:
     watch = busy_stream(evidence)
     del watch.events[2:]
     watch.ended = "overflow"
-    assert [one for one in judge(evidence) if one.verdict != PASSED] == []
+    assert [one for one in judge(evidence) if one.verdict != Verdict.PASSED] == []
 
 
 @pytest.mark.parametrize("name", PLANTS)

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster.config import Disk, Setting
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Disk, Setting
 from jepsen_like.faults.processes import restore
 
 END_S = 30.0

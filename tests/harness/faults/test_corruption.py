@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.faults import corruption as filedamage
+from jepsen_like.faults import corruption
 from kvraft.core.storage.record import Framer, Tail, scan
 from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
 
-@pytest.mark.parametrize("spoil", [filedamage.last_segment, filedamage.last_record])
-def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, spoil: filedamage.Spoil) -> None:
+@pytest.mark.parametrize("spoil", [corruption.last_segment, corruption.last_record])
+def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, spoil: corruption.Spoil) -> None:
     framer = Framer()
     records = b"".join(framer.frame(1, number, b"a record") for number in range(5))
     segment = tmp_path / "member" / "wal" / "0.wal"

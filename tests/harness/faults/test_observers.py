@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from jepsen_like.cluster.config import Setting
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import observers
-from jepsen_like.faults.fault import Setting
 from tests.harness.workloads.scripted import answer, server
 
 pytestmark = pytest.mark.asyncio

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from jepsen_like.faults.fault import HARNESSED
+from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from tests.support.scripted import Act, Scripted, answer, sends
 

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from jepsen_like.member import wrapped_calls as wrappedcalls
+from jepsen_like.member import wrapped_calls
 from jepsen_like.member.control import answer
 from jepsen_like.member.failpoints import FailpointOrder, Failpoints, device_error, parse_order
 from kvraft.core.storage.wal import Wal
@@ -89,10 +89,10 @@ def test_orders_of_the_command_line() -> None:
 
 def test_a_place_that_is_gone_fails_loudly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(Wal, "cut")
-    kept = {place: vars(place.owner).get(place.attribute) for place in wrappedcalls.WRAPPED}
+    kept = {place: vars(place.owner).get(place.attribute) for place in wrapped_calls.WRAPPED}
     try:
         with pytest.raises(AttributeError, match=r"segment cut.*no cut in Wal"):
-            wrappedcalls.install(Failpoints(None))
+            wrapped_calls.install(Failpoints(None))
     finally:
         for place, original in kept.items():
             if original is not None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from jepsen_like.workloads import flannel as flannelpackets
+from jepsen_like.workloads import flannel
 from jepsen_like.workloads.flannel import Traffic
 from tests.support.loops import until
 
@@ -42,7 +42,7 @@ async def test_a_question_without_an_answer_is_lost_after_a_while(
     traffic.ask()
     traffic.count_lost()
     assert not traffic.lost
-    monkeypatch.setattr(flannelpackets, "LATE_S", -1.0)
+    monkeypatch.setattr(flannel, "LATE_S", -1.0)
     traffic.count_lost()
     assert dict(traffic.lost) == {"one -> other": 1, "other -> one": 1}
     assert not traffic.waiting

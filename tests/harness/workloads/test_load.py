@@ -14,8 +14,7 @@ from jepsen_like.check.coverage import merge
 from jepsen_like.cluster.members import ETCD, KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.clients import ROOT, Recorder
-from jepsen_like.workloads.load import Load
-from jepsen_like.workloads.load import DEFAULT, SHARES
+from jepsen_like.workloads.load import DEFAULT, SHARES, Load
 from jepsen_like.workloads.watchers import ServerWatcher
 
 FLAGS = ("--heartbeat-interval=100", "--election-timeout=1000", "--snapshot-count=500")
@@ -35,7 +34,7 @@ async def ends(load: Load, stopped: asyncio.Event, task: asyncio.Task[None]) -> 
     await load.finish()
     findings = load.check()
     assert set(findings) == set(DEFAULT)
-    wrong = {name: text for name, (verdict, text) in findings.items() if verdict != "passed"}
+    wrong = [one for one in findings.values() if one.verdict != "passed"]
     assert not wrong
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.faults.daemons import FAULTS, SETTING
-from jepsen_like.faults.fault import Setting, Wires
 from jepsen_like.workloads import load
 from jepsen_like.workloads.load import DEFAULT
 from jepsen_like.workloads.workload import LAYERS

@@ -8,14 +8,16 @@ import pytest
 
 from jepsen_like.campaign.report.page import render
 from jepsen_like.campaign.report.plot import COLUMNS, merged, stage_plot
-from jepsen_like.campaign.report.result import FAILED, Campaign, Slice, StageVerdict, Strike
+from jepsen_like.campaign.report.result import Campaign, Strike
+from jepsen_like.check.perf import Slice
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.faults.fault import ROWS
 from tests.harness.campaign.report.campaigns import ALL, NASTY, campaign, skipped, stage
 from tests.support.pages import check_page
 
 
 @pytest.mark.parametrize(
-    "one", [ALL, campaign(), campaign(skipped()), campaign(stage(verdict=FAILED))]
+    "one", [ALL, campaign(), campaign(skipped()), campaign(stage(verdict=Verdict.FAILED))]
 )
 def test_the_page_is_sound(one: Campaign) -> None:
     text = render(one)
@@ -45,7 +47,7 @@ def test_what_failed_is_open_and_what_passed_is_folded() -> None:
 
 
 def test_what_went_wrong_is_told_first_with_the_last_line_of_a_log() -> None:
-    one = stage(verdict=FAILED)
+    one = stage(verdict=Verdict.FAILED)
     one.reason = "\n".join(["m3 ended:", *["m3| starts"] * 100, "m3| empty segment"])
     one.recovered_s = 0.0
     text = render(campaign(stage("pause one"), one))
@@ -61,10 +63,10 @@ def test_rows_without_a_stage_are_folded() -> None:
 
 
 def test_all_that_came_from_outside_is_escaped() -> None:
-    one = stage(NASTY, FAILED)
+    one = stage(NASTY, Verdict.FAILED)
     one.reason = one.kept = one.again = NASTY
     one.strikes = [Strike(1.0, 2.0, NASTY)]
-    one.verdicts = [StageVerdict(NASTY, NASTY, NASTY)]
+    one.verdicts = [CheckResult(NASTY, NASTY, NASTY)]
     one.latencies_ms = {NASTY: [1.0, 2.0, 3.0, 4.0]}
     one.counts[NASTY] = 1
     whole = campaign(one, skipped(NASTY))

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.__main__ import main
-from jepsen_like.campaign.report import text
-from jepsen_like.campaign.report import formatting as words
-from jepsen_like.campaign.report.result import FAILED, PASSED, SKIPPED, UNKNOWN, load, save
+from jepsen_like.campaign.report import formatting, text
+from jepsen_like.campaign.report.result import load, save
+from jepsen_like.check.result import Verdict
 from tests.harness.campaign.report.campaigns import ALL, campaign, skipped, stage
 from tests.support.pages import check_page
 
@@ -33,15 +33,21 @@ def test_nothing_run() -> None:
 
 
 def test_long_reasons_are_cut() -> None:
-    one = stage(verdict=FAILED)
+    one = stage(verdict=Verdict.FAILED)
     one.reason = "x" * 10_000
     assert len(text.render(campaign(one))) < 2_000
 
 
 def test_of_a_log_the_end_is_kept() -> None:
     log = "\n".join(["m3 ended:", *(f"line {number}" for number in range(1000)), "why"])
-    assert words.gist(log).splitlines() == ["m3 ended:", "    ...", "line 998", "line 999", "why"]
-    assert words.gist("short\nof two lines") == "short\nof two lines"
+    assert formatting.gist(log).splitlines() == [
+        "m3 ended:",
+        "    ...",
+        "line 998",
+        "line 999",
+        "why",
+    ]
+    assert formatting.gist("short\nof two lines") == "short\nof two lines"
 
 
 def test_the_file_round_trips(tmp_path: Path) -> None:
@@ -57,7 +63,7 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
     check_page(page.read_text("utf-8"))
     save(campaign(stage(), skipped()), target)
     assert main(["report", str(target)]) == 0
-    save(campaign(stage(verdict=UNKNOWN)), target)
+    save(campaign(stage(verdict=Verdict.UNKNOWN)), target)
     assert main(["report", str(target)]) == 3
     save(campaign(skipped()), target)
     assert main(["report", str(target)]) == 3, "nothing that ran is no pass"
@@ -81,10 +87,10 @@ def test_what_is_no_result(
 
 
 def test_words() -> None:
-    assert words.percent(1.0) == "100.0%"
-    assert words.percent(0.99999) == "99.9%"
-    assert words.seconds(0.314) == "0.31 s"
-    assert words.duration(1800.0) == "30.0 min"
-    assert words.worst([stage(), skipped()]) == PASSED
-    assert words.worst([skipped()]) == SKIPPED
-    assert words.worst([]) == ""
+    assert formatting.percent(1.0) == "100.0%"
+    assert formatting.percent(0.99999) == "99.9%"
+    assert formatting.seconds(0.314) == "0.31 s"
+    assert formatting.duration(1800.0) == "30.0 min"
+    assert formatting.worst([stage(), skipped()]) == Verdict.PASSED
+    assert formatting.worst([skipped()]) == Verdict.SKIPPED
+    assert formatting.worst([]) == ""

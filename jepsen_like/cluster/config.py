@@ -1,0 +1,59 @@
+"""The kind of cluster that a test run needs: its network, disks, clocks and flags."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+
+class Wires(StrEnum):
+    """How members reach each other."""
+
+    LOOPBACK = "loopback"
+    NAMESPACES = "namespaces"
+    """Each member is a host of its own; packets can be dropped between any two, or a client."""
+    PROXY = "proxy"
+    """Peer connections pass a program that knows their frames."""
+
+
+class Disk(StrEnum):
+    """Where members keep their data."""
+
+    PLAIN = "plain"
+    SMALL = "small"
+    """A file system of a few megabytes for each member."""
+
+
+class Setting(NamedTuple):
+    """The cluster that a fault needs."""
+
+    wires: Wires = Wires.LOOPBACK
+    disk: Disk = Disk.PLAIN
+    harnessed: bool = False
+    """Members run under the harness: lossy files, failpoints, blocking on demand."""
+    own_clocks: bool = False
+    """The wall clock of each member can be set."""
+    starts_under_them: bool = False
+    """And a member may start, and lead at once, under one that has been set."""
+    released: bool = False
+    """Every other member begins with the program of the first release."""
+    flags: tuple[str, ...] = ()
+    """Further flags of the server."""
+    observers: int = 0
+    """How many follow the members; clients ask them as well."""
+    workloads: tuple[str, ...] = ()
+    """By name; empty for all of `workloads.registry.DEFAULT`."""
+
+    def needs(self) -> list[str]:
+        """Means that such a cluster needs of the machine, see `probes`."""
+        needed = {
+            "namespaces": self.wires is Wires.NAMESPACES,
+            "iptables": self.wires is Wires.NAMESPACES,
+            "tmpfs": self.disk is Disk.SMALL,
+            "faketime": self.own_clocks,
+            "release": self.released,
+        }
+        return [name for name, is_needed in needed.items() if is_needed]
+
+
+HARNESSED: Final = Setting(harnessed=True, flags=("--snapshot-count=100",))
