@@ -10,14 +10,14 @@ import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Cluster
 from kvraft.main import main
-from kvraft.server.bootstrap import server_flags as serverflags
+from kvraft.server.bootstrap import server_flags
 
 
 @pytest.mark.parametrize(
     ("words", "first_line"),
     [
         (["version"], "etcd Version: 2.3.8"),
-        (["help"], serverflags.USAGE.splitlines()[0]),
+        (["help"], server_flags.USAGE.splitlines()[0]),
         (["help", "verify"], "usage: kvraft verify"),
         (["help", "dev"], "usage: kvraft dev"),
     ],

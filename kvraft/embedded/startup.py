@@ -37,7 +37,6 @@ from kvraft.lib.program.process import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
-from kvraft.server.bootstrap import replica_builder as bootstrap
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
@@ -392,7 +391,7 @@ class Starter:
         identity = opened.recovered.identity
         clock = SystemClock()
         client_urls = () if sockets.client_url is None else (sockets.client_url,)
-        replica = bootstrap.build_replica(
+        replica = replica_builder.build_replica(
             ReplicaSettings(
                 name=settings.name,
                 client_urls=client_urls,
@@ -400,10 +399,10 @@ class Starter:
                 election_ticks=settings.election_ticks,
                 request_timeout_ms=settings.request_timeout_ms,
                 snapshot_count=settings.snapshot_count,
-                snapshot_keep_entries=bootstrap.SNAPSHOT_KEEP_ENTRIES,
+                snapshot_keep_entries=replica_builder.SNAPSHOT_KEEP_ENTRIES,
                 cluster_version=CLUSTER_VERSION,
             ),
-            bootstrap.raft_settings(identity.member_id, settings.election_ticks),
+            replica_builder.raft_settings(identity.member_id, settings.election_ticks),
             random.Random(),
             clock,
             opened.start,

@@ -13,7 +13,7 @@ import pytest_asyncio
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.lib.clock import SystemClock
-from kvraft.lib.program import process as descriptors
+from kvraft.lib.program import process
 from kvraft.lib.program.process import count_descriptors
 from kvraft.server import clock_probe as clockprobe
 from kvraft.server.clock_probe import ClockProbe, ahead_s
@@ -159,5 +159,5 @@ async def test_open_descriptors_are_counted(monkeypatch: pytest.MonkeyPatch) -> 
     assert count_descriptors() == before + 2
     for handle in (reader, writer):
         os.close(handle)
-    monkeypatch.setattr(descriptors, "OPEN_DESCRIPTORS", ("/no/such/place",))
+    monkeypatch.setattr(process, "OPEN_DESCRIPTORS", ("/no/such/place",))
     assert count_descriptors() == 0

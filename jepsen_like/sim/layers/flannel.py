@@ -19,12 +19,12 @@ from jepsen_like.sim.layers.fakes import FakeKernel, Link
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings
-from kvraft.layers.flannel import subnet_file as subnetfile
 from kvraft.layers.flannel.daemon import HOLD_S, Daemon
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import read_listing
 from kvraft.layers.flannel.routes import Entry, Forwarding, Neighbour, Route
 from kvraft.layers.flannel.settings import FlannelSettings
+from kvraft.layers.flannel.subnet_file import read_subnet_file
 from kvraft.testing.fakekeys import FakeKeys
 from kvraft.testing.virtual import now
 
@@ -67,7 +67,7 @@ class Host:
     @property
     def subnet(self) -> str:
         """The host's subnet, as containers have it; "" before the first one."""
-        known = subnetfile.read_subnet_file(str(self._file))
+        known = read_subnet_file(str(self._file))
         return "" if known is None else str(known.subnet)
 
     def reachable(self) -> set[str]:

@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from kvraft.layers.cloudinit import cloud_config as variables
 from kvraft.layers.cloudinit import schema
 from kvraft.layers.cloudinit.document import BOOL, EMPTY, FLOAT, INT, Item
 from kvraft.layers.cloudinit.plan import (
@@ -84,20 +83,20 @@ def _files(root: Item, host: Host) -> Iterator[Write]:
         yield Write("/etc/hosts", encode(f"127.0.0.1 {name}\n"))
     if update := _assignments(_section(root, "update"), schema.UPDATE, ""):
         present = host.read(_UPDATE_FILE) or host.read(_UPDATE_DEFAULTS)
-        yield Write(_UPDATE_FILE, encode(variables.updated(present, update)))
+        yield Write(_UPDATE_FILE, encode(updated(present, update)))
     if flannel := _assignments(_section(root, "flannel"), schema.FLANNEL, "FLANNELD_"):
         lines = [f"{name}={value}" for name, value in flannel.items()]
         yield Write("/run/flannel/options.env", encode("\n".join(lines)))
-    if variables.ENVIRONMENT_FILE not in paths:
+    if ENVIRONMENT_FILE not in paths:
         yield from environment(host)
 
 
 def environment(host: Host) -> Iterator[Write]:
     """Write the host's addresses to the file that units read."""
-    before = host.read(variables.ENVIRONMENT_FILE)
-    after = variables.updated(before, variables.with_value(host.environ))
+    before = host.read(ENVIRONMENT_FILE)
+    after = updated(before, with_value(host.environ))
     if after != before:
-        yield Write(variables.ENVIRONMENT_FILE, encode(after))
+        yield Write(ENVIRONMENT_FILE, encode(after))
 
 
 def _units(root: Item) -> list[Unit]:

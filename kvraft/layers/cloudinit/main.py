@@ -15,10 +15,7 @@ from typing import Final, NamedTuple
 
 from kvraft import __version__
 from kvraft.errors import CallerError
-from kvraft.layers.cloudinit import cloud_config as cloudconfig
-from kvraft.layers.cloudinit import cloud_config as variables
-from kvraft.layers.cloudinit import document, executor, ignition, schema, validator
-from kvraft.layers.cloudinit import main as settings
+from kvraft.layers.cloudinit import cloud_config, document, executor, ignition, schema, validator
 from kvraft.layers.cloudinit.cloud_config import Host
 from kvraft.layers.cloudinit.executor import RootDirectory
 from kvraft.layers.cloudinit.plan import BadContent, Call, NotApplied, Step, Write, encode, gunzip
@@ -96,7 +93,7 @@ class BadDocument(CallerError):
 
 
 def main(argv: list[str] | None = None) -> None:
-    given = settings.parse_flags(sys.argv[1:] if argv is None else argv)
+    given = parse_flags(sys.argv[1:] if argv is None else argv)
     if isinstance(given, Exit):
         given.exit()
     try:
@@ -113,10 +110,10 @@ def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
     """Returns the exit code. Raises CallerError."""
     text = _read(given.from_file)
     # Only a warning, even with --validate: documents are usually validated on another machine.
-    for line, name in variables.without_value(text, environ):
-        unset = f"${name} has no value; set {variables.ADDRESSES[name]}"
+    for line, name in cloud_config.without_value(text, environ):
+        unset = f"${name} has no value; set {cloud_config.ADDRESSES[name]}"
         _print_error(str(Finding(line, validator.WARNING, unset)))
-    text = variables.substitute(text, environ)
+    text = cloud_config.substitute(text, environ)
     tree = RootDirectory(given.root)
     if given.validate:
         findings = validate(text, tree.is_read_only)
@@ -160,7 +157,7 @@ def validate(text: str, is_read_only: Callable[[str], bool] = lambda _path: Fals
 def plan(text: str, host: Host, workspace: str) -> list[Step]:
     """The steps for a cloud-config, a script or an Ignition file. Raises CallerError."""
     if text.startswith("#!"):
-        return [*cloudconfig.environment(host), *_script(text, workspace)]
+        return [*cloud_config.environment(host), *_script(text, workspace)]
     for_ignition = ignition.is_ignition(text)
     if for_ignition:
         # Otherwise a mode or a hash of the wrong kind would count as missing, and so be ignored.
@@ -173,7 +170,7 @@ def plan(text: str, host: Host, workspace: str) -> list[Step]:
         if level == validator.ERROR:
             raise CallerError(f"line {line}: {key}{': ' if key else ''}{text_}")
     root = document.parse(text)
-    return ignition.render(root) if for_ignition else cloudconfig.render(root, host)
+    return ignition.render(root) if for_ignition else cloud_config.render(root, host)
 
 
 def _script(text: str, workspace: str) -> list[Step]:

@@ -14,8 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.confd import logger as lines
-from kvraft.layers.confd import settings, toml
+from kvraft.layers.confd import logger, settings, toml
 from kvraft.layers.confd.backends.listing import Backend
 from kvraft.layers.confd.child import Child
 from kvraft.layers.confd.commands import Commands
@@ -47,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     given = settings.parse(sys.argv[1:] if argv is None else argv, os.environ, toml.load)
     if isinstance(given, Exit):
         given.exit()
-    lines.configure(given.log_level)
+    logger.configure(given.log_level)
     for remark in given.remarks:
         log.warning("%s", remark)
     child = Child(given.exec, given.exec_signal, given.exec_kill_after) if given.exec else None

@@ -22,13 +22,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.confd.functions import host as surroundings
-from kvraft.layers.confd.functions import json_text as jsontext
-from kvraft.layers.confd.functions import keys
-from kvraft.layers.confd.functions import keys as lists
-from kvraft.layers.confd.functions import scalars as arithmetic
-from kvraft.layers.confd.functions import scalars as strings
-from kvraft.layers.confd.functions.host import Host, Service, Time
+from kvraft.layers.confd.functions import json_text, keys, scalars
+from kvraft.layers.confd.functions.host import Host, Service, Time, host_functions
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.logger import log
 from kvraft.lib.go.template import Template, TemplateError
@@ -84,7 +79,7 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
     )
     known = functions(seen, LocalHost())
     environment.globals |= {called: function.call for called, function in known.items()}
-    environment.globals |= jsontext.AS_WRITTEN
+    environment.globals |= json_text.AS_WRITTEN
     try:
         return str(environment.from_string(text).render(names or {}))
     except jinja2.TemplateSyntaxError as error:
@@ -109,12 +104,12 @@ def functions(seen: Keys, host: Host) -> dict[str, Function]:
     keyring, and nothing here reads one.
     """
     return {
-        **arithmetic.ARITHMETIC,
-        **jsontext.FUNCTIONS,
-        **lists.FUNCTIONS,
-        **strings.FUNCTIONS,
+        **scalars.ARITHMETIC,
+        **json_text.FUNCTIONS,
+        **keys.FUNCTIONS,
+        **scalars.FUNCTIONS,
         **keys.functions(seen),
-        **surroundings.functions(host),
+        **host_functions(host),
     }
 
 

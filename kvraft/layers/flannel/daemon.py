@@ -29,9 +29,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
 from kvraft.errors import StorageError
-from kvraft.layers.flannel import iptables
-from kvraft.layers.flannel import network_config as networkconfig
-from kvraft.layers.flannel import subnet_file as subnetfile
+from kvraft.layers.flannel import iptables, network_config
 from kvraft.layers.flannel.interface import choose, public_address
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
@@ -47,7 +45,7 @@ from kvraft.layers.flannel.leases import (
 )
 from kvraft.layers.flannel.network_config import BackendError, ConfigError, NetworkConfig
 from kvraft.layers.flannel.settings import FlannelSettings
-from kvraft.layers.flannel.subnet_file import SubnetFile
+from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, write_subnet_file
 from kvraft.lib.program.logs import DedupLogger, logger
 
 REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as flanneld
@@ -128,14 +126,14 @@ class Daemon:
     def _previous(self) -> SubnetFile | None:
         path = self._settings.subnet_file
         try:
-            return subnetfile.read_subnet_file(path)
+            return read_subnet_file(path)
         except (OSError, ValueError) as error:
             _log.warning("Couldn't parse previous subnet from subnet file at %s: %s", path, error)
             return None
 
     def _write(self, subnet_file: SubnetFile) -> None:
         try:
-            subnetfile.write_subnet_file(self._settings.subnet_file, subnet_file)
+            write_subnet_file(self._settings.subnet_file, subnet_file)
         except (OSError, StorageError) as error:
             _log.warning("Failed to write subnet file: %s", error)
 
@@ -146,7 +144,7 @@ class Daemon:
         while True:
             try:
                 node = (await self._store.get(key, quorum=True)).node
-                return networkconfig.parse(node.value or "")
+                return network_config.parse(node.value or "")
             except BackendError:
                 raise
             except KeyNotFound as error:

@@ -14,10 +14,7 @@ from typing import Final, NamedTuple
 
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import diagnostics as networkstatus
-from kvraft.layers.flannel import iptables
-from kvraft.layers.flannel import network_config as networkconfig
-from kvraft.layers.flannel import subnet_file as subnetfile
+from kvraft.layers.flannel import iptables, network_config
 from kvraft.layers.flannel.interface import Interface, choose, public_address
 from kvraft.layers.flannel.iptables import RuleError, rule_sets
 from kvraft.layers.flannel.kernel import Kernel
@@ -25,7 +22,7 @@ from kvraft.layers.flannel.leases import Lease, Leases, Listing
 from kvraft.layers.flannel.network_config import ALLOC, NetworkConfig
 from kvraft.layers.flannel.routes import Attachment, Entry, Wanted, difference, wanted
 from kvraft.layers.flannel.settings import FlannelSettings
-from kvraft.layers.flannel.subnet_file import SubnetFile
+from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, remove_subnet_file
 
 _DOCKER: Final = "docker0"
 _OURS: Final = "flannel"
@@ -173,17 +170,17 @@ Write = Callable[[str], object]
 
 async def show(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
     """Print the network as this host sees it; returns 0."""
-    found = networkstatus.rows(await _facts(given, store, kernel))
+    found = rows(await _facts(given, store, kernel))
     if given.json:
         write(json.dumps([row._asdict() for row in found], indent=2) + "\n")
     else:
-        write(networkstatus.table(found))
+        write(table(found))
     return 0
 
 
 async def check(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
     """Print each fault with its remedy; returns 1 if there is any."""
-    found = list(networkstatus.faults(await _facts(given, store, kernel)))
+    found = list(faults(await _facts(given, store, kernel)))
     for fault in found:
         write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
@@ -210,14 +207,16 @@ async def clean_up(given: FlannelSettings, kernel: Kernel, write: Write) -> int:
                 write(f"removed {count} rules from {rules.table} {rules.chain}\n")
         except RuleError as error:
             write(f"{error}\n")
-    subnetfile.remove_subnet_file(given.subnet_file)
+    remove_subnet_file(given.subnet_file)
     write(f"removed {given.subnet_file}\n")
     return 0
 
 
 async def _facts(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -> NetworkState:
     file = _subnet_file(given)
-    network = networkconfig.parse((await store.get(f"{given.etcd_prefix}/config")).node.value or "")
+    network = network_config.parse(
+        (await store.get(f"{given.etcd_prefix}/config")).node.value or ""
+    )
     interfaces = await kernel.interfaces()
     default = await kernel.default_device()
     interface, address = choose(
@@ -260,7 +259,7 @@ def _tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
 def _subnet_file(given: FlannelSettings) -> SubnetFile:
     """Read the daemon's subnet file. Raises CallerError."""
     try:
-        file = subnetfile.read_subnet_file(given.subnet_file)
+        file = read_subnet_file(given.subnet_file)
     except (OSError, ValueError) as error:
         raise CallerError(f"{given.subnet_file} cannot be read: {error}") from None
     if file is None:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from kvraft import __version__
 from kvraft.client.store_access import StoreAccess
-from kvraft.layers.flannel import network_config as networkconfig
+from kvraft.layers.flannel import network_config
 from kvraft.layers.flannel.network_config import ConfigError
 from kvraft.lib.program.flags import (
     Exit,
@@ -160,5 +160,5 @@ def _checked(given: FlannelSettings) -> FlannelSettings:
     if len(actions) > 1:
         raise FlagSyntaxError(f"give only one of -{' and -'.join(actions)}")
     if given.net_config:
-        networkconfig.parse(given.net_config)
+        network_config.parse(given.net_config)
     return given._replace(etcd_prefix="/" + given.etcd_prefix.strip("/"))

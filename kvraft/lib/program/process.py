@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from kvraft.lib import limits
 from kvraft.lib.files import PosixFiles, descriptor_identity, fill_standard_streams
 from kvraft.lib.program.logs import LineFormatter, LogLine, formatter_for
-from kvraft.lib.program.process import refused
 
 if TYPE_CHECKING:
     from types import FrameType

@@ -30,7 +30,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
-from kvraft.lib.program import process_tree as processtree
+from kvraft.lib.program import process_tree
 
 LEFTOVER_S: Final = 2.0  # for processes that outlive a command: a `tee` still writes its last lines
 DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps
@@ -78,7 +78,7 @@ class Supervisor:
 
     def start(self, variables: Mapping[str, str]) -> None:
         """Start the command, with these variables added to its environment."""
-        processtree.adopt_orphans()
+        process_tree.adopt_orphans()
         _send(self._channel, "start", variables)
         self._read_report()
 
@@ -99,8 +99,8 @@ class Supervisor:
         """The command's exit code or negated signal, once all of its processes are gone."""
         while self._status is None and _readable([self._channel], 0):
             if not self._read_report():
-                processtree.kill_all(os.getpid())
-                if any(map(processtree.is_alive, processtree.descendants(os.getpid()))):
+                process_tree.kill_all(os.getpid())
+                if any(map(process_tree.is_alive, process_tree.descendants(os.getpid()))):
                     break
                 _announce(self._name, "the supervisor process died; killed the command")
                 self._status = -signal.SIGKILL
@@ -112,7 +112,7 @@ class Supervisor:
         self._channel.close()
         while self._helpers:
             pid = self._helpers.pop()
-            processtree.send(pid, signal.SIGCONT)
+            process_tree.send(pid, signal.SIGCONT)
             with contextlib.suppress(ChildProcessError):
                 os.waitpid(pid, 0)
 
@@ -122,7 +122,7 @@ class Supervisor:
             case ["started", pid]:
                 self.pid = pid
             case ["suspended", number]:
-                if processtree.is_stopped(self.pid):  # a shell only sees whether the owner is
+                if process_tree.is_stopped(self.pid):  # a shell only sees whether the owner is
                     handler = signal.signal(number, signal.SIG_DFL)
                     signal.raise_signal(number)
                     signal.signal(number, handler)
@@ -164,7 +164,7 @@ class _Command:
         """Replace this process, as execvp(3) does."""
         code, program = _CANNOT_RUN, self._words[0]
         try:
-            processtree.die_with_parent()  # in case the owner and the supervisor are both killed
+            process_tree.die_with_parent()  # in case the owner and the supervisor are both killed
             environ = self._environ() | {k.encode(): v.encode() for k, v in variables.items()}
             signal.set_wakeup_fd(-1)
             for number in _CATCHABLE:
@@ -222,7 +222,7 @@ class _Tree:
 
     def supervise(self) -> None:
         """Handle the owner's requests until the last process is gone."""
-        processtree.adopt_orphans()
+        process_tree.adopt_orphans()
         while not self._main:
             if not self._handle_request():
                 return
@@ -255,7 +255,7 @@ class _Tree:
                 self._forward(number, group_signaled_s)
             case ["send", pid, number]:
                 if pid in self._all():
-                    processtree.send(pid, number)
+                    process_tree.send(pid, number)
             case _:
                 return False
         return True
@@ -271,7 +271,7 @@ class _Tree:
 
         gate, gate_writer = os.pipe()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, statuses are discarded
-        self._main = processtree.fork(become)
+        self._main = process_tree.fork(become)
         self._started_s = _now()
         os.setsid()
         os.write(gate_writer, b".")
@@ -291,7 +291,7 @@ class _Tree:
     def _reap(self) -> bool:
         """False if no process is left."""
         try:
-            for pid, status in processtree.reap(os.WUNTRACED | os.WCONTINUED):
+            for pid, status in process_tree.reap(os.WUNTRACED | os.WCONTINUED):
                 if pid != self._main or self._status is not None:
                     continue
                 self._suspended_by = os.WSTOPSIG(status) if os.WIFSTOPPED(status) else 0
@@ -319,15 +319,15 @@ class _Tree:
         self._expired |= now_s >= self._deadline_term_s
         if now_s >= kill_s:
             if self._status is None:
-                processtree.send(self._main, signal.SIGKILL)
-            processtree.kill_all(os.getpid())
+                process_tree.send(self._main, signal.SIGKILL)
+            process_tree.kill_all(os.getpid())
             if not self._killed:  # after the kill, since stderr may block
                 _announce(self._name, "the command did not stop in time; sent SIGKILL")
             self._killed = True
         elif self._terminated:
             # A process that was forked during SIGTERM has missed it, and has lost its parent.
             missed = [pid for pid in self._all() if pid not in self._terminated]
-            orphans = [pid for pid in missed if processtree.parent(pid) == os.getpid()]
+            orphans = [pid for pid in missed if process_tree.parent(pid) == os.getpid()]
             self._signal(orphans, signal.SIGTERM)
         elif self._expired:
             self._terminate()
@@ -347,30 +347,30 @@ class _Tree:
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 if not (skip_group and os.getpgid(pid) == self._group):
-                    processtree.send(pid, number)
+                    process_tree.send(pid, number)
             if number == signal.SIGTERM:
                 self._terminated.add(pid)
-                if processtree.is_stopped(pid):
-                    processtree.send(pid, signal.SIGCONT)
+                if process_tree.is_stopped(pid):
+                    process_tree.send(pid, signal.SIGCONT)
 
     def _all(self) -> list[int]:
         """Without /proc, only the main process is known."""
-        return processtree.descendants(os.getpid()) or (
+        return process_tree.descendants(os.getpid()) or (
             [self._main] if self._status is None else []
         )
 
     def _report(self, *message: object) -> None:
         if _send(self._owner, *message):
-            processtree.send(self._owner_pid, signal.SIGCHLD)
+            process_tree.send(self._owner_pid, signal.SIGCHLD)
 
     def _resume_owner(self) -> None:
-        if os.getppid() == self._owner_pid and processtree.is_stopped(self._owner_pid):
-            processtree.send(self._owner_pid, signal.SIGCONT)
+        if os.getppid() == self._owner_pid and process_tree.is_stopped(self._owner_pid):
+            process_tree.send(self._owner_pid, signal.SIGCONT)
 
 
 def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
     """Pass on each of the owner's signals, with the time when this process received it too."""
-    processtree.die_with_parent()
+    process_tree.die_with_parent()
     received_s: dict[int, float] = {}
     signal.set_wakeup_fd(-1)
     for number in FORWARDED:
@@ -387,14 +387,14 @@ def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> 
     def become() -> NoReturn:
         try:
             owners_end.close()
-            processtree.set_title(title)  # `pkill -9 kvraftctl` must not match this process
+            process_tree.set_title(title)  # `pkill -9 kvraftctl` must not match this process
             work()
         except BaseException:
             sys.excepthook(*sys.exc_info())
         finally:
             os._exit(0)
 
-    return processtree.fork(become)
+    return process_tree.fork(become)
 
 
 def _send(channel: socket.socket, *message: object) -> bool:

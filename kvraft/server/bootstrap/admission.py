@@ -35,8 +35,7 @@ from kvraft.lib.files import PosixFiles, disk_errors
 from kvraft.lib.net import tls
 from kvraft.lib.net.urls import address
 from kvraft.lib.program.logs import logger
-from kvraft.server.bootstrap import limits
-from kvraft.server.bootstrap import running_cluster as runningcluster
+from kvraft.server.bootstrap import limits, running_cluster
 from kvraft.server.bootstrap.running_cluster import JoinedCluster, JoinError, RemoteCluster
 
 if TYPE_CHECKING:
@@ -170,7 +169,7 @@ def _client(settings: ServerSettings, urls: list[str], identity: TlsFiles) -> Cl
 
 async def _reject_peer_urls(urls: list[str], context: ContextSource) -> None:
     for url in urls:
-        if remote := await runningcluster.describe(url, limits.BOOTSTRAP_PROBE_S, context):
+        if remote := await running_cluster.describe(url, limits.BOOTSTRAP_PROBE_S, context):
             if url not in (client_urls := remote.client_urls()) and client_urls:
                 raise JoinError(
                     f"{url} is a peer URL; give client URLs: --join {','.join(client_urls)}"
@@ -189,7 +188,7 @@ async def _examine(
     if leader is None:
         raise DidNotHappen("it has no leader")
     try:  # a member that has just started may know only some of the others; the leader knows all
-        remote = await runningcluster.fetch_members(leader.peer_urls, probe_s, context)
+        remote = await running_cluster.fetch_members(leader.peer_urls, probe_s, context)
     except JoinError:
         raise DidNotHappen(
             f"cannot reach its leader at {','.join(leader.peer_urls)}; check the network and,"
@@ -197,10 +196,10 @@ async def _examine(
         ) from None
     if remote.version is None:
         raise DidNotHappen("it has just been bootstrapped")
-    runningcluster.require_compatible(remote)
+    running_cluster.require_compatible(remote)
     same = [m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}]
     for old in same:
-        if await runningcluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
+        if await running_cluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
             raise JoinError(f"{_described(old)} runs: stop it, or give this one another --name")
     return remote, same
 

@@ -25,9 +25,7 @@ from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, Locked, StorageError
 from kvraft.lib.program import logs
 from kvraft.lib.program.process import StartRefused, refused
-from kvraft.server.bootstrap import limits
-from kvraft.server.bootstrap import process_kind as datadirkind
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import limits, process_kind, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.initial_members import with_initial_members
 
@@ -88,7 +86,7 @@ async def open_member(
     try:
         return await _open(PosixFiles() if files is None else files, settings, context)
     except Locked as error:
-        raise datadirkind.in_use(str(error)) from error
+        raise process_kind.in_use(str(error)) from error
     except StorageError as error:
         raise refused(str(error), "etcdserver") from error
 
@@ -96,11 +94,11 @@ async def open_member(
 async def _open(files: Files, settings: ServerSettings, context: ContextSource) -> OpenedMember:
     exists = Storage.exists(files, settings.data_dir, settings.wal_dir)
     for given in (settings.data_dir, settings.wal_dir or ""):
-        if reason := datadirkind.name_warning(given):
+        if reason := process_kind.name_warning(given):
             _log.warning("%s", reason)
-    datadirkind.make_data_dir(files, settings.data_dir)
+    process_kind.make_data_dir(files, settings.data_dir)
     if settings.wal_dir and not exists:
-        datadirkind.make_wal_dir(files, settings.wal_dir)
+        process_kind.make_wal_dir(files, settings.wal_dir)
     if exists:
         found = await _reopen(files, settings)
     elif settings.force_new_cluster:
@@ -117,15 +115,14 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
         if settings.force_new_cluster:
             recovered = await _force(settings, storage, recovered, store, context)
         elif exists and recovered.snapshot is None and not recovered.entries:
-            from kvraft.server.bootstrap import admission
-            from kvraft.server.bootstrap import running_cluster as runningcluster
+            from kvraft.server.bootstrap import admission, running_cluster
 
             cluster = (
                 await admission.peer_urls(settings, context)
                 if settings.join
                 else settings.initial_cluster
             )
-            known_members = await runningcluster.members_to_dial(
+            known_members = await running_cluster.members_to_dial(
                 cluster, settings.name, recovered.identity.cluster_id, context
             )
         if exists and await _has_moved(settings, recovered, store, known_members, context):
@@ -149,7 +146,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
 
 
 async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
-    datadirkind.check_writable(files, settings.data_dir, settings.wal_dir)
+    process_kind.check_writable(files, settings.data_dir, settings.wal_dir)
     wal_dir = settings.wal_dir or posixpath.join(settings.data_dir, "member", "wal")
     ignored = "ignored since a cluster has already been initialized. Valid log found at"
     if settings.discovery:
@@ -194,14 +191,14 @@ async def _has_moved(
     if not settings.given & {"initial-advertise-peer-urls", "peer-addr"}:
         return False
     listed = {member.id: member.peer_urls for member in known_members}
-    recorded = listed.get(recovered.identity.member_id) or bootstrap.stored_peer_urls(
+    recorded = listed.get(recovered.identity.member_id) or replica_builder.stored_peer_urls(
         recovered, store
     )
     if not recorded or recorded == settings.initial_advertise_peer_urls:
         return False
-    from kvraft.server.bootstrap import running_cluster as relocation  # rarely needed
+    from kvraft.server.bootstrap import running_cluster  # rarely needed
 
-    return await relocation.has_moved(settings, recovered.identity, recorded, context)
+    return await running_cluster.has_moved(settings, recovered.identity, recorded, context)
 
 
 def restore(storage: Storage, recovered: Recovered) -> Store:
@@ -210,7 +207,7 @@ def restore(storage: Storage, recovered: Recovered) -> Store:
     if meta is None:
         return Store()
     try:
-        return bootstrap.restore_store(storage.read_snapshot(meta))
+        return replica_builder.restore_store(storage.read_snapshot(meta))
     except CorruptSnapshot as error:
         raise storage.unreadable(meta, str(error)) from error
 
@@ -223,13 +220,13 @@ async def _force(
     context: ContextSource,
 ) -> Recovered:
     """Make this member the only one of its cluster, unless the others are still one."""
-    from kvraft.server.bootstrap import force_new_cluster as forcenewcluster  # for emergencies
+    from kvraft.server.bootstrap import force_new_cluster  # for emergencies
 
-    probe = partial(forcenewcluster.probe_members, context=context)
+    probe = partial(force_new_cluster.probe_members, context=context)
     urls = settings.initial_advertise_peer_urls
     try:
-        return await forcenewcluster.force_new_cluster(storage, recovered, store, urls, probe)
-    except forcenewcluster.ClusterNotLost as error:
+        return await force_new_cluster.force_new_cluster(storage, recovered, store, urls, probe)
+    except force_new_cluster.ClusterNotLost as error:
         raise refused(str(error), "etcdserver") from error
 
 
@@ -244,10 +241,10 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
     if not named or settings.initial_cluster_state != "new" or not settings.initial_cluster:
         return ""
     own_id = recovered.identity.member_id
-    if membership.was_changed(bootstrap.stored_records(recovered, store), own_id):
+    if membership.was_changed(replica_builder.stored_records(recovered, store), own_id):
         return ""
     flag_urls = settings.initial_cluster.get(settings.name, ())
-    for urls in (flag_urls, bootstrap.stored_peer_urls(recovered, store)):
+    for urls in (flag_urls, replica_builder.stored_peer_urls(recovered, store)):
         if ids.member_id(urls, settings.initial_cluster_token) == own_id:
             return ""
     member, cluster = (format_id(i) for i in recovered.identity)
@@ -268,7 +265,7 @@ async def _create_cluster(
     rejection = await asyncio.to_thread(server_settings.check_new_cluster, settings)
     if rejection is not None:
         raise StartRefused(*rejection.lines)
-    founding = bootstrap.new_cluster(
+    founding = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
     own_id = founding.identity.member_id
@@ -278,12 +275,12 @@ async def _create_cluster(
     probe_s = limits.BOOTSTRAP_PROBE_S
     if others:
         from kvraft.server.bootstrap import (
-            running_cluster as runningcluster,  # not needed by a lone member
+            running_cluster,  # not needed by a lone member
         )
 
-        if seen := await runningcluster.already_bootstrapped(own_id, others, probe_s, context):
+        if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
             raise refused(str(seen.data_lost(own_id)))
-    entries, hard_state = bootstrap.initial_entries(founding.members)
+    entries, hard_state = replica_builder.initial_entries(founding.members)
     storage = _create(files, settings, founding.identity, entries, hard_state)
     recovered = Recovered(founding.identity, hard_state, None, entries, [])
     return _OpenedStorage(storage, recovered, tuple(member.id for member in founding.members))
@@ -291,7 +288,7 @@ async def _create_cluster(
 
 async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _OpenedStorage:
     """A member of a running cluster: its log is empty, the leader fills it."""
-    from kvraft.server.bootstrap import running_cluster as runningcluster
+    from kvraft.server.bootstrap import running_cluster
 
     follow_up = None
     try:
@@ -302,11 +299,11 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
             follow_up = partial(release_name, settings, joined.identity.member_id)
         else:
             settings = await _with_members(settings)
-            joined = await runningcluster.join(settings.initial_cluster, settings.name, context)
-    except runningcluster.RemovedError as error:
-        runningcluster.log_removal()
+            joined = await running_cluster.join(settings.initial_cluster, settings.name, context)
+    except running_cluster.RemovedError as error:
+        running_cluster.log_removal()
         raise StartRefused(code=0) from error
-    except runningcluster.JoinError as error:
+    except running_cluster.JoinError as error:
         raise refused(str(error)) from error
     storage = _create(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])

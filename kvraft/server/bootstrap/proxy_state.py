@@ -14,8 +14,8 @@ from typing import Final
 
 from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, PosixFiles, disk_error, write_file
+from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.net.urls import UrlError, parse_urls
-from kvraft.server.http.response import go_json
 
 DIRECTORY: Final = "proxy"
 _NAME: Final = "cluster"

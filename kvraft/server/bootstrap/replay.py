@@ -22,7 +22,7 @@ from kvraft.core.store.request import Op, Request, decode_request, op_of
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -55,9 +55,9 @@ class StoreSummary(NamedTuple):
 def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
     """Apply the log to the store of its snapshot, up to an index that the log reaches."""
     hard_state = recovered.hard_state._replace(commit=commit)
-    replica = bootstrap.build_replica(
+    replica = replica_builder.build_replica(
         _CONFIG,
-        bootstrap.raft_settings(recovered.identity.member_id, _ELECTION_TICKS),
+        replica_builder.raft_settings(recovered.identity.member_id, _ELECTION_TICKS),
         random.Random(0),
         ManualClock(),
         1,

@@ -351,9 +351,6 @@ def log_removal() -> None:
     _log.info("the data-dir used by this member must be removed.")
 
 
-_log = logger("etcdserver")
-
-
 async def has_moved(
     settings: ServerSettings, identity: Identity, recorded: Sequence[str], context: ContextSource
 ) -> bool:

@@ -22,7 +22,7 @@ from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, H
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
-from kvraft.server.bootstrap import server_flags as serverflags
+from kvraft.server.bootstrap import server_flags
 
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import TlsFiles
@@ -124,13 +124,13 @@ class _InvalidSettings(Exception):
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | Exit:
     """Read the words after the program name, and the environment."""
-    flags = serverflags.new_flag_set()
+    flags = server_flags.new_flag_set()
     try:
         left = flags.parse(argv)
     except HelpRequested:
-        return Exit(0, stdout=serverflags.help_text())
+        return Exit(0, stdout=server_flags.help_text())
     except FlagSyntaxError as error:
-        return Exit(2, stderr=f"{error}\n{serverflags.USAGE}", lines=tuple(flags.lines))
+        return Exit(2, stderr=f"{error}\n{server_flags.USAGE}", lines=tuple(flags.lines))
     try:
         if left:
             raise _unverified(f"'{left[0]}' is not a valid flag.")
@@ -356,7 +356,7 @@ def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
     if flags.text("discovery") or flags.text("discovery-srv") or flags.items("join"):
         return {}
     if "initial-cluster" not in flags.given:
-        return {name: serverflags.DEFAULT_PEER_URLS}
+        return {name: server_flags.DEFAULT_PEER_URLS}
     try:
         return parse_cluster(flags.text("initial-cluster"))
     except UrlError as error:
@@ -375,7 +375,7 @@ def _data_dir(flags: FlagSet, name: str) -> str:
 def _snapshot_count(flags: FlagSet) -> int:
     count = flags.number("snapshot-count")
     if count == 0:
-        count = serverflags.DEFAULT_SNAPSHOT_COUNT
+        count = server_flags.DEFAULT_SNAPSHOT_COUNT
         text = f"set snapshot count to default {count}"
         flags.lines.append(LogLine(logging.INFO, "etcdserver", text))
     return count
@@ -421,7 +421,7 @@ def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> 
     ]
     if "initial-cluster" not in settings.given:
         texts.append("forgot to set --initial-cluster flag?")
-    if advertised == serverflags.DEFAULT_PEER_URLS:
+    if advertised == server_flags.DEFAULT_PEER_URLS:
         texts.append("forgot to set --initial-advertise-peer-urls flag?")
     raise _InvalidSettings(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
 

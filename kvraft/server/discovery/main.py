@@ -15,7 +15,6 @@ from typing import Final
 
 from kvraft.lib.net.urls import Address, join_host_port, url_of
 from kvraft.lib.program import daemon, logs, process
-from kvraft.lib.program import process as descriptors
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
 from kvraft.lib.program.process import refused
@@ -46,7 +45,7 @@ def main(argv: list[str] | None = None) -> None:
         sys.exit("kvraft-discovery: run without -O: the assertions guard the data")
     logs.configure(formatter=process.log_formatter("text", os.environ))
     process.prepare()
-    descriptors.raise_descriptor_limit()
+    process.raise_descriptor_limit()
     process.run_to_end(daemon.run(partial(start, outcome)))
 
 

@@ -19,8 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 from urllib.parse import urlsplit
 
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles
-from kvraft.core.storage import Storage
+from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.datadir import Paths
 from kvraft.errors import StorageError
@@ -28,17 +27,20 @@ from kvraft.lib.files import DIRECTORY_MODE, parent
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import address, resolve_host
-from kvraft.lib.program import process as descriptors
+from kvraft.lib.program import process
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import one_line, without_credentials
-from kvraft.server.bootstrap import addresses, admission
-from kvraft.server.bootstrap import initial_members as firstmembers
+from kvraft.server.bootstrap import (
+    addresses,
+    admission,
+    initial_members,
+    process_kind,
+    proxy_state,
+    replica_builder,
+    running_cluster,
+)
 from kvraft.server.bootstrap import limits as start_limits
-from kvraft.server.bootstrap import process_kind as datadirkind
-from kvraft.server.bootstrap import proxy_state as proxystate
-from kvraft.server.bootstrap import replica_builder as bootstrap
-from kvraft.server.bootstrap import running_cluster as runningcluster
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.addresses import ListenGroup
 from kvraft.server.bootstrap.admission import ADMISSION_S
@@ -51,7 +53,6 @@ from kvraft.server.bootstrap.process_kind import ProcessKind, lock_held, name_wa
 from kvraft.server.bootstrap.running_cluster import JoinError
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
-from kvraft.tools.admin import check as checkdisk
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
@@ -119,7 +120,7 @@ def run(settings: ServerSettings, out: TextIO) -> int:
 
 def examine(settings: ServerSettings) -> Iterator[Finding]:
     """All findings, each as soon as it is known; takes some seconds."""
-    descriptors.raise_descriptor_limit()
+    process.raise_descriptor_limit()
     kind = yield from _process_kind(settings)
     for line in settings.lines:
         if line.level > NOTICE:
@@ -132,9 +133,9 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
     tls = yield from _certificates(settings, kind)
     if kind is ProcessKind.PROXY:
         yield from _first_members(settings, kind)
-    elif checkdisk.is_new_member(settings):
+    elif is_new_member(settings):
         yield from _new_member(settings, tls)
-    yield from checkdisk.check_disk(settings, kind, os.geteuid())
+    yield from check_disk(settings, kind, os.geteuid())
     yield from _clock(time.time())
     if kind is not ProcessKind.PROXY:
         yield from _descriptors()
@@ -149,7 +150,7 @@ def _count(number: int, word: str) -> str:
 
 def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessKind]:
     try:
-        kind, lines = datadirkind.detect_kind(PosixFiles(), settings.data_dir)
+        kind, lines = process_kind.detect_kind(PosixFiles(), settings.data_dir)
     except StartRefused as refusal:
         yield error(_text(refusal))
         return ProcessKind.MEMBER
@@ -316,7 +317,7 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
         yield from _discovery(settings)
         return
     try:
-        settings = asyncio.run(firstmembers.with_initial_members(settings))
+        settings = asyncio.run(initial_members.with_initial_members(settings))
     except StartRefused as refusal:
         yield error(_text(refusal))
         return
@@ -324,7 +325,7 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
     if refused is not None:
         yield error("; ".join(line.text for line in refused.lines))
         return
-    new_members = bootstrap.new_cluster(
+    new_members = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
     own_id = new_members.identity.member_id
@@ -341,7 +342,7 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
     if not others:
         return
     probe_s = start_limits.BOOTSTRAP_PROBE_S
-    if seen := asyncio.run(runningcluster.already_bootstrapped(own_id, others, probe_s, context)):
+    if seen := asyncio.run(running_cluster.already_bootstrapped(own_id, others, probe_s, context)):
         yield error(f"The cluster runs, and {seen.data_lost(own_id)}.")
 
 
@@ -364,12 +365,12 @@ def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding
         yield error("--discovery is for new clusters; leave it out to join an existing one.")
         return
     try:
-        settings = asyncio.run(firstmembers.with_initial_members(settings))
+        settings = asyncio.run(initial_members.with_initial_members(settings))
         refused = server_settings.check_joining(settings)
         if refused is not None:
             raise StartRefused(*refused.lines)
         context = None if peer_tls is None else peer_tls.client_context
-        joined = asyncio.run(runningcluster.join(settings.initial_cluster, settings.name, context))
+        joined = asyncio.run(running_cluster.join(settings.initial_cluster, settings.name, context))
     except StartRefused as refusal:
         yield error(_text(refusal))
     except JoinError as problem:
@@ -406,7 +407,7 @@ def _first_members(settings: ServerSettings, kind: ProcessKind) -> Iterator[Find
         yield from _discovery(settings)
         return
     try:
-        urls = asyncio.run(firstmembers.initial_peer_urls(settings))
+        urls = asyncio.run(initial_members.initial_peer_urls(settings))
     except StartRefused as refusal:
         yield error(_text(refusal))
     else:
@@ -429,7 +430,7 @@ def _clock(now_s: float) -> Iterator[Finding]:
 
 def _descriptors() -> Iterator[Finding]:
     try:
-        descriptors.check_descriptor_limit()
+        process.check_descriptor_limit()
     except StartRefused as refusal:
         yield error(f"{_text(refusal)}; raise it with ulimit -n or LimitNOFILE=.")
         return
@@ -449,7 +450,7 @@ _SYNCS: Final = 50
 _BLOCK: Final = b"\xa5" * 4096
 _FINE_MS: Final = 10.0
 """A good 99th percentile; what the etcd manuals ask of a disk."""
-_PROBE: Final = ".kvraft-check.tmp"
+_PROBE: Final = ".kvraft-tmp"
 _GROUP_AND_OTHERS: Final = 0o077
 _MOUNTS: Final = "/proc/self/mountinfo"
 _IN_MEMORY: Final = frozenset(("tmpfs", "ramfs"))
@@ -521,7 +522,7 @@ def _content(
 ) -> Iterator[Finding]:
     try:
         if kind is ProcessKind.PROXY:
-            saved = proxystate.load(settings.data_dir)
+            saved = proxy_state.load(settings.data_dir)
             urls = " ".join(saved or ())
             yield ok(f"{paths.data} belongs to a proxy that knows the members {urls or '-'}.")
         elif Storage.exists(files, settings.data_dir, settings.wal_dir):

@@ -23,8 +23,7 @@ from urllib.parse import urlsplit
 from kvraft.client import options
 from kvraft.client.requests import url_list
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles
-from kvraft.core.storage import Storage
+from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import CorruptSnapshot
@@ -43,7 +42,7 @@ from kvraft.server.backup import (
 )
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
-from kvraft.tools.admin import new_cluster as newcluster
+from kvraft.tools.admin import new_cluster
 from kvraft.tools.admin.download import (
     BACKUP_READ_TIMEOUT_S,
     NO_QUORUM,
@@ -324,7 +323,7 @@ def _uncommitted_entries(found: DataDirState) -> str:
 
 
 def _verify_file(path: str) -> int:
-    verified = newcluster.verify_backup(PosixFiles(), path)
+    verified = new_cluster.verify_backup(PosixFiles(), path)
     info = verified.info
     rows = [("cluster id", format_id(info.cluster_id))]
     if info.created_unix_s is not None:
@@ -402,11 +401,11 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
         return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
     with mark_incomplete(files, flags.data_dir):
-        verified = newcluster.verify_backup(files, flags.file)
-        founding = newcluster.restored_cluster(
+        verified = new_cluster.verify_backup(files, flags.file)
+        founding = new_cluster.restored_cluster(
             verified, settings.initial_cluster, settings.initial_cluster_token, settings.name
         )
-        remarks = newcluster.restore(
+        remarks = new_cluster.restore(
             files, flags.file, verified, founding, flags.data_dir, flags.wal_dir
         )
     for remark in remarks:

@@ -22,7 +22,7 @@ from kvraft.core.storage.backups import BackupInfo, SavedState, open_state
 from kvraft.core.store.codec import Restorer, with_records
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import Corrupt
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import StoreSummary, summarize
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def restored_cluster(
 ) -> NewCluster:
     info = verified.info
     origin = f"{info.cluster_id:x} {info.meta.index} {verified.summarize.digest.hex()}"
-    return bootstrap.new_cluster(initial_cluster, f"{token}\n{origin}", name)
+    return replica_builder.new_cluster(initial_cluster, f"{token}\n{origin}", name)
 
 
 def restore(

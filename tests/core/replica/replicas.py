@@ -26,7 +26,7 @@ from kvraft.core.store.machine import Machine
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 
 TICK_MS = 100
 ELECTION_TICKS = 10
@@ -85,7 +85,7 @@ class Cluster:
     ) -> None:
         self.machines = dict(machines or {})
         self.clock = ManualClock()
-        entries, hard_state = bootstrap.initial_entries(infos(count))
+        entries, hard_state = replica_builder.initial_entries(infos(count))
         recovered = Recovered(Identity(0, 9), hard_state, None, entries, [])
         self.replicas = {
             number: self._build(number, settings(number, **changes), recovered, Store())
@@ -205,9 +205,9 @@ class Cluster:
     def _build(
         self, number: int, settings: ReplicaSettings, recovered: Recovered, store: Store
     ) -> Replica:
-        return bootstrap.build_replica(
+        return replica_builder.build_replica(
             settings,
-            bootstrap.raft_settings(number, ELECTION_TICKS),
+            replica_builder.raft_settings(number, ELECTION_TICKS),
             random.Random(number),
             self.clock,
             100,

@@ -9,15 +9,12 @@ import pytest
 
 from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import diagnostics
-from kvraft.layers.flannel import diagnostics as networkstatus
-from kvraft.layers.flannel import network_config as networkconfig
-from kvraft.layers.flannel import subnet_file as subnetfile
+from kvraft.layers.flannel import diagnostics, network_config
 from kvraft.layers.flannel.diagnostics import NetworkState
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
 from kvraft.layers.flannel.routes import Attachment, Route, wanted
-from kvraft.layers.flannel.subnet_file import SubnetFile
+from kvraft.layers.flannel.subnet_file import SubnetFile, write_subnet_file
 from tests.layers.flannel.hosts import SUBNETS, given
 
 CONFIG = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'
@@ -38,7 +35,7 @@ def interface(name, address, mtu=1500):
 
 def facts(*leases):
     """A network in which all is well."""
-    network = networkconfig.parse(CONFIG)
+    network = network_config.parse(CONFIG)
     return NetworkState(
         config=network,
         listing=Listing(leases, tuple(lease.subnet for lease in leases), {}),
@@ -61,7 +58,7 @@ def test_each_host_has_a_line():
         entries=[entry for entry in WELL.entries if "10.5.3.0" not in str(entry)],
         listing=WELL.listing._replace(leases=(*WELL.listing.leases, lease(4, 4, "vxlan"))),
     )
-    assert networkstatus.table(networkstatus.rows(lost)) == (
+    assert diagnostics.table(diagnostics.rows(lost)) == (
         "SUBNET       HOST          BACKEND  EXPIRES   PATH\n"
         "10.5.1.0/24  192.168.77.1  host-gw  1433 min  this host\n"
         "10.5.2.0/24  192.168.77.2  host-gw  1433 min  ok\n"
@@ -71,7 +68,7 @@ def test_each_host_has_a_line():
     )
 
 
-MOVED = networkconfig.parse('{"Network": "10.6.0.0/16"}')
+MOVED = network_config.parse('{"Network": "10.6.0.0/16"}')
 HALF_OPEN = "-P FORWARD DROP\n-A FORWARD -s 10.5.0.0/16 -j ACCEPT"
 NO_ROUTE = {IPv4Address("192.168.77.2"): "", HERE.public_ip: "lo"}
 OTHERS = dict.fromkeys(WELL.devices, "eth1")
@@ -103,13 +100,13 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
 )
 def test_each_fault_has_a_remedy(changes, text, remedy):
     found = changes if isinstance(changes, NetworkState) else WELL._replace(**changes)
-    (fault,) = networkstatus.faults(found)
+    (fault,) = diagnostics.faults(found)
     assert text in fault.text
     assert remedy in fault.remedy
 
 
 def test_a_healthy_network_has_no_faults():
-    assert not list(networkstatus.faults(WELL))
+    assert not list(diagnostics.faults(WELL))
 
 
 @pytest.mark.asyncio
@@ -120,7 +117,7 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
     said = []
     with pytest.raises(CallerError, match="has not joined a network on this host"):
         await diagnostics.show(options, store, kernel, said.append)
-    subnetfile.write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
+    write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
     await store.set("/coreos.com/network/config", CONFIG)
     await store.set(f"{SUBNETS}/10.5.2.0-24", WELL.listing.leases[1].attributes.to_json())
     assert await diagnostics.show(options, store, kernel, said.append) == 0

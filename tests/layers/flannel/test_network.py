@@ -17,8 +17,7 @@ from jepsen_like.cluster import probes
 from jepsen_like.cluster.members import wait_until
 from jepsen_like.cluster.namespaces import Namespaces, socket_in
 from kvraft.embedded.sync import SyncNode
-from kvraft.layers.flannel import subnet_file as subnetfile
-from kvraft.layers.flannel.subnet_file import SubnetFile
+from kvraft.layers.flannel.subnet_file import SubnetFile, parse_subnet_file, read_subnet_file
 
 MISSING: Final = probes.missing("namespaces", "iptables") or (
     "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"
@@ -72,9 +71,7 @@ def network(tmp_path_factory):
         for backend in BACKENDS:
             for number in HOSTS:
                 path = str(folder / f"{backend}-{number}")
-                found = wait_until(
-                    path, lambda path=path: subnetfile.read_subnet_file(path), START_S
-                )
+                found = wait_until(path, lambda path=path: read_subnet_file(path), START_S)
                 subnet_files[backend, number] = found
                 add_container(hosts, backend, number, found)
         sockets = {
@@ -259,7 +256,7 @@ def test_one_host_from_its_start_to_the_cleanup(network, tmp_path):
     daemon = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     try:
         wait_until("all is there", lambda: len(rules()) == 5 and len(routes()) == 3, START_S)
-        subnet = subnetfile.parse_subnet_file(file.read_text()).subnet
+        subnet = parse_subnet_file(file.read_text()).subnet
         assert rules()[1:] == [
             "-A POSTROUTING -s 10.62.0.0/16 -d 10.62.0.0/16 -j RETURN",
             "-A POSTROUTING -s 10.62.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE",

@@ -8,8 +8,7 @@ import pytest
 
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
-from kvraft.lib.program import daemon, logs
-from kvraft.lib.program import process as descriptors
+from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import StatusReporter
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import StartRefused, refused
@@ -119,7 +118,7 @@ def _same_limit():
 def test_the_limit_is_raised_as_far_as_it_goes():
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
-    descriptors.raise_descriptor_limit()
+    process.raise_descriptor_limit()
     wanted = MAX_CLIENT_CONNECTIONS + ACCEPT_SLACK + RESERVED_DESCRIPTORS
     expected = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == (expected, hard)
@@ -129,7 +128,7 @@ def test_the_raised_limit_has_room_for_all_clients(monkeypatch):
     limit = [1024, 1 << 20]
     monkeypatch.setattr(resource, "getrlimit", lambda _what: tuple(limit))
     monkeypatch.setattr(resource, "setrlimit", lambda _what, new: limit.__setitem__(0, new[0]))
-    descriptors.raise_descriptor_limit()
+    process.raise_descriptor_limit()
     assert limit == [19606, 1 << 20]  # as docs/limits.md has it
     assert connection_cap() == MAX_CLIENT_CONNECTIONS
 
@@ -138,10 +137,10 @@ def test_the_raised_limit_has_room_for_all_clients(monkeypatch):
 def test_too_few_descriptors(monkeypatch, limit):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
     if limit == resource.RLIM_INFINITY or limit > RESERVED_DESCRIPTORS:
-        descriptors.check_descriptor_limit()
+        process.check_descriptor_limit()
         return
     with pytest.raises(StartRefused) as caught:
-        descriptors.check_descriptor_limit()
+        process.check_descriptor_limit()
     (line,) = caught.value.lines
     assert line.text == (
         f"file descriptor limit[{limit}] of etcd process is too low, and should be set higher "

@@ -21,7 +21,7 @@ from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.force_new_cluster import (
     ActiveMember,
     ClusterNotLost,
@@ -47,7 +47,7 @@ def put(key):
 
 def log(count, payloads, *, commit=None, own_id=1):
     """A log of so many founders, then the payloads in term 2."""
-    entries, _ = bootstrap.initial_entries(infos(count))
+    entries, _ = replica_builder.initial_entries(infos(count))
     for index, data in enumerate(payloads, count + 1):
         is_put = data == b"" or data[0] == 0x99
         kind = EntryKind.NORMAL if is_put else EntryKind.CONFIG

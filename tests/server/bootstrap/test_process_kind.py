@@ -9,7 +9,7 @@ import pytest
 from kvraft.core.storage import PosixFiles
 from kvraft.lib.program.logs import NOTICE, LogLine
 from kvraft.lib.program.process import StartRefused
-from kvraft.server.bootstrap import process_kind as datadirkind
+from kvraft.server.bootstrap import process_kind
 from kvraft.server.bootstrap.process_kind import ProcessKind
 
 
@@ -53,18 +53,18 @@ def _make(directory, *names):
     ],
 )
 def test_the_data_directory_decides(tmp_path, names, mode, word):
-    found, lines = datadirkind.detect_kind(PosixFiles(), _make(tmp_path, *names))
+    found, lines = process_kind.detect_kind(PosixFiles(), _make(tmp_path, *names))
     assert found is mode
     text = f"the server is already initialized as {word} before, starting as etcd {word}..."
     assert lines == ([LogLine(NOTICE, "etcdmain", text)] if word else [])
 
 
 def test_nothing_is_there(tmp_path):
-    assert datadirkind.detect_kind(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
+    assert process_kind.detect_kind(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
 
 
 def test_other_names_are_junk(tmp_path):
-    _found, lines = datadirkind.detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
+    _found, lines = process_kind.detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
     texts = [line.text for line in lines if line.level == logging.WARNING]
     assert texts == [
         f"found invalid file/dir {name} under data dir {tmp_path} "
@@ -75,7 +75,7 @@ def test_other_names_are_junk(tmp_path):
 
 def test_both_kinds_are_refused(tmp_path):
     with pytest.raises(StartRefused) as caught:
-        datadirkind.detect_kind(PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
+        process_kind.detect_kind(PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
     junk, both = caught.value.lines
     assert "junk" in junk.text
     text = "invalid datadir. Both member and proxy directories exist."
@@ -85,7 +85,7 @@ def test_both_kinds_are_refused(tmp_path):
 
 def test_a_directory_that_cannot_be_listed(tmp_path):
     (line,) = _refusal(
-        lambda: datadirkind.detect_kind(Broken("list_dir", errno.EIO), str(tmp_path))
+        lambda: process_kind.detect_kind(Broken("list_dir", errno.EIO), str(tmp_path))
     )
     assert line.text == f"error listing data dir: {tmp_path}"
 
@@ -98,37 +98,37 @@ def _refusal(call):
 
 def test_the_directory_is_made_with_its_parents(tmp_path):
     path = tmp_path / "a" / "b"
-    datadirkind.make_data_dir(PosixFiles(), f"{path}/")
+    process_kind.make_data_dir(PosixFiles(), f"{path}/")
     assert path.stat().st_mode & 0o777 == 0o700
     assert list(path.iterdir()) == []
-    datadirkind.make_data_dir(PosixFiles(), str(path))
+    process_kind.make_data_dir(PosixFiles(), str(path))
 
 
 def test_a_directory_that_cannot_be_made(tmp_path):
     path = f"{tmp_path}/new"
-    (line,) = _refusal(lambda: datadirkind.make_data_dir(Broken("make_dir", errno.EACCES), path))
+    (line,) = _refusal(lambda: process_kind.make_data_dir(Broken("make_dir", errno.EACCES), path))
     assert line.text == f"cannot access data directory: mkdir {path}: permission denied"
     assert (line.level, line.package) == (logging.CRITICAL, "etcdmain")
 
 
 def test_a_directory_that_cannot_be_written(tmp_path):
     path = str(tmp_path)
-    (line,) = _refusal(lambda: datadirkind.make_data_dir(Broken("create", errno.EROFS), path))
+    (line,) = _refusal(lambda: process_kind.make_data_dir(Broken("create", errno.EROFS), path))
     text = f"cannot access data directory: open {path}/.touch: read-only file system"
     assert line.text == text
 
 
 def test_a_log_directory_of_its_own_that_cannot_be_made(tmp_path):
     path = str(tmp_path / "wal")
-    (line,) = _refusal(lambda: datadirkind.make_wal_dir(Broken("make_dir", errno.EACCES), path))
+    (line,) = _refusal(lambda: process_kind.make_wal_dir(Broken("make_dir", errno.EACCES), path))
     assert line.text == f"cannot write to WAL directory: mkdir {path}: permission denied"
-    datadirkind.make_wal_dir(PosixFiles(), path)
+    process_kind.make_wal_dir(PosixFiles(), path)
     assert (tmp_path / "wal").is_dir()
 
 
 def test_a_file_in_the_place_of_a_directory(tmp_path):
     (tmp_path / "file").touch()
-    (line,) = _refusal(lambda: datadirkind.make_data_dir(PosixFiles(), f"{tmp_path}/file"))
+    (line,) = _refusal(lambda: process_kind.make_data_dir(PosixFiles(), f"{tmp_path}/file"))
     assert line.text.endswith("/file/.touch: not a directory")
 
 
@@ -145,8 +145,8 @@ def test_the_directories_of_a_member(tmp_path, missing, complaint):
         _make(tmp_path, "member")
     if not missing:
         _make(tmp_path / "member", "wal")
-        datadirkind.check_writable(PosixFiles(), str(tmp_path), None)
-        datadirkind.check_writable(PosixFiles(), str(tmp_path), str(tmp_path))
+        process_kind.check_writable(PosixFiles(), str(tmp_path), None)
+        process_kind.check_writable(PosixFiles(), str(tmp_path), str(tmp_path))
         return
-    (line,) = _refusal(lambda: datadirkind.check_writable(PosixFiles(), str(tmp_path), None))
+    (line,) = _refusal(lambda: process_kind.check_writable(PosixFiles(), str(tmp_path), None))
     assert line.text.startswith(complaint.format(tmp_path))

@@ -6,24 +6,24 @@ import pytest
 
 from kvraft.errors import Corrupt, DiskFailed
 from kvraft.lib.files import PosixFiles
-from kvraft.server.bootstrap import proxy_state as proxystate
+from kvraft.server.bootstrap import proxy_state
 
 URLS = ("http://127.0.0.1:2380", "http://127.0.0.1:7001")
 
 
 def test_saved_urls_are_loaded(tmp_path):
     data_dir = str(tmp_path / "deep" / "p.etcd")
-    proxystate.prepare(data_dir)
-    assert proxystate.load(data_dir) is None
-    proxystate.save(data_dir, URLS)
-    assert proxystate.load(data_dir) == URLS
-    proxystate.save(data_dir, URLS[:1])
-    assert proxystate.load(data_dir) == URLS[:1]
+    proxy_state.prepare(data_dir)
+    assert proxy_state.load(data_dir) is None
+    proxy_state.save(data_dir, URLS)
+    assert proxy_state.load(data_dir) == URLS
+    proxy_state.save(data_dir, URLS[:1])
+    assert proxy_state.load(data_dir) == URLS[:1]
 
 
 def test_the_file_is_that_of_etcd(tmp_path):
-    proxystate.prepare(str(tmp_path))
-    proxystate.save(str(tmp_path), URLS)
+    proxy_state.prepare(str(tmp_path))
+    proxy_state.save(str(tmp_path), URLS)
     file = tmp_path / "proxy" / "cluster"
     assert file.read_bytes() == (b'{"PeerURLs":["http://127.0.0.1:2380","http://127.0.0.1:7001"]}')
     assert file.stat().st_mode & 0o777 == 0o600
@@ -33,16 +33,16 @@ def test_the_file_is_that_of_etcd(tmp_path):
 
 def test_a_relative_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    proxystate.prepare("p.etcd")
-    proxystate.save("p.etcd", URLS)
+    proxy_state.prepare("p.etcd")
+    proxy_state.save("p.etcd", URLS)
     assert (tmp_path / "p.etcd" / "proxy" / "cluster").exists()
 
 
 def test_an_existing_directory_is_left_alone(tmp_path):
-    proxystate.prepare(str(tmp_path))
-    proxystate.save(str(tmp_path), URLS)
-    proxystate.prepare(str(tmp_path))
-    assert proxystate.load(str(tmp_path)) == URLS
+    proxy_state.prepare(str(tmp_path))
+    proxy_state.save(str(tmp_path), URLS)
+    proxy_state.prepare(str(tmp_path))
+    assert proxy_state.load(str(tmp_path)) == URLS
 
 
 @pytest.mark.parametrize(
@@ -51,10 +51,10 @@ def test_an_existing_directory_is_left_alone(tmp_path):
      '{"PeerURLs":["ftp://x:1"]}', '{"PeerURLs":null}', "[" * 100_000],
 )  # fmt: skip
 def test_a_damaged_file_is_refused_with_advice(tmp_path, text):
-    proxystate.prepare(str(tmp_path))
+    proxy_state.prepare(str(tmp_path))
     (tmp_path / "proxy" / "cluster").write_text(text)
     with pytest.raises(Corrupt, match="remove it"):
-        proxystate.load(str(tmp_path))
+        proxy_state.load(str(tmp_path))
 
 
 class RecordingFiles(PosixFiles):
@@ -88,22 +88,22 @@ class RecordingFiles(PosixFiles):
 
 
 def test_the_new_file_is_durable_before_it_replaces_the_old_one(tmp_path):
-    proxystate.prepare(str(tmp_path))
+    proxy_state.prepare(str(tmp_path))
     files = RecordingFiles()
-    proxystate.save(str(tmp_path), URLS, files)
+    proxy_state.save(str(tmp_path), URLS, files)
     assert files.calls == ["create cluster.tmp", "sync", "rename", "sync_dir"]
 
 
 @pytest.mark.parametrize("call", ["create cluster.tmp", "sync", "rename"])
 def test_a_failed_save_leaves_the_old_file(tmp_path, call):
-    proxystate.prepare(str(tmp_path))
-    proxystate.save(str(tmp_path), URLS)
+    proxy_state.prepare(str(tmp_path))
+    proxy_state.save(str(tmp_path), URLS)
     with pytest.raises(DiskFailed):
-        proxystate.save(str(tmp_path), URLS[:1], RecordingFiles(call))
-    assert proxystate.load(str(tmp_path)) == URLS
+        proxy_state.save(str(tmp_path), URLS[:1], RecordingFiles(call))
+    assert proxy_state.load(str(tmp_path)) == URLS
 
 
 def test_a_directory_that_cannot_be_made(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(DiskFailed):
-        proxystate.prepare(str(tmp_path / "file" / "p.etcd"))
+        proxy_state.prepare(str(tmp_path / "file" / "p.etcd"))

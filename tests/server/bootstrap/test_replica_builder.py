@@ -20,7 +20,7 @@ from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
-from kvraft.server.bootstrap import replica_builder as bootstrap
+from kvraft.server.bootstrap import replica_builder
 from tests.core.replica.replicas import ELECTION_TICKS, MS, TICK_MS, Cluster, infos, settings
 
 CLUSTER = {
@@ -31,11 +31,11 @@ CLUSTER = {
 
 
 def test_founders_agree_without_talking():
-    foundings = [bootstrap.new_cluster(CLUSTER, "token", name) for name in "abc"]
+    foundings = [replica_builder.new_cluster(CLUSTER, "token", name) for name in "abc"]
     assert len({founding.identity.cluster_id for founding in foundings}) == 1
     assert len({founding.members for founding in foundings}) == 1
     assert len({founding.identity.member_id for founding in foundings}) == 3
-    logs = [bootstrap.initial_entries(founding.members) for founding in foundings]
+    logs = [replica_builder.initial_entries(founding.members) for founding in foundings]
     assert logs[0] == logs[1] == logs[2]
     for name, founding in zip("abc", foundings, strict=True):
         own = next(m for m in founding.members if m.id == founding.identity.member_id)
@@ -44,14 +44,14 @@ def test_founders_agree_without_talking():
 
 
 def test_another_token_makes_another_cluster():
-    one, other = (bootstrap.new_cluster(CLUSTER, token, "a").identity for token in ("x", "y"))
+    one, other = (replica_builder.new_cluster(CLUSTER, token, "a").identity for token in ("x", "y"))
     assert one.cluster_id != other.cluster_id
     assert one.member_id != other.member_id
 
 
 def test_the_log_begins_with_the_members_in_the_order_of_their_ids():
-    members = bootstrap.new_cluster(CLUSTER, "token", "a").members
-    entries, state = bootstrap.initial_entries(reversed(members))
+    members = replica_builder.new_cluster(CLUSTER, "token", "a").members
+    entries, state = replica_builder.initial_entries(reversed(members))
     assert state == HardState(term=1, vote=0, commit=3)
     assert [entry.index for entry in entries] == [1, 2, 3]
     changes = [decode_conf_change(entry.data) for entry in entries]
@@ -61,9 +61,9 @@ def test_the_log_begins_with_the_members_in_the_order_of_their_ids():
 
 
 def restarted(recovered, store, clock=None):
-    return bootstrap.build_replica(
+    return replica_builder.build_replica(
         settings(1),
-        bootstrap.raft_settings(1, ELECTION_TICKS),
+        replica_builder.raft_settings(1, ELECTION_TICKS),
         random.Random(1),
         clock or ManualClock(),
         101,
@@ -74,7 +74,7 @@ def restarted(recovered, store, clock=None):
 
 def recovered_log(values, commit):
     """Founded by one member, led by it, with so many writes."""
-    entries, _ = bootstrap.initial_entries(infos(1))
+    entries, _ = replica_builder.initial_entries(infos(1))
     entries.append(Entry(2, 2, EntryKind.NORMAL, b""))
     for number in range(values):
         data = encode_request(number + 1, Request(Op.SET, b"/%d" % number, b"v"))
@@ -127,7 +127,7 @@ def test_a_member_goes_on_behind_its_snapshot():
         cluster.put(1, b"/%d" % number)
         cluster.settle()
     job = leader.begin_snapshot()
-    store = bootstrap.restore_store(job.chunks)
+    store = replica_builder.restore_store(job.chunks)
     assert store.digest() == leader.store.digest()
     after = Entry(9, job.meta.index + 1, EntryKind.NORMAL, b"")
     state = HardState(9, 1, job.meta.index)
@@ -149,18 +149,18 @@ def test_every_life_of_every_member_has_request_ids_of_its_own(other):
 
 def test_peer_urls_are_found_in_the_log_and_in_the_records():
     recovered = recovered_log(0, commit=2)
-    assert bootstrap.stored_peer_urls(recovered, Store()) == infos(1)[0].peer_urls
+    assert replica_builder.stored_peer_urls(recovered, Store()) == infos(1)[0].peer_urls
     store = Store()
     add = ConfChange(ConfChangeKind.ADD_VOTER, 1, b"")
     context = membership.ChangeContext(infos(1)[0].peer_urls, "m1")
     for write in membership.writes_of(add, context, store.get_record):
         store.apply(write)
     empty = recovered._replace(entries=[])
-    assert bootstrap.stored_peer_urls(empty, store) == infos(1)[0].peer_urls
-    assert bootstrap.stored_peer_urls(empty, Store()) == ()
+    assert replica_builder.stored_peer_urls(empty, store) == infos(1)[0].peer_urls
+    assert replica_builder.stored_peer_urls(empty, Store()) == ()
 
 
 def test_a_damaged_snapshot_is_told_as_such():
     for chunks in ([b"\xc1"], [], [b"not a chunk", b""]):
         with pytest.raises(CorruptSnapshot):
-            bootstrap.restore_store(chunks)
+            replica_builder.restore_store(chunks)

@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.core.replica.outcomes import MemberInfo
-from kvraft.server.bootstrap import running_cluster as runningcluster
+from kvraft.server.bootstrap import running_cluster
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
 from kvraft.server.bootstrap.running_cluster import JoinError, RemoteCluster, RemovedError
 from kvraft.server.transport.handshake import ACCEPTANCE
@@ -75,7 +75,7 @@ def test_a_member_takes_its_id_from_the_others():
         (down,) = free_ports(1)
         peer.members.append({"id": 7, "peerURLs": [f"http://127.0.0.1:{down}"]})
         cluster = {**flags(url), "b": (f"http://127.0.0.1:{down}",)}
-        joined = await runningcluster.join(cluster, "own", None)
+        joined = await running_cluster.join(cluster, "own", None)
         assert joined.identity == (2**63, CLUSTER)
         assert [member.id for member in joined.members] == [5, 7, 2**63]
 
@@ -113,7 +113,7 @@ def test_why_not(change, text):
     async def work(peer, url):
         change(peer)
         with pytest.raises(JoinError, match=text):
-            await runningcluster.join(flags(url), "own", None)
+            await running_cluster.join(flags(url), "own", None)
 
     with_peer(work)
 
@@ -122,7 +122,7 @@ def test_a_removed_member_is_told_so():
     async def work(peer, url):
         peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
         with pytest.raises(RemovedError):
-            await runningcluster.join(flags(url), "own", None)
+            await running_cluster.join(flags(url), "own", None)
 
     with_peer(work)
 
@@ -136,7 +136,7 @@ def test_of_two_peers_the_one_that_knows_of_it_counts():
             for behind, ahead in (peers, peers[::-1]):
                 behind.members = [*known]
                 ahead.members = [*known, {"id": 7, "peerURLs": [OWN_URL]}]
-                assert (await runningcluster.join(cluster, "own", None)).identity == (7, CLUSTER)
+                assert (await running_cluster.join(cluster, "own", None)).identity == (7, CLUSTER)
 
     asyncio.run(main())
 
@@ -144,10 +144,12 @@ def test_of_two_peers_the_one_that_knows_of_it_counts():
 def test_a_member_without_a_log_asks_for_the_others_again():
     async def work(peer, url):
         del peer.members[1]  # it has been removed, and can only be told if it calls
-        found = await runningcluster.members_to_dial(flags(url), "own", CLUSTER, None)
+        found = await running_cluster.members_to_dial(flags(url), "own", CLUSTER, None)
         assert found == (MemberInfo(5, "a", (url,), ("http://a:2",)),)
-        assert await runningcluster.members_to_dial(flags(url), "own", CLUSTER + 1, None) == ()
-        assert await runningcluster.members_to_dial({"own": (OWN_URL,)}, "own", CLUSTER, None) == ()
+        assert await running_cluster.members_to_dial(flags(url), "own", CLUSTER + 1, None) == ()
+        assert (
+            await running_cluster.members_to_dial({"own": (OWN_URL,)}, "own", CLUSTER, None) == ()
+        )
 
     with_peer(work)
 
@@ -159,7 +161,7 @@ def test_the_refusal_shows_what_the_cluster_looks_like():
     )
     remote = RemoteCluster(CLUSTER, members, None)
     with pytest.raises(JoinError) as raised:
-        runningcluster._match({"x": ("http://x:1",)}, "x", remote, str)
+        running_cluster._match({"x": ("http://x:1",)}, "x", remote, str)
     assert str(raised.value) == (
         "error validating peerURLs {ClusterID:c1 Members:[&{ID:ab RaftAttributes:{PeerURLs:"
         "[http://a:1 http://a:3]} Attributes:{Name:a ClientURLs:[http://a:2]}} &{ID:cd "
@@ -172,9 +174,9 @@ def test_the_probe_of_a_founder():
     async def work(peer, url):
         (down,) = free_ports(1)
         urls = [f"http://127.0.0.1:{down}", url]
-        assert await runningcluster.already_bootstrapped(5, urls, 5, None)
-        assert not await runningcluster.already_bootstrapped(2**63, urls, 5, None), "never started"
-        assert not await runningcluster.already_bootstrapped(99, urls, 5, None)
+        assert await running_cluster.already_bootstrapped(5, urls, 5, None)
+        assert not await running_cluster.already_bootstrapped(2**63, urls, 5, None), "never started"
+        assert not await running_cluster.already_bootstrapped(99, urls, 5, None)
 
     with_peer(work)
 
@@ -186,9 +188,9 @@ def test_one_peer_that_has_seen_the_founder_is_enough():
         behind = FakePeer()
         async with listening(behind) as other:
             peer.callers = [f"{2**63:x}"]
-            assert await runningcluster.already_bootstrapped(2**63, [url, other], 5, None)
+            assert await running_cluster.already_bootstrapped(2**63, [url, other], 5, None)
             peer.callers = ["63"]  # 99 in figures of 16, who is no member
-            assert not await runningcluster.already_bootstrapped(99, [url, other], 5, None)
+            assert not await running_cluster.already_bootstrapped(99, [url, other], 5, None)
 
     with_peer(work)
 
@@ -197,7 +199,7 @@ def test_peers_that_are_down_cost_nothing():
     async def main():
         urls = [f"http://127.0.0.1:{port}" for port in free_ports(4)]
         began = time.monotonic()
-        assert not await runningcluster.already_bootstrapped(5, urls, 60, None)
+        assert not await running_cluster.already_bootstrapped(5, urls, 60, None)
         assert time.monotonic() - began < 5
 
     asyncio.run(main())
@@ -208,9 +210,9 @@ def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
 
     async def work(peer, url):
         peer.silent = True
-        assert not await runningcluster.already_bootstrapped(5, [url], 0.05, None)
+        assert not await running_cluster.already_bootstrapped(5, [url], 0.05, None)
         with pytest.raises(JoinError):
-            await runningcluster.fetch_members([url], 0.05, None)
+            await running_cluster.fetch_members([url], 0.05, None)
 
     with_peer(work)
 
@@ -233,7 +235,7 @@ def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
 )
 def test_lists_that_are_none(document):
     with pytest.raises(ValueError, match=r"."):
-        runningcluster.read_members(json.dumps(document).encode())
+        running_cluster.read_members(json.dumps(document).encode())
 
 
 @pytest.mark.parametrize(
@@ -246,4 +248,4 @@ def test_lists_that_are_none(document):
     ],
 )
 def test_versions(document, version):
-    assert runningcluster.read_version(json.dumps(document).encode()) == version
+    assert running_cluster.read_version(json.dumps(document).encode()) == version

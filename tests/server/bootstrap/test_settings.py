@@ -7,8 +7,7 @@ import re
 import pytest
 
 from kvraft.lib.program.logs import NOTICE
-from kvraft.server.bootstrap import server_flags as serverflags
-from kvraft.server.bootstrap import settings
+from kvraft.server.bootstrap import server_flags, settings
 from kvraft.server.bootstrap.server_flags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
 from kvraft.server.bootstrap.settings import Exit, ServerSettings
 from kvraft.server.transport.tls import TlsFiles
@@ -192,7 +191,7 @@ def test_flags_that_cannot_be_read(argv, line):
     outcome = _bad(argv)
     assert outcome.code == 2
     assert outcome.stdout == ""
-    assert outcome.stderr == f"{line}\n{serverflags.USAGE}"
+    assert outcome.stderr == f"{line}\n{server_flags.USAGE}"
     assert outcome.lines == ()
 
 
@@ -368,7 +367,7 @@ def test_a_refusal_keeps_the_form_of_the_log():
 
 
 def test_every_flag_has_its_variable():
-    for flag in {*serverflags.new_flag_set().names()} - {"check", "version"}:
+    for flag in {*server_flags.new_flag_set().names()} - {"check", "version"}:
         variable = "ETCD_" + flag.upper().replace("-", "_")
         outcome = settings.parse([], {variable: "0"})
         texts = [line.text for line in outcome.lines]
@@ -376,8 +375,8 @@ def test_every_flag_has_its_variable():
 
 
 def test_every_flag_is_in_the_help():
-    words = set(re.findall(r"(?<!\S)--([\w-]*\w)\b", serverflags.help_text()))
-    assert set(serverflags.new_flag_set().names()) <= words
+    words = set(re.findall(r"(?<!\S)--([\w-]*\w)\b", server_flags.help_text()))
+    assert set(server_flags.new_flag_set().names()) <= words
 
 
 @pytest.mark.parametrize(
@@ -429,14 +428,14 @@ def test_version():
 def test_help(word):
     outcome = _bad([word])
     assert (outcome.code, outcome.stderr, outcome.lines) == (0, "", ())
-    assert outcome.stdout.startswith(serverflags.USAGE + "\n")
+    assert outcome.stdout.startswith(server_flags.USAGE + "\n")
     assert max(map(len, outcome.stdout.splitlines())) <= 100
     for name in ("--data-dir", "--host-whitelist", "--force-new-cluster", "--peer-ca-file"):
         assert re.search(rf"(^|\s){name}\b", outcome.stdout)
 
 
 def test_the_examples_of_the_help_are_right():
-    for example in re.findall(r"^ {6}kvraft((?:.*\\\n)*.*)", serverflags.EXAMPLES, re.MULTILINE):
+    for example in re.findall(r"^ {6}kvraft((?:.*\\\n)*.*)", server_flags.EXAMPLES, re.MULTILINE):
         found = _good(example.replace("\\\n", " ").split())
         assert settings.check_new_cluster(found, _no_lookup) is None
 

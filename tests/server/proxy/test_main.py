@@ -10,7 +10,7 @@ import trustme
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.net.tls import TlsError
-from kvraft.server.bootstrap import proxy_state as proxystate
+from kvraft.server.bootstrap import proxy_state
 from kvraft.server.proxy.main import ProxyServer
 from tests.server.proxy.fakes import FakeMember, no_fatal, proxying, say_nothing, settings
 from tests.server.transport.authority import Authority
@@ -22,7 +22,7 @@ FAST = ("--proxy-refresh-interval", "100")
 
 
 def saved(data_dir):
-    return proxystate.load(str(data_dir))
+    return proxy_state.load(str(data_dir))
 
 
 async def test_members_are_found_through_the_first_peer_that_answers(member, tmp_path, lines):

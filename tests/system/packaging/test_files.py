@@ -20,7 +20,7 @@ import yaml
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
 from kvraft.lib.net.tls import default_context
-from kvraft.server.bootstrap import server_flags as serverflags
+from kvraft.server.bootstrap import server_flags
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.discovery import settings as discovery_settings
 from tests.server.transport.authority import Authority
@@ -223,7 +223,7 @@ def test_build_tools_are_pinned_for_old_and_new_pip(file: Path) -> None:
 
 
 def variables() -> set[str]:
-    return {name.upper().replace("-", "_") for name in serverflags.new_flag_set()._flags}
+    return {name.upper().replace("-", "_") for name in server_flags.new_flag_set()._flags}
 
 
 @pytest.fixture

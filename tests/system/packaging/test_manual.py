@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from kvraft.layers.fleet.settings import USAGE as FLEETD_USAGE
-from kvraft.server.bootstrap import server_flags as serverflags
+from kvraft.server.bootstrap import server_flags
 from kvraft.tools.admin import commands as tools
 from kvraft_cli import table
 from kvraft_cli.extra_command import parser_of
@@ -55,7 +55,7 @@ def flags_of_kvraftctl() -> set[str]:
 
 def known_flags(capsys: pytest.CaptureFixture[str]) -> dict[str, set[str]]:
     """The flags of the server under the empty name, and those of each sub-command."""
-    known = {"": set(serverflags.new_flag_set()._flags)}
+    known = {"": set(server_flags.new_flag_set()._flags)}
     return known | {command: flags_of_tool(command, capsys) for command in TOOLS}
 
 

@@ -24,8 +24,6 @@ from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.tools.admin import check
-from kvraft.tools.admin import check as checkdisk
-from kvraft.tools.admin import check as findings
 from kvraft.tools.admin.check import Severity
 from tests.cli.conftest import closed_url
 from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
@@ -64,7 +62,7 @@ class Place:
 
 @pytest.fixture(autouse=True)
 def _quick_and_harmless(monkeypatch):
-    monkeypatch.setattr(checkdisk, "_SYNCS", 3)
+    monkeypatch.setattr(check, "_SYNCS", 3)
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
@@ -124,8 +122,8 @@ def test_a_closed_pipe_causes_no_traceback(place):
 
 def test_colours_and_counts():
     out = io.StringIO()
-    some = [findings.ok("a  b\nc"), findings.error("d"), findings.warning("e"), findings.error("f")]
-    counts = findings.write_findings(some, out, colour=True)
+    some = [check.ok("a  b\nc"), check.error("d"), check.warning("e"), check.error("f")]
+    counts = check.write_findings(some, out, colour=True)
     assert counts == {Severity.OK: 1, Severity.WARNING: 1, Severity.ERROR: 2}
     assert out.getvalue().splitlines()[:2] == [
         "\x1b[32mok     \x1b[0m  a b c",
@@ -411,7 +409,7 @@ def test_the_clock_is_behind_the_log(place):
 def test_the_speed_of_the_disk(place, sync_ms, mark, part):
     ticks = count()
     timer = lambda: next(ticks) * sync_ms / 1000  # noqa: E731
-    found = list(checkdisk.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid(), timer))
+    found = list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid(), timer))
     _the(mark, found, part)
 
 
@@ -422,7 +420,7 @@ def test_a_log_on_a_disk_of_its_own(place):
 
 def test_the_owner(place):
     place.found()
-    found = list(checkdisk.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid() + 1))
+    found = list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid() + 1))
     assert any("belongs to user" in text for text in _of(Severity.WARNING, found))
 
 
@@ -453,8 +451,8 @@ class _Disk(PosixFiles):
 
 
 def _on(place, disk, monkeypatch):
-    monkeypatch.setattr(checkdisk, "PosixFiles", lambda: disk)
-    return list(checkdisk.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid()))
+    monkeypatch.setattr(check, "PosixFiles", lambda: disk)
+    return list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid()))
 
 
 @pytest.mark.parametrize(

@@ -18,8 +18,7 @@ import pytest
 
 from kvraft.core.auth.model import User, stored_user, user_record, user_record_json
 from kvraft.core.replica.replica import TIMED_OUT
-from kvraft.core.storage import PosixFiles
-from kvraft.core.storage import Storage
+from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.codec import Restorer
@@ -33,7 +32,7 @@ from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.replay import summarize_store
 from kvraft.tools.admin import commands as tools
-from kvraft.tools.admin import new_cluster as newcluster
+from kvraft.tools.admin import new_cluster
 from tests.cli.conftest import closed_url
 from tests.server import directories
 from tests.server.inprocess import running
@@ -201,7 +200,7 @@ def test_uncertain_entries_are_left_out_of_a_backup(run, tmp_path):
     directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
     saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
     assert "left out the last 6" in saved.out
-    assert newcluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
+    assert new_cluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
 
 
 def test_a_backup_directory_has_other_ids_and_the_same_data(run, tmp_path):
@@ -379,7 +378,7 @@ def test_a_damaged_backup_does_not_clear_the_mark_of_an_interrupted_restore(
 ):
     words = restore_words(saved, "a", tmp_path / "r")
     with monkeypatch.context() as patch:
-        patch.setattr(newcluster, "verify_backup", lambda *_: signal.default_int_handler(2, None))
+        patch.setattr(new_cluster, "verify_backup", lambda *_: signal.default_int_handler(2, None))
         assert run(*words).err == "kvraft: interrupted\n"
     saved.write_bytes(flipped(saved.read_bytes(), 500))
     assert run(*words).code == 1
@@ -422,7 +421,7 @@ async def test_a_backup_of_a_running_member(tmp_path, capsys):
         assert await saving == 0
         shown, err = capsys.readouterr()
         assert err == ""  # no progress without a terminal
-        proved = newcluster.verify_backup(PosixFiles(), str(out))
+        proved = new_cluster.verify_backup(PosixFiles(), str(out))
         assert proved.summary.keys in (3000, 3001)
         assert index <= proved.etcd_index <= index + late
         assert f"etcd index {proved.etcd_index}" in shown
@@ -524,7 +523,7 @@ def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, serve
     done = subprocess.run(words, capture_output=True, check=True, cwd=tmp_path)
     assert done.stderr.startswith(b"saved -: etcd index")
     (tmp_path / "piped").write_bytes(done.stdout)
-    assert newcluster.verify_backup(PosixFiles(), str(tmp_path / "piped")).summary.keys == 31
+    assert new_cluster.verify_backup(PosixFiles(), str(tmp_path / "piped")).summary.keys == 31
     with open("/dev/full", "wb") as full:
         done = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, check=False)
     assert done.returncode == 1

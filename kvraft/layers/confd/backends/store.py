@@ -15,8 +15,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.client import requests
-from kvraft.client import responses as answers
+from kvraft.client import requests, responses
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
 from kvraft.client.limits import MAX_RESPONSE_BYTES
 from kvraft.client.model import Result, Resync
@@ -32,8 +31,7 @@ from kvraft.layers.confd.backends.listing import (
     Read,
 )
 from kvraft.lib.http import blocking
-from kvraft.lib.http.message import Headers, end_to_end
-from kvraft.lib.http.message import ConnectError, ConnectionLost
+from kvraft.lib.http.message import ConnectError, ConnectionLost, Headers, end_to_end
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -174,9 +172,9 @@ class Store:
         if self._connected is None and self._plain:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
             answer = get_once(self._node, target)
-            if answer and answers.classify(answer.status, answer.body)[0] is Disposition.FINAL:
-                with answers.parsing(answer):
-                    return answers.result_of(answer)
+            if answer and responses.classify(answer.status, answer.body)[0] is Disposition.FINAL:
+                with responses.parsing(answer):
+                    return responses.result_of(answer)
         return self._open().blocking.get(key, recursive=True, sorted=True, quorum=True)
 
 

@@ -169,31 +169,29 @@ class Host(Protocol):
         """The records `_service._protocol.name`."""
 
 
-def functions(surroundings: Host) -> dict[str, Function]:
+def host_functions(host: Host) -> dict[str, Function]:
 
     @function("(string, ...string) string")
     def getenv(name: str, *defaults: str) -> str:
-        return surroundings.variable(name) or (defaults[0] if defaults else "")
+        return host.variable(name) or (defaults[0] if defaults else "")
 
     def lookup_ip(mark: str) -> Function:
         """A function that finds those addresses of a host that contain this character."""
 
         @function("(string) []string")
         def look_up(name: str) -> Slice:
-            return Slice(
-                STRINGS, sorted(each for each in surroundings.addresses(name) if mark in each)
-            )
+            return Slice(STRINGS, sorted(each for each in host.addresses(name) if mark in each))
 
         return look_up
 
     @function("(string, string, string) []*net.SRV")
     def lookup_srv(service: str, protocol: str, name: str) -> Slice:
-        found = sorted(surroundings.services(service, protocol, name), key=_as_text)
+        found = sorted(host.services(service, protocol, name), key=_as_text)
         return Slice("[]" + _SERVICE, found)
 
     return {
-        "datetime": function("() time.Time")(surroundings.now),
-        "fileExists": function("(string) bool")(surroundings.file_exists),
+        "datetime": function("() time.Time")(host.now),
+        "fileExists": function("(string) bool")(host.file_exists),
         "getenv": getenv,
         "lookupIP": lookup_ip(""),
         "lookupIPV4": lookup_ip("."),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.layers.confd.functions.host import Time, functions
+from kvraft.layers.confd.functions.host import Time, host_functions
 from kvraft.lib.go.template.printf import fill
 from kvraft.lib.go.template.verbs import text_of
 from tests.layers.confd.fakes import FakeSurroundings
@@ -67,5 +67,5 @@ def test_parts_of_a_moment():
 def test_the_clock_is_asked_at_each_call():
     village = FakeSurroundings({})
     village.now = iter([NOW, EVENING]).__next__
-    datetime = functions(village)["datetime"]
+    datetime = host_functions(village)["datetime"]
     assert [datetime.call(), datetime.call()] == [NOW, EVENING]

@@ -8,13 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.layers.confd.functions import keys as lists
-from kvraft.layers.confd.functions import scalars as strings
+from kvraft.layers.confd.functions import keys, scalars
 from kvraft.layers.confd.functions.keys import PAIRS, Pair
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.values import ANYTHING, STRINGS, Slice
 
-FUNCTIONS = {**strings.FUNCTIONS, **lists.FUNCTIONS}
+FUNCTIONS = {**scalars.FUNCTIONS, **keys.FUNCTIONS}
 
 
 def call(name, *arguments):
