@@ -324,6 +324,7 @@ MOVED = {
 # The build also writes a real file for each of these (see setup.py), because type checkers do not
 # run import hooks.
 AS_FILES = (
+    "kvraft.client.portal",
     "kvraft.clock",
     "kvraft.cloudinit.main",
     "kvraft.confd.main",

@@ -1,1 +1,10 @@
-"""Command line programs. PYTEST_DONT_REWRITE: see `kvraft`."""
+"""`kvraftctl`, the command line client: etcdctl 2.3's commands, and some more.
+
+Start at `main.py` (dispatch) and `table.py` (all commands); `commands/` implements them.
+etcdctl's commands use the blocking `session.py` and load as few modules as possible. The others
+(`extra_command.py`) use the asyncio client library. `mirror/` copies and compares key trees.
+
+PYTEST_DONT_REWRITE: see `kvraft`.
+"""
+
+import kvraft  # noqa: F401 (installs the importer of moved modules, such as `kvraft_cli.fleet`)

@@ -36,8 +36,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, Type
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
-from kvraft.lib.cli.errors import Failure, Usage
-from kvraft.lib.cli.errors import OWN_USAGE
+from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
 from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.go.durations import parse_seconds
 from kvraft_cli.table import PROGRAM, Command
@@ -301,7 +300,8 @@ def login_at(context: Context, settings: Settings, side: str) -> Login:
     elif ":" not in given:
         from kvraft_cli.terminal import read_password
 
-        given = f"{given}:{ask(f'Password at the {side}: ', context.stdin.buffer, context.stderr)}"
+        password = read_password(f"Password at the {side}: ", context.stdin.buffer, context.stderr)
+        given = f"{given}:{password}"
     usual = context.tls_files()
     files = (getattr(settings, f"{side}_{kind}_file") for kind in usual._fields)
     return Login(

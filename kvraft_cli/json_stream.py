@@ -1,12 +1,12 @@
-"""An answer of the keys API taken apart while it arrives: bytes go in, nodes come out.
+"""A streaming parser for responses of the keys API: bytes in, nodes out.
 
-A million keys are 200 MB of JSON, and more than that again as the objects of a JSON document. Here
-nothing is held but the node that is incomplete, so that a listing may be of any length.
+A million keys are 200 MB of JSON, and more than that as Python objects. This parser holds only the
+incomplete node, so a listing may have any length.
 
-What servers write is read quickly: Go puts the fields of a node in one order, without spaces, and
-kvraft does the same. Something between here and the server may have written it anew; any other JSON
-is therefore read as well, field by field. Where a directory seems to tell its key or its TTL behind
-its content, that has to wait for them; where this comes as a surprise, the answer is `NotStreamable`.
+The fast path reads what servers write: Go and kvraft emit a node's fields in a fixed order, without
+spaces. A proxy may have re-encoded the JSON, so any other layout is read field by field. If the key
+or TTL of a directory seems to follow its children, the children are buffered until it arrives. If
+it follows them unexpectedly, the response is `NotStreamable`.
 
 Pure: no clock, no I/O.
 """

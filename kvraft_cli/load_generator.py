@@ -105,7 +105,7 @@ def put(server: Server, target: str, form: bytes) -> bytes:
 
 
 class RequestLoop:
-    """One closed loop, an `ResponseHandler`: `next_request` gives the next request, or None at the end."""
+    """A `ResponseHandler` that sends requests until `next_request` returns None."""
 
     def __init__(
         self,
@@ -197,7 +197,7 @@ async def run_loop(
 
 
 class EventStream:
-    """One stream of events, an `ResponseHandler`; the value of each event tells when it was sent."""
+    """A `ResponseHandler` for a watch stream; the value of each event is its send time."""
 
     def __init__(self, seen: Callable[[float], None]) -> None:
         self.connection: Connection | None = None

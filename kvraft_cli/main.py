@@ -1,4 +1,7 @@
-"""The command `kvraftctl`: runs it on three streams, and prints why it failed."""
+"""The entry point of `kvraftctl`: finds the command, runs it, and prints why it failed.
+
+As with etcdctl, usage errors go to stdout and exit with code 0.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +12,15 @@ from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 from kvraft.lib.cli.errors import SUCCESS, Failure, Topic, Usage
 from kvraft.lib.cli.flags import Flags, Parsed, parse, rearrange
 from kvraft.lib.cli.process import run_and_exit
-from kvraft_cli import main as app
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, VERSION, Command, Group
 
 if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
+
+
+HELP_NAMES: Final = ("help", "h")
+MakeContext = Callable[[Flags], "Context"]
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
@@ -37,7 +43,7 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
         return made[-1]
 
     try:
-        return app.run(words, make_context)
+        return dispatch(words, make_context)
     except Usage as usage:
         outputs = [(stdout, usage.text)]
         if stderr.isatty():
@@ -62,15 +68,7 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
             context.close()
 
 
-if __name__ == "__main__":
-    main()
-
-
-HELP_NAMES: Final = ("help", "h")
-MakeContext = Callable[[Flags], "Context"]
-
-
-def run(words: Sequence[str], make_context: MakeContext) -> int:
+def dispatch(words: Sequence[str], make_context: MakeContext) -> int:
     """Run the command that the words (without the program's name) name; returns its exit code.
 
     Raises Usage for help and usage errors, and Failure when the command fails.
@@ -180,3 +178,7 @@ def _application_help() -> str:
     from kvraft_cli import help_text
 
     return help_text.application_help(COMMANDS)
+
+
+if __name__ == "__main__":
+    main()

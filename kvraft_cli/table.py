@@ -244,7 +244,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
     MEMBER,
     Command(
         "import",
-        "importsnap:run",
+        "import_snapshot:run",
         "write the keys of an etcd 0.4 snapshot to the cluster",
         _NONE,
         (
@@ -262,7 +262,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
 # The commands that etcdctl does not have. Its help does not show them.
 EXTRA: Final = (
     Command("export", "export:run", "write keys to a file, as JSON lines"),
-    Command("import-json", "importjson:run", "write the keys of an export"),
+    Command("import-json", "import_json:run", "write the keys of an export"),
     Command("diff", "diff:run", "compare the keys of two servers"),
     Command("sync", "sync:run", "copy one server's keys to another, and follow"),
     Command("lock", "lock:run", "run a command on one machine at a time", verbatim=True),

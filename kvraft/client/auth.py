@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from kvraft.client import requests
-from kvraft.client import responses as answers
+from kvraft.client import requests, responses
 from kvraft.client.errors import AuthError
 from kvraft.client.requests import Request, name_target
 from kvraft.client.responses import ApiResponse, parsing
@@ -77,7 +76,7 @@ class Auth:
         elif await self._exists(name):
             raise AuthError(0, f"auth: User {name} already exists.")
         request = requests.change("PUT", name_target(_USERS, name), document, new=True)
-        answers.check_accepted(await self._call(request), _ROUTE)
+        responses.check_accepted(await self._call(request), _ROUTE)
 
     async def remove_user(self, name: str) -> None:
         """Delete a user."""
@@ -106,8 +105,8 @@ class Auth:
         response = await self._call(requests.read(name_target(_USERS, name), 404))
         if response.status == 404:
             # The status is also 404 for a user that exists, if one of its roles was removed.
-            return answers.error_of(response, _ROUTE).message.startswith("auth: Role ")
-        answers.check_accepted(response, _ROUTE)
+            return responses.error_of(response, _ROUTE).message.startswith("auth: Role ")
+        responses.check_accepted(response, _ROUTE)
         return True
 
     # --- roles --------------------------------------------------------------------------
@@ -150,15 +149,17 @@ class Auth:
     async def _read(self, target: str) -> dict[str, Any]:
         response = await self._call(requests.read(target))
         with parsing(response):
-            return answers.document_of(response, _ROUTE)
+            return responses.document_of(response, _ROUTE)
 
     async def _change(self, method: str, target: str, document: object = None) -> None:
-        answers.check_accepted(await self._call(requests.change(method, target, document)), _ROUTE)
+        responses.check_accepted(
+            await self._call(requests.change(method, target, document)), _ROUTE
+        )
 
     async def _put(self, target: str, document: object) -> dict[str, Any]:
         response = await self._call(requests.change("PUT", target, document))
         with parsing(response, changes=True):
-            return answers.document_of(response, _ROUTE)
+            return responses.document_of(response, _ROUTE)
 
 
 def _names(names: Sequence[str]) -> list[str]:
@@ -189,7 +190,7 @@ def _user(document: Mapping[str, Any]) -> UserRecord:
 def _role(document: Mapping[str, Any]) -> RoleRecord:
     kv = _inner(_inner(document, "permissions"), "kv")
     name = str(document.get("role", ""))
-    return RoleRecord(name, answers.texts(kv.get("read")), answers.texts(kv.get("write")))
+    return RoleRecord(name, responses.texts(kv.get("read")), responses.texts(kv.get("write")))
 
 
 def _inner(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:

@@ -21,8 +21,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
 
-from kvraft.client import requests
-from kvraft.client import responses as answers
+from kvraft.client import requests, responses
 from kvraft.client.auth import Auth
 from kvraft.client.codec import without_downgrades
 from kvraft.client.dispatch import Dispatcher, Timeouts
@@ -32,10 +31,9 @@ from kvraft.client.http import Http, basic
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.limits import ROUNDS, SYNC_INTERVAL_S
 from kvraft.client.model import MemberRecord, Result
-from kvraft.client.watcher import Outage
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
-from kvraft.client.watcher import Watch, parse_result
+from kvraft.client.watcher import Outage, Watch, parse_result
 from kvraft.lib.net.tls import TlsError, client_context
 
 if TYPE_CHECKING:
@@ -145,7 +143,7 @@ class Client(KeyMethods):
         """
         request = requests.get(key, recursive=True, quorum=True)._replace(receiver=receiver)
         response = await self._call(request)
-        answers.check_accepted(response, "")
+        responses.check_accepted(response, "")
         return response.etcd_index()
 
     def watch(
@@ -193,7 +191,7 @@ class Client(KeyMethods):
         """All members of the cluster, as one of them knows it."""
         response = await self._call(requests.read("/v2/members"))
         with parsing(response):
-            return answers.members_of(answers.document_of(response, "members"))
+            return responses.members_of(responses.document_of(response, "members"))
 
     async def leader(self) -> MemberRecord | None:
         """The member that leads; None while there is none."""
@@ -201,26 +199,26 @@ class Client(KeyMethods):
         if response.status == 503:
             return None
         with parsing(response):
-            return answers.member_of(answers.document_of(response, "members"))
+            return responses.member_of(responses.document_of(response, "members"))
 
     async def add_member(self, peer_urls: str | Sequence[str]) -> MemberRecord:
         """Add a member that will be reached at these peer URLs. Raises MembershipError."""
         document = {"peerURLs": requests.url_list(peer_urls)}
         response = await self._call(requests.change("POST", "/v2/members", document))
         with parsing(response, changes=True):
-            return answers.member_of(answers.document_of(response, "members"))
+            return responses.member_of(responses.document_of(response, "members"))
 
     async def update_member(self, id: str, peer_urls: str | Sequence[str]) -> None:  # noqa: A002
         """Replace the peer URLs of a member. Raises MembershipError."""
         target = requests.name_target("/v2/members", id)
         document = {"peerURLs": requests.url_list(peer_urls)}
         response = await self._call(requests.change("PUT", target, document))
-        answers.check_accepted(response, "members")
+        responses.check_accepted(response, "members")
 
     async def remove_member(self, id: str) -> None:  # noqa: A002
         """Remove a member for good. Raises MembershipError."""
         target = requests.name_target("/v2/members", id)
-        answers.check_accepted(await self._call(requests.change("DELETE", target)), "members")
+        responses.check_accepted(await self._call(requests.change("DELETE", target)), "members")
 
     # --- the servers themselves ---------------------------------------------------------
 
@@ -233,10 +231,10 @@ class Client(KeyMethods):
         request = requests.read("/health", 503)
         only = None if endpoint is None else [normal_url(endpoint)]
         try:
-            response = await self._call(request, only=only, settled=answers.is_healthy, rounds=1)
+            response = await self._call(request, only=only, settled=responses.is_healthy, rounds=1)
         except ReadFailed:
             return False
-        return answers.is_healthy(response)
+        return responses.is_healthy(response)
 
     async def self_stats(self, endpoint: str | None = None) -> dict[str, Any]:
         """The role of a member, its leader and their traffic."""
@@ -259,7 +257,7 @@ class Client(KeyMethods):
             request, only=candidates, settled=lambda response: response.status == 200
         )
         with parsing(response):
-            return answers.document_of(response)
+            return responses.document_of(response)
 
     # --- calls --------------------------------------------------------------------------
 
@@ -272,7 +270,7 @@ class Client(KeyMethods):
         only = None if endpoint is None else [normal_url(endpoint)]
         response = await self._call(requests.read(target), only=only)
         with parsing(response):
-            return answers.document_of(response)
+            return responses.document_of(response)
 
     async def _call(
         self,
@@ -308,7 +306,7 @@ class Client(KeyMethods):
     async def _sync(self, rounds: int) -> list[str]:
         response = await self._open().call(requests.read("/v2/members"), rounds=rounds)
         with parsing(response):
-            members = answers.members_of(answers.document_of(response, "members"))
+            members = responses.members_of(responses.document_of(response, "members"))
         found = []
         for url in dict.fromkeys(url for member in members for url in member.client_urls):
             if url.startswith(("http://", "https://")):

@@ -19,16 +19,16 @@ from kvraft.client.errors import (
     fork_problem,
     reject_fork,
 )
-from kvraft.client.refresher import Holdings
 from kvraft.client.limits import QUEUE_PAUSE_S, QUEUE_WARN_S
 from kvraft.client.lock_queue import index_of
+from kvraft.client.refresher import Holdings
 
 INTERRUPTED: Final = "the place was lost"  # message of the cancellation
 
 CALLING_THREAD: Final[ContextVar[object]] = ContextVar("calling_thread")
 """The thread on whose behalf a task acquires. If it is unset, the task itself is the caller."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvraft.client.heldlock")  # the released name
 
 
 class KeptKey(Protocol):

@@ -35,7 +35,7 @@ from kvraft.client.requests import stored_key
 
 DIGITS: Final = 20  # of the name of an in-order key
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("kvraft.client.lockqueue")  # the released name
 
 
 def index_of(key: str) -> int | None:

@@ -3,7 +3,7 @@
 Pure: status, headers and body in, values out. Must not know endpoints, connections or retries.
 
 An answer may come from a member, or from something in between that knows nothing of etcd. So
-`classify` is careful with failures: a change counts as not done only if a member (or a proxy of this
+`classify` is careful: a change counts as not done only if a member (or a proxy of this
 project) says so in words that it uses for nothing else.
 
     | Answer to a change | Means |

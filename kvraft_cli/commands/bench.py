@@ -186,8 +186,8 @@ async def _fill(servers: Sequence[Server], workload: Workload) -> None:
     await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILLERS)))
     if rejected:
         raise CommandFailed(
-            f"the server refuses writes below {workload.prefix} (status {rejected[0]}); give a user "
-            "that may write there: --username NAME"
+            f"the server refuses writes below {workload.prefix} (status {rejected[0]}); give a "
+            "user that may write there: --username NAME"
         )
 
 

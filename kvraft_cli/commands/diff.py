@@ -25,7 +25,7 @@ from kvraft_cli.extra_command import (
     print_line,
     shortened,
 )
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.status import find_hidden, left_behind
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
 
@@ -104,8 +104,8 @@ async def _read(source: Client, target: Client, root: str) -> tuple[Tree, Tree]:
     theirs: Tree = {}
     clock = time.monotonic
     await asyncio.gather(
-        for_argument("SOURCE", targetwrites.read_tree(source, root, clock, ours, theirs)),
-        for_argument("TARGET", targetwrites.read_tree(target, root, clock, theirs, ours)),
+        for_argument("SOURCE", store_io.read_tree(source, root, clock, ours, theirs)),
+        for_argument("TARGET", store_io.read_tree(target, root, clock, theirs, ours)),
     )
     return ours, theirs
 

@@ -38,7 +38,7 @@ from kvraft_cli.extra_command import (
     shortened,
 )
 from kvraft_cli.limits import LOAD_MAX_WRITES, LOAD_WRITES, PIECE_BYTES
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import BadExport, ExportHead, read
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
@@ -200,7 +200,7 @@ async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> 
                 there[key] = ours.value if entry.value == ours.value else entry.value
 
     for root in roots:
-        await targetwrites.scan(client, root, time.monotonic, lambda: take)
+        await store_io.scan(client, root, time.monotonic, lambda: take)
     return there
 
 

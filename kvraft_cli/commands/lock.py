@@ -24,7 +24,7 @@ from kvraft.client.lock_queue import queued
 from kvraft.client.operations import rewrite
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.limits import GRACE_S
-from kvraft.lib.program import process_tree as processtree
+from kvraft.lib.program import process_tree
 from kvraft.lib.program.supervisor import (
     DEADLINE_POLL_S,
     FATAL,
@@ -33,7 +33,14 @@ from kvraft.lib.program.supervisor import (
     catch,
     exit_as,
 )
-from kvraft_cli.extra_command import CommandFailed, Parser, Settings, add_value, parse_key, print_line
+from kvraft_cli.extra_command import (
+    CommandFailed,
+    Parser,
+    Settings,
+    add_value,
+    parse_key,
+    print_line,
+)
 from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
 if TYPE_CHECKING:
@@ -184,7 +191,9 @@ class _Job:
 
     async def _is_due(self) -> bool:
         period = self._settings.once_per
-        return not period or await claim_period(self._client, self._once_key, self._once_mark, period)
+        return not period or await claim_period(
+            self._client, self._once_key, self._once_mark, period
+        )
 
     async def _acquire(self) -> bool:
         lock, wait_s = self._lock, self._settings.wait
@@ -241,7 +250,7 @@ class _Job:
     def _on_signal(self, number: int, task: asyncio.Task[int]) -> None:
         if number == signal.SIGCHLD:
             with contextlib.suppress(ChildProcessError):
-                list(processtree.reap())  # pid 1 of a container inherits all orphans
+                list(process_tree.reap())  # pid 1 of a container inherits all orphans
             self._changed.set()
         elif self._supervisor.pid:
             self._supervisor.forward(number)

@@ -18,7 +18,7 @@ from kvraft.client.requests import KEYS, key_target
 from kvraft.client.responses import Disposition, classify
 from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
 from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
-from kvraft_cli import load_generator as loadgen
+from kvraft_cli import load_generator
 from kvraft_cli.limits import BULK_DRAIN_S, BULK_TIMEOUT_S
 from kvraft_cli.mirror.tree import Entry
 
@@ -129,7 +129,7 @@ class _Batch:
 class BulkWriter:
     """Quick ways to the server that `server` names at the time."""
 
-    def __init__(self, server: Callable[[], loadgen.Server]) -> None:
+    def __init__(self, server: Callable[[], load_generator.Server]) -> None:
         self.unclaimed = 0  # successful writes whose task was cancelled before the answer
         self._server = server
         self._loop = asyncio.get_running_loop()
@@ -141,7 +141,7 @@ class BulkWriter:
         writes = [_PendingWrite(batch, put.key) for put in puts]
         for each, (key, query, form) in zip(writes, puts, strict=True):
             target = KEYS + key if _PLAIN_KEY(key) else key_target(key)
-            request = loadgen.put(server, target + query, form.encode("ascii"))
+            request = load_generator.put(server, target + query, form.encode("ascii"))
             server.pool.send(server.url, each, request, safe=False)
         try:
             await asyncio.wait((batch.finished,), timeout=BULK_TIMEOUT_S)

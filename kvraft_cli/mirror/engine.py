@@ -32,19 +32,19 @@ from kvraft.client.errors import ClientError, EtcdError, KeyNotFound, NotADirect
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft_cli.limits import MIRROR_CHECK_SHARE, MIRROR_INDIVIDUAL_TTLS, MIRROR_WORKERS
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import BulkWriter
 from kvraft_cli.mirror.model import (
     Model,
     Remove,
     Retime,
     Step,
+    Touched,
     Write,
     removals,
     removals_between,
     writes_between,
 )
-from kvraft_cli.mirror.model import Touched
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.target_writer import TargetWriter
 from kvraft_cli.mirror.tree import (
@@ -488,7 +488,7 @@ class Mirror:
     async def _read(self, server: KeyOperations, root: str, like: Tree) -> tuple[Tree, int]:
         """The server's tree at and below the root, and the index of that state."""
         tree: Tree = {}
-        return tree, await targetwrites.read_tree(server, root, self._clock, tree, like)
+        return tree, await store_io.read_tree(server, root, self._clock, tree, like)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)

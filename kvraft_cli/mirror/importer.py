@@ -26,7 +26,7 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import is_within
 from kvraft_cli.limits import BULK_WRITES, LOAD_AHEAD, LOAD_ATTEMPTS, MIRROR_MAX_BACKOFF_S
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import put
 from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.target_writer import FIRST_BACKOFF_S
@@ -234,7 +234,7 @@ class Importer:
         key, wanted = missing.key, missing.entry
         ttl_s = wanted.ttl_s(self._clock())
         if missing.other:
-            await targetwrites.write(self._server, key, wanted, ttl_s)
+            await store_io.write(self._server, key, wanted, ttl_s)
         elif wanted.value is None:
             await self._server.make_dir(key, ttl=ttl_s)
         else:

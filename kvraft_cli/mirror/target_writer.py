@@ -22,10 +22,9 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft_cli.limits import BULK_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import BulkWriter, Put, put, refresh
-from kvraft_cli.mirror.model import Remove, Retime, Step, Write
-from kvraft_cli.mirror.model import Pending
+from kvraft_cli.mirror.model import Pending, Remove, Retime, Step, Write
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.tree import Entry
 
@@ -159,7 +158,7 @@ class TargetWriter:
     async def _execute(self, step: Step) -> None:
         key = step.key
         if isinstance(step, Remove):
-            await targetwrites.remove(self._target, key)
+            await store_io.remove(self._target, key)
             self.given.pop(key, None)
             self._status.removals += 1
             return
@@ -168,10 +167,10 @@ class TargetWriter:
             return  # removed at the source meanwhile; that is a step of its own
         ttl_s = self._assign_ttl(key, entry)
         if isinstance(step, Retime):
-            await targetwrites.retime(self._target, key, entry, ttl_s)
+            await store_io.retime(self._target, key, entry, ttl_s)
             self._status.retimes += 1
         else:
-            await targetwrites.write(self._target, key, entry, ttl_s)
+            await store_io.write(self._target, key, entry, ttl_s)
             self._status.writes += 1
 
     def _assign_ttl(self, key: str, entry: Entry) -> int | None:

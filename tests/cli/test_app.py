@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 from kvraft.lib.cli.flags import parse
-from kvraft_cli import main as app
+from kvraft_cli import main
 from kvraft_cli.context import Context
 from kvraft_cli.help_text import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
@@ -86,7 +86,7 @@ def test_two_forms():
 
 def test_help_can_be_declined():
     with pytest.raises(AssertionError, match="not here"):
-        app.run(["get", "--help=false", "/x"], no_context)
+        main.dispatch(["get", "--help=false", "/x"], no_context)
 
 
 def no_context(options):
@@ -162,7 +162,7 @@ def test_a_command_gets_its_flags_and_arguments(monkeypatch):
 
     monkeypatch.setattr("kvraft_cli.commands.keys.set_", fake)
 
-    assert app.run(["-o", "json", "set", "k", "--ttl", "5", "v"], in_memory) == 3
+    assert main.dispatch(["-o", "json", "set", "k", "--ttl", "5", "v"], in_memory) == 3
     assert seen == [("json", 5, ["v", "k"])]
 
 
@@ -174,7 +174,7 @@ def test_extra_commands_get_their_settings(monkeypatch):
         return 3
 
     monkeypatch.setattr("kvraft_cli.commands.export.run", fake)
-    assert app.run(["-o", "json", "export", "-o", "f", "--", "-k"], in_memory) == 3
+    assert main.dispatch(["-o", "json", "export", "-o", "f", "--", "-k"], in_memory) == 3
     [(output, settings)] = seen
     assert (output, settings.output, settings.key) == ("json", "f", "/-k")
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.client.client import Client
 from kvraft.core.replica.replica import TIMED_OUT
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import ExportHead, encode
 from tests.cli.conftest import Ran, closed_url, kvraftctl
 from tests.support.scripted import Stub, answer
@@ -68,7 +68,7 @@ def test_a_crash_is_no_difference(source, monkeypatch, error, text):
     async def scan(*_):
         raise error
 
-    monkeypatch.setattr(targetwrites, "scan", scan)
+    monkeypatch.setattr(store_io, "scan", scan)
     ran = kvraftctl("diff", "-q", source.url, source.url)
     assert ran == Ran(2, "", f"kvraftctl diff: {text}\n")
 

@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.client import errors
-from kvraft.client import responses as answers
+from kvraft.client import errors, responses
 from kvraft.client.model import KeyNode, WatchEvent
 from kvraft.client.responses import ApiResponse, Disposition, InvalidResponse, classify
 
@@ -113,7 +112,7 @@ def test_judging_never_fails(status: int, body: bytes) -> None:
 
 @given(st.integers(300, 599), BODIES, st.sampled_from(["", "auth", "members"]))
 def test_a_refusal_is_always_an_error_with_a_text(status: int, body: bytes, route: str) -> None:
-    refused = answers.error_of(ApiResponse(status, {}, body), route)
+    refused = responses.error_of(ApiResponse(status, {}, body), route)
     assert isinstance(refused, errors.EtcdError)
     assert str(refused)
 
@@ -123,12 +122,12 @@ def test_a_refusal_is_always_an_error_with_a_text(status: int, body: bytes, rout
 def test_whatever_comes_is_read_or_called_unreadable(body: bytes) -> None:
     answer = ApiResponse(200, {"X-Etcd-Index": "x"}, body)
     with suppress(InvalidResponse):
-        answers.result_of(answer)
+        responses.result_of(answer)
     with suppress(InvalidResponse):
-        answers.event_of(body)
+        responses.event_of(body)
     with suppress(InvalidResponse):
-        answers.members_of(answers.document_of(answer))
-    answers.is_healthy(answer)
+        responses.members_of(responses.document_of(answer))
+    responses.is_healthy(answer)
 
 
 NODES = st.recursive(
@@ -163,16 +162,16 @@ def test_trees_come_out_as_they_were(node: KeyNode, previous: KeyNode | None, ac
     if previous is not None:
         body["prevNode"] = document(previous)
     headers = {"X-Etcd-Index": "12", "X-Raft-Index": "34", "X-Raft-Term": "5"}
-    result = answers.result_of(ApiResponse(201, headers, json.dumps(body).encode()))
+    result = responses.result_of(ApiResponse(201, headers, json.dumps(body).encode()))
     assert (result.action, result.node, result.prev_node) == (action, node, previous)
     assert (result.etcd_index, result.raft_index, result.raft_term) == (12, 34, 5)
     assert result.created
-    event = answers.event_of(json.dumps(body).encode())
+    event = responses.event_of(json.dumps(body).encode())
     assert event == WatchEvent(action, node, previous, node.modified_index)
 
 
 def test_the_root_has_a_name() -> None:
-    empty = answers.result_of(ApiResponse(200, {}, b'{"action":"get","node":{"dir":true}}\n'))
+    empty = responses.result_of(ApiResponse(200, {}, b'{"action":"get","node":{"dir":true}}\n'))
     assert empty.node == KeyNode("/", dir=True)
 
 
@@ -180,13 +179,13 @@ def test_a_tree_may_be_as_deep_as_keys_are() -> None:
     text = b'{"key":"/x","dir":true}'
     for _ in range(128):
         text = b'{"key":"/x","dir":true,"nodes":[%b]}' % text
-    result = answers.result_of(ApiResponse(200, {}, b'{"action":"get","node":%b}' % text))
+    result = responses.result_of(ApiResponse(200, {}, b'{"action":"get","node":%b}' % text))
     assert len(list(result.node.walk())) == 129
 
 
 def test_deeper_nonsense_is_refused() -> None:
     with pytest.raises(InvalidResponse):
-        answers.result_of(ApiResponse(200, {}, b"[" * 100_000))
+        responses.result_of(ApiResponse(200, {}, b"[" * 100_000))
 
 
 def test_errors_are_named_after_their_codes() -> None:
@@ -201,7 +200,7 @@ def test_errors_are_named_after_their_codes() -> None:
         999: errors.EtcdError,
     }
     for code, kind in names.items():
-        refused = answers.error_of(ApiResponse(400, {}, error(code, "why", "what")))
+        refused = responses.error_of(ApiResponse(400, {}, error(code, "why", "what")))
         assert type(refused) is kind
         assert (refused.code, refused.message, refused.cause, refused.index) == (
             code,
@@ -214,14 +213,16 @@ def test_errors_are_named_after_their_codes() -> None:
 
 def test_routes_have_errors_of_their_own() -> None:
     body = b'{"message":"auth: User bob does not exist."}'
-    assert type(answers.error_of(ApiResponse(404, {}, body), "auth")) is errors.AuthError
-    assert type(answers.error_of(ApiResponse(409, {}, body), "members")) is errors.MembershipError
-    insufficient = answers.error_of(ApiResponse(401, {}, b'{"message":"Insufficient credentials"}'))
+    assert type(responses.error_of(ApiResponse(404, {}, body), "auth")) is errors.AuthError
+    assert type(responses.error_of(ApiResponse(409, {}, body), "members")) is errors.MembershipError
+    insufficient = responses.error_of(
+        ApiResponse(401, {}, b'{"message":"Insufficient credentials"}')
+    )
     assert type(insufficient) is errors.Unauthorized
 
 
 def test_a_server_without_the_v2_api_is_told_as_such() -> None:
-    refused = answers.error_of(ApiResponse(404, {}, b"404 page not found\n"))
+    refused = responses.error_of(ApiResponse(404, {}, b"404 page not found\n"))
     assert "--enable-v2" in str(refused)
 
 
@@ -232,9 +233,9 @@ def test_pages_for_browsers_are_not_repeated() -> None:
 
 def test_health_in_both_spellings() -> None:
     for body in (b'{"health": "true"}', b'{"health": true}'):
-        assert answers.is_healthy(ApiResponse(200, {}, body))
+        assert responses.is_healthy(ApiResponse(200, {}, body))
     for status, body in ((503, b'{"health": "true"}'), (200, b'{"health": "false"}'), (200, b"")):
-        assert not answers.is_healthy(ApiResponse(status, {}, body))
+        assert not responses.is_healthy(ApiResponse(status, {}, body))
 
 
 def test_members() -> None:
@@ -242,5 +243,5 @@ def test_members() -> None:
         b'{"members":[{"id":"7924593a81a969fd","name":"n1","peerURLs":["http://127.0.0.1:1"],'
         b'"clientURLs":null}]}\n'
     )
-    (member,) = answers.members_of(answers.document_of(ApiResponse(200, {}, text)))
+    (member,) = responses.members_of(responses.document_of(ApiResponse(200, {}, text)))
     assert member == ("7924593a81a969fd", "n1", ("http://127.0.0.1:1",), ())

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from kvraft import Client, KeyNode, Resync, WatchEvent
 from kvraft.client import watcher
-from kvraft.client import watcher as outage
 from kvraft.client.errors import EventIndexCleared, Unauthorized
 from kvraft.client.limits import WATCH_QUIET_MAX_S, WATCH_SETTLED_S
 from kvraft.client.tree import EventFilter
@@ -200,7 +199,7 @@ async def test_a_member_that_lags() -> None:
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Silences are short."""
     monkeypatch.setattr(watcher, "WATCH_SETTLED_S", 0.05)
-    monkeypatch.setattr(outage, "OUTAGE_S", 0.05)
+    monkeypatch.setattr(watcher, "OUTAGE_S", 0.05)
 
 
 @pytest.mark.usefixtures("hasty")
@@ -428,7 +427,7 @@ async def test_an_outage_is_told_once_for_all_watches(caplog: pytest.LogCaptureF
 async def test_a_member_that_restarts_is_no_outage(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outage, "OUTAGE_S", 1e6)
+    monkeypatch.setattr(watcher, "OUTAGE_S", 1e6)
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         member, watch = cluster.members[0], client.watch(KEY, after_index=10)
         act, member.act = member.act, says(502, b"it restarts")

@@ -1,11 +1,10 @@
-"""One connection of a `Pool` to a server, on an event loop: one request at a time.
+"""One connection of a `Pool` to a server. It carries one request at a time.
 
-An answer costs no task and no future: the connection tells its asker how far it has come.
-What matters about a failure is whether the request may have been executed: `ConnectError` says that
-nothing has been sent, `ConnectionLost` that it may have been, `ReadTimeout` that the server may still be at it.
+A response costs no task and no future: the connection calls a `ResponseHandler` as data arrives.
+The type of an error says whether the request may have been executed; see `message`.
 
-Invariants: a connection rests in its pool or has an asker, who hears of the end of an answer or of
-a failure, once; a connection on which anything is doubtful is not used again.
+Invariants: a connection is either idle in its pool or has a handler, which is notified exactly once
+of the end of the response or of an error. A connection in a doubtful state is never reused.
 """
 
 from __future__ import annotations
@@ -17,11 +16,10 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from kvraft.lib.http.message import end_to_end, value_of
 from kvraft.lib.http.limits import IDLE_CONNECTION_S, SMALL_RESPONSE_BYTES
 from kvraft.lib.http.message import ConnectError as ConnectError
 from kvraft.lib.http.message import ConnectionLost as ConnectionLost
-from kvraft.lib.http.message import MalformedResponse, ResponseParser
+from kvraft.lib.http.message import MalformedResponse, ResponseParser, end_to_end, value_of
 from kvraft.lib.http.message import ReadTimeout as ReadTimeout
 from kvraft.lib.net.tls import remote_alert
 

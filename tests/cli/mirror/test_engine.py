@@ -12,7 +12,7 @@ import pytest_asyncio
 from kvraft.client.errors import DidNotHappen, EtcdError, KeyNotFound, OutcomeUnknown, Unauthorized
 from kvraft.core.store.request import Op
 from kvraft.core.store.request import Request as StoreRequest
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
 from tests.cli.mirror.server import Server
@@ -43,8 +43,8 @@ class Pair:
         await self.target.pass_time(seconds)
 
     async def trees(self, root="/"):
-        source, _ = await targetwrites.read(self.source, root)
-        target, _ = await targetwrites.read(self.target, root)
+        source, _ = await store_io.read(self.source, root)
+        target, _ = await store_io.read(self.target, root)
         return flatten(source, 0), flatten(target, 0)
 
     async def differences(self, tolerance_s=1.0, root="/"):

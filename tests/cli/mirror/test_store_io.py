@@ -13,7 +13,7 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft_cli.json_stream import NotStreamable
-from kvraft_cli.mirror import store_io as targetwrites
+from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import in_order, records_of
 from kvraft_cli.mirror.store_io import Listing, RecordListing
 from kvraft_cli.mirror.tree import Entry, flatten
@@ -70,7 +70,7 @@ def test_pieces_say_the_same_as_the_whole(content, timed, size):
 
 async def read_tree(client, key):
     tree = {}
-    return tree, await targetwrites.read_tree(client, key, lambda: 0.0, tree, {})
+    return tree, await store_io.read_tree(client, key, lambda: 0.0, tree, {})
 
 
 LISTING = {"action": "get", "node": {"key": "/a", "value": "x"}}
@@ -113,7 +113,7 @@ class BreaksOff(Client):
 async def test_an_interrupted_answer_is_void_and_known_entries_are_shared():
     known, tree = {"/a": Entry("x", None, 3), "/b": Entry("x")}, {}
     async with BreaksOff("http://127.0.0.1:1") as client:
-        assert await targetwrites.read_tree(client, "/", lambda: 0.0, tree, known) == 7
+        assert await store_io.read_tree(client, "/", lambda: 0.0, tree, known) == 7
     assert tree == {"/a": known["/a"], "/b": Entry("y")}
     assert tree["/a"] is known["/a"]
 

@@ -9,7 +9,7 @@ import dns.resolver
 import dns.rrset
 import pytest
 
-from kvraft.lib.net import srv as services
+from kvraft.lib.net import srv
 from kvraft.lib.net.srv import Service, ServicesUnknown
 
 pytestmark = pytest.mark.asyncio
@@ -62,7 +62,7 @@ async def looked_up(records, monkeypatch):
     port = transport.get_extra_info("sockname")[1]
     use(port, monkeypatch)
     try:
-        return await services.find(NAME)
+        return await srv.find(NAME)
     except ServicesUnknown as error:
         certainty = "; for certain" if error.missing else ""
         return str(error).replace(str(port), "{port}") + certainty
@@ -88,19 +88,19 @@ async def test_failed_lookups(monkeypatch):
     assert await looked_up(dns.rcode.SERVFAIL, monkeypatch) == f"{where}: server misbehaving"
     refuses = f"{where}: server misbehaving: it refuses to answer this machine"
     assert await looked_up(dns.rcode.REFUSED, monkeypatch) == refuses
-    monkeypatch.setattr(services, "SERVICES_S", 0.05)
+    monkeypatch.setattr(srv, "SERVICES_S", 0.05)
     assert await looked_up(None, monkeypatch) == f"{where}: i/o timeout"
 
 
 async def test_a_port_without_a_name_server_is_told_at_once(monkeypatch):
     """Not when all the time is up: this test would not end."""
-    monkeypatch.setattr(services, "SERVICES_S", 1e6)
+    monkeypatch.setattr(srv, "SERVICES_S", 1e6)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.1", 0))
         taken.connect(("127.0.0.1", 9))  # bound to this peer, so its port stays taken
         use(taken.getsockname()[1], monkeypatch)
         with pytest.raises(ServicesUnknown, match="connection refused: no name server listens"):
-            await services.find(NAME)
+            await srv.find(NAME)
 
 
 async def test_a_machine_without_name_servers(monkeypatch):
@@ -109,4 +109,4 @@ async def test_a_machine_without_name_servers(monkeypatch):
 
     monkeypatch.setattr(dns.resolver, "Resolver", fail)
     with pytest.raises(ServicesUnknown, match=f"^lookup {NAME}: no name server: "):
-        await services.find(NAME)
+        await srv.find(NAME)

@@ -141,3 +141,7 @@ def _connect(options: Flags, warn: Callable[[str], None]) -> Driver:
     from kvraft.layers.fleet.ctl.driver import connect
 
     return connect(options, warn)
+
+
+if __name__ == "__main__":
+    main()
