@@ -68,7 +68,7 @@ from kvraft.client.responses import (
     InvalidResponse,
     classify,
     error_of,
-    future,
+    parsing,
 )
 from kvraft.client.tree import EventFilter
 from kvraft.lib.http.connection import ConnectionLost
@@ -144,14 +144,14 @@ _RETRIED: Final = (ReadFailed, DidNotHappen, _EndpointFailed)
 class _Poll:
     """The answer to one poll, as it comes in."""
 
-    def __init__(self, stream_: Stream, url: str, now_s: float) -> None:
+    def __init__(self, stream: Stream, url: str, now_s: float) -> None:
         self.url = url
-        self.index = responses.header_number(stream_.headers, responses.INDEX)
-        self.cluster = stream_.headers.get(responses.CLUSTER, "")
+        self.index = responses.header_number(stream.headers, responses.INDEX)
+        self.cluster = stream.headers.get(responses.CLUSTER, "")
         self.opened_s = now_s
         self.quiet_at_s = now_s  # when to wonder why nothing comes; set by the watch
         self.has_events = False  # something has come
-        self._stream = stream_
+        self._stream = stream
         self._buffer = bytearray()
         self._searched = 0
 
@@ -370,7 +370,7 @@ class Watch:
             response = await dispatcher.call(request)
         self._cluster = response.headers.get(responses.CLUSTER, "")
         try:
-            with future(response):
+            with parsing(response):
                 result = await parse_result(response)
         except _NOT_FOUND as error:
             return None, error.index
@@ -381,16 +381,16 @@ class Watch:
         dispatcher = await self._get_dispatcher()
         loop = asyncio.get_running_loop()
         url = dispatcher.endpoints.candidates(loop.time())[0]
-        stream = url not in dispatcher.only_polls
+        streaming = url not in dispatcher.only_polls
         request = requests.wait(
-            self._key, recursive=self._recursive, from_index=self._resume + 1, stream=stream
+            self._key, recursive=self._recursive, from_index=self._resume + 1, stream=streaming
         )
         began_s = loop.time()
-        limit_s = STREAM_HEAD_S if stream else WATCH_HEAD_S
+        limit_s = STREAM_HEAD_S if streaming else WATCH_HEAD_S
         try:
-            stream_ = await dispatcher.http.open(url, request, limit_s)
-            if stream_.status != 200:
-                await self._raise_for_status(url, stream_)
+            stream = await dispatcher.http.open(url, request, limit_s)
+            if stream.status != 200:
+                await self._raise_for_status(url, stream)
         except (AttemptFailed, _EndpointFailed) as error:
             dispatcher.endpoints.failed(url, loop.time())
             timed_out = loop.time() >= began_s + 0.9 * limit_s
@@ -402,12 +402,12 @@ class Watch:
                     self._report_success()
                 return None
             raise _EndpointFailed(url, str(error)) from error
-        if stream and stream_.headers.get(requests.STREAM_HEADER) != requests.COMPLETE:
-            stream_.close()
+        if streaming and stream.headers.get(requests.STREAM_HEADER) != requests.COMPLETE:
+            stream.close()
             dispatcher.only_polls.add(url)
             return None
         dispatcher.endpoints.succeeded(url)
-        poll = _Poll(stream_, url, loop.time())
+        poll = _Poll(stream, url, loop.time())
         if self._cluster and poll.cluster and poll.cluster != self._cluster:
             poll.close()
             self._resync = f"another cluster answers: {poll.cluster}, not {self._cluster}"
@@ -417,17 +417,17 @@ class Watch:
         poll.quiet_at_s = poll.opened_s + (WATCH_SETTLED_S if self._problem else self._quiet_s)
         return poll
 
-    async def _raise_for_status(self, url: str, stream_: Stream) -> None:
+    async def _raise_for_status(self, url: str, stream: Stream) -> None:
         """Raise the error that a refused poll means."""
         try:
             async with asyncio.timeout(WATCH_HEAD_S):
-                body = (await stream_.read())[:MAX_REFUSAL_BYTES]
+                body = (await stream.read())[:MAX_REFUSAL_BYTES]
         finally:
-            stream_.close()
-        disposition, text = classify(stream_.status, body)
-        if disposition is Disposition.FINAL and stream_.status >= 300:
-            raise error_of(ApiResponse(stream_.status, stream_.headers, body))
-        raise _EndpointFailed(url, text or f"status {stream_.status}")
+            stream.close()
+        disposition, text = classify(stream.status, body)
+        if disposition is Disposition.FINAL and stream.status >= 300:
+            raise error_of(ApiResponse(stream.status, stream.headers, body))
+        raise _EndpointFailed(url, text or f"status {stream.status}")
 
     async def _listen(self, poll: _Poll) -> None:
         try:
