@@ -19,7 +19,7 @@ from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.requirements import expand
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.settings import parse as parse_options
-from kvraft.layers.fleet.unitfile import UnitFile, parse
+from kvraft.layers.fleet.unit_file import UnitFile, parse
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, FakeKeys, FakeWatch
 from kvraft.testing.virtual import now
 

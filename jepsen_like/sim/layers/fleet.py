@@ -24,8 +24,8 @@ from kvraft.layers.fleet.constraints import DRAIN, Board, objections
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
 from kvraft.layers.fleet.records import Keys, read_job
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.registryview import RegistryView
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.registry_view import RegistryView
+from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import LATE_S, FakeKeys, Fault
 from kvraft.testing.virtual import now
 

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from kvraft.client.errors import ClientError, DidNotHappen
 from kvraft.layers.fleet.model import Unit, Wanted
 from kvraft.layers.fleet.registry import Overtaken, Registry, UnknownUnit
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 DONE: Final = "done"
 AT_ONCE: Final = 2  # orders about one unit: more could explain nearly any state

@@ -24,9 +24,9 @@ from typing import Final, NamedTuple
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import reconciler
 from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
-from kvraft.layers.fleet.boundunits import BoundUnits
+from kvraft.layers.fleet.bound_units import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
-from kvraft.layers.fleet.livefleet import SETTLE_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import SETTLE_S, LiveFleet
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
 from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, obstacle
 from kvraft.lib.atomic_file import AtomicFile, FileError

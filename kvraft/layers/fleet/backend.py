@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple, Protocol
 
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.program.optional_deps import missing
 
 SAMPLE_INTERVAL_S: Final = 1.0  # how old the published state of a unit may be, as in fleet

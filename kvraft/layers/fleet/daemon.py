@@ -22,14 +22,14 @@ from kvraft.layers.fleet.api.sockets import advertised
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.heartbeats import Heartbeats
-from kvraft.layers.fleet.livefleet import RETRY_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import RETRY_S, LiveFleet
 from kvraft.layers.fleet.machine import Registration, local_address
 from kvraft.layers.fleet.model import LEAVING, WEIGHTED, Machine
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.settings import FleetSettings
-from kvraft.layers.fleet.statereporter import StateReporter
+from kvraft.layers.fleet.state_reporter import StateReporter
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 

@@ -33,7 +33,7 @@ from kvraft.layers.fleet.agent import (
     START_PATIENCE_S,
     WRITES_AT_ONCE,
 )
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import SHORT_ID
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import (

@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.requirements import Requirements, expand
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 SHORT_ID: Final = 8  # characters of a machine's id that people see, and may give
 WEIGHTED: Final = "WEIGHTED"

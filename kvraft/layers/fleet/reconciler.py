@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.backend import RunState
 from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, Wanted
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 
 class Found(Enum):

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.model import Machine, UnitState
-from kvraft.layers.fleet.unitfile import UnitFile, parse
+from kvraft.layers.fleet.unit_file import UnitFile, parse
 
 PREFIX: Final = "/_coreos.com/fleet"
 ENGINE_VERSION: Final = 1

@@ -34,7 +34,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Wanted
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 WRITE_TRIES: Final = 20  # of a unit that others change, too; each lost one means that another won
 WRITES_AT_ONCE: Final = 16  # heartbeats that one machine writes together: a small part of a store

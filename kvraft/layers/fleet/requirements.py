@@ -14,7 +14,7 @@ from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import names
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.go.globs import PatternError, translate
 from kvraft.lib.quoting import quote
 

@@ -31,7 +31,7 @@ from kvraft.layers.flannel.subnet_file import read_subnet_file
 from kvraft.tools.lab import docker as containers
 from kvraft.tools.lab import programs
 from kvraft.tools.lab.isolation import Bridge, CableError, inside, ip
-from kvraft.tools.lab.portforward import forward
+from kvraft.tools.lab.port_forward import forward
 
 STATE_DIR: Final = "/run/docker"
 _SUBNET_FILE: Final = "/run/flannel/subnet.env"

@@ -13,8 +13,8 @@ from pathlib import Path
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import FOLLOW_S, JournalEntry, JournalReader
-from kvraft.layers.fleet.process.statustext import NO_ENTRIES, Source, formatter
-from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
+from kvraft.layers.fleet.process.status_text import NO_ENTRIES, Source, formatter
+from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 from kvraft.tools.lab.systemctl import FLEET_UNITS, UNITS, directory_of
 
 _ALL: int = 10**9

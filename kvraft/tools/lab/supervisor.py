@@ -32,7 +32,7 @@ from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORTS, DISCOVERY_PORT, POLL_S, Host, with_token
-from kvraft.tools.lab.portforward import Outside, forward
+from kvraft.tools.lab.port_forward import Outside, forward
 from kvraft.tools.lab.programs import ROOT_VARIABLE, SSH_S
 
 MAX_COMMAND_BYTES: Final = 64 << 10  # for another host; arrives in one piece
@@ -154,7 +154,7 @@ class Machine:
         os.makedirs(self.disk, exist_ok=True)
         self._process = process = await asyncio.create_subprocess_exec(
             *self._isolation.connect(self.host),
-            *programs.python("kvraft.tools.lab.machine"),
+            *programs.python("kvraft.tools.lab.boot"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, ROOT_VARIABLE: self.root},

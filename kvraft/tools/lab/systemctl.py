@@ -15,13 +15,14 @@ from contextlib import suppress
 from typing import Final
 
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.fleet import names, unitfile
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet import unit_file as unitfile
 from kvraft.layers.fleet.backend import RunState
 from kvraft.layers.fleet.process.backend import ProcessBackend
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, State
-from kvraft.layers.fleet.process.unitdirectory import UNIT, UnitDirectory, relations
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.process.unit_directory import UNIT, UnitDirectory, relations
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.tools.lab import systemctl as units
 from kvraft.tools.lab.plan import POLL_S
 from kvraft.tools.lab.programs import BIN_DIR, LAB, ROOT, print_table

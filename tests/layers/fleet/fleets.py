@@ -12,7 +12,7 @@ from dataclasses import replace
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState, Wanted
 from kvraft.layers.fleet.scheduler import Schedule
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 
 NOTHING = parse("[Service]\nExecStart=/bin/true\n")
 WANTED = {"inactive": Wanted.INACTIVE, "loaded": Wanted.LOADED, "unknown": None}

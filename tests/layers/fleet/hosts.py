@@ -13,7 +13,7 @@ from functools import partial
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import KVRAFT, Cluster, call, free_ports, release_ports, wait_until
 from jepsen_like.workloads.fleet_machine import FLEETD, end_units
-from kvraft.layers.fleet.ctl.apidriver import ApiDriver
+from kvraft.layers.fleet.ctl.api_driver import ApiDriver
 from kvraft.layers.fleet.records import Keys
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url

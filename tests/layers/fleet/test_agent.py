@@ -11,7 +11,7 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.agent import Origin
 from kvraft.layers.fleet.model import Fleet, Wanted
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.registryview import RegistryView
+from kvraft.layers.fleet.registry_view import RegistryView
 from tests.layers.fleet.fleets import read_fleet
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])

@@ -15,7 +15,7 @@ from kvraft.layers.fleet.agent import LEAVE_S
 from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import Fault
 from kvraft.testing.virtual import now
 

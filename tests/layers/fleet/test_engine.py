@@ -10,11 +10,11 @@ from jepsen_like.sim.layers.fakes import Link
 from kvraft.client.errors import Unauthorized
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.engine import Engine
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import Machine, Wanted
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.virtual import now
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])

@@ -6,8 +6,8 @@ import contextlib
 import pytest
 
 from kvraft.layers.fleet.model import Wanted
-from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.process.unit_directory import UnitDirectory
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.hosts import Machines
 
 SLEEPER = parse("[Service]\nExecStart=/bin/sleep 1000\n")

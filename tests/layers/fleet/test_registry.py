@@ -9,8 +9,8 @@ from kvraft.client.model import Resync
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
-from kvraft.layers.fleet.registryview import RegistryView
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.registry_view import RegistryView
+from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])

@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.layers.fleet.requirements import Glob, Requirements, RequirementsError, check, read
 from kvraft.layers.fleet.requirements import unknown_options as unknown
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 
 
 def unit(*lines):

@@ -7,7 +7,7 @@ from kvraft.embedded.node import Node
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Wanted
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 
 TREES = {"fleet": "/_coreos.com/fleet", "flannel": "/coreos.com/network", "app": "/app"}
 FILE = parse("[Service]\nExecStart=/bin/true\n")

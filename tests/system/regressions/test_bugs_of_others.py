@@ -199,7 +199,7 @@ BUGS: Final = (
     ),
     Bug(
         "a slow store moves healthy units",  # fleet 1289, 1690
-        ("tests/layers/fleet/test_lostmachines.py::test_machines_that_could_not_be_heard_are_not_silent",),
+        ("tests/layers/fleet/test_lost_machines.py::test_machines_that_could_not_be_heard_are_not_silent",),
         ("an outage counts as silence",),
         "an engine that could not renew its own key knows that nobody was heard",
     ),

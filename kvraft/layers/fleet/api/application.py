@@ -39,7 +39,7 @@ from kvraft.layers.fleet.api.resources import (
 )
 from kvraft.layers.fleet.backend import BackendError, UnitBackend
 from kvraft.layers.fleet.engine import EngineMetrics
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
-from kvraft.layers.fleet.unitfile import Option
+from kvraft.layers.fleet.unit_file import Option
 from kvraft.lib.go import gojson
 
 MAX_TOKEN_NUMBER: Final = 0xFFFF  # a page token holds two numbers of 16 bits

@@ -16,11 +16,12 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet import names, requirements, unitfile
+from kvraft.layers.fleet import names, requirements
+from kvraft.layers.fleet import unit_file as unitfile
 from kvraft.layers.fleet.api import discovery, documents
 from kvraft.layers.fleet.model import Fleet, Unit, UnitState, Wanted
 from kvraft.layers.fleet.records import write_json
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.quoting import quote
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.ctl.table import DEFAULT_ENDPOINT
 from kvraft.layers.fleet.model import Fleet, Wanted
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, ConfigError, Failure
 from kvraft.lib.cli.url import Url, UrlError, parse_url
 from kvraft.lib.quoting import quote
@@ -113,7 +113,7 @@ def _kind_of(endpoint: str) -> str:
 
 
 def _api(options: Flags, endpoint: str) -> Driver:
-    from kvraft.layers.fleet.ctl.apidriver import ApiDriver
+    from kvraft.layers.fleet.ctl.api_driver import ApiDriver
     from kvraft.lib.cli.http import Transport, unix_socket
 
     url = parse_url(endpoint.partition(",")[0])
@@ -135,7 +135,7 @@ def _api(options: Flags, endpoint: str) -> Driver:
 
 def _store(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Driver:
     from kvraft.client.client import Client
-    from kvraft.layers.fleet.ctl.storedriver import StoreDriver
+    from kvraft.layers.fleet.ctl.store_driver import StoreDriver
     from kvraft.layers.fleet.records import Keys
 
     files = tls_files(options)

@@ -11,11 +11,13 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet import names, requirements, unitfile
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet import requirements
+from kvraft.layers.fleet import unit_file as unitfile
 from kvraft.layers.fleet.ctl import submission as sources
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
-from kvraft.layers.fleet.unitfile import UnitFile, UnitFileError, parse
+from kvraft.layers.fleet.unit_file import UnitFile, UnitFileError, parse
 from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:

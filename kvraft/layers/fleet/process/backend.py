@@ -22,14 +22,15 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final, ParamSpec, TypeVar
 
-from kvraft.layers.fleet import unitfile
+from kvraft.layers.fleet import unit_file as unitfile
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
-from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, statustext
+from kvraft.layers.fleet.process import directives, jobs, lifecycle, service
+from kvraft.layers.fleet.process import status_text as statustext
 from kvraft.layers.fleet.process.journal import FOLLOW_S, SYSTEMD, Journal, JournalReader
 from kvraft.layers.fleet.process.lifecycle import AT_REST
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.service import this_host
-from kvraft.layers.fleet.process.unitdirectory import (
+from kvraft.layers.fleet.process.unit_directory import (
     PLAN,
     REFUSAL,
     RELATIONS,
@@ -39,7 +40,7 @@ from kvraft.layers.fleet.process.unitdirectory import (
     UnitDirectory,
 )
 from kvraft.layers.fleet.requirements import Glob
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 STATUS_LINES: Final = 10  # of the journal below a status, as systemctl
 

@@ -12,10 +12,12 @@ import select
 import signal
 from collections.abc import Collection, Iterator, Mapping
 
-from kvraft.layers.fleet.process import commandline, execution, processes
-from kvraft.layers.fleet.process import commandline as environment
+from kvraft.layers.fleet.process import command_line as commandline
+from kvraft.layers.fleet.process import execution
+from kvraft.layers.fleet.process import processes
+from kvraft.layers.fleet.process import command_line as environment
 from kvraft.layers.fleet.process import execution as folders
-from kvraft.layers.fleet.process.exitstatus import Exit
+from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.layers.fleet.process.journal import Outputs
 from kvraft.layers.fleet.process.plan import Command, Plan
 from kvraft.layers.fleet.process.processes import Leftovers

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from kvraft.layers.fleet.unitfile import Option, UnitFile
+from kvraft.layers.fleet.unit_file import Option, UnitFile
 
 
 class Treatment(StrEnum):

@@ -15,11 +15,12 @@ from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import execution as folders
-from kvraft.layers.fleet.process import processes, unitdirectory
+from kvraft.layers.fleet.process import processes
+from kvraft.layers.fleet.process import unit_directory as unitdirectory
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
-from kvraft.layers.fleet.process.unitdirectory import (
+from kvraft.layers.fleet.process.unit_directory import (
     REFUSAL,
     START,
     STATUS,

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvraft.layers.fleet.process import processes
-from kvraft.layers.fleet.process.exitstatus import Exit
+from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.lib.program.process_tree import (
     adopt_orphans,
     all_pids,

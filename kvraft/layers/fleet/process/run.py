@@ -18,7 +18,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process import execution as folders
 from kvraft.layers.fleet.process import lifecycle, processes
 from kvraft.layers.fleet.process.children import Children
-from kvraft.layers.fleet.process.exitstatus import UNSEEN, Exit
+from kvraft.layers.fleet.process.exit_status import UNSEEN, Exit
 from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, Outputs
 from kvraft.layers.fleet.process.lifecycle import (
     ACTIVE,
@@ -32,8 +32,8 @@ from kvraft.layers.fleet.process.lifecycle import (
 )
 from kvraft.layers.fleet.process.plan import MAIN, Command, Condition, Plan
 from kvraft.layers.fleet.process.processes import KILL_S
-from kvraft.layers.fleet.process.relatedunits import RelatedUnits
-from kvraft.layers.fleet.process.unitdirectory import (
+from kvraft.layers.fleet.process.related_units import RelatedUnits
+from kvraft.layers.fleet.process.unit_directory import (
     LEFT,
     START,
     STATUS,
@@ -45,7 +45,7 @@ from kvraft.layers.fleet.process.unitdirectory import (
 )
 
 if TYPE_CHECKING:
-    from kvraft.layers.fleet.process.notifysocket import NotifySocket
+    from kvraft.layers.fleet.process.notify_socket import NotifySocket
 
 POLL_S: Final = 0.1  # how late a unit notices that the one it waits for has started
 _CONDITION: Final = "ExecCondition"
@@ -412,7 +412,7 @@ class Run:
 
     def _start(self) -> Event | None:
         if self._plan.heard and self._notices is None:
-            from kvraft.layers.fleet.process.notifysocket import NotifySocket  # few units need it
+            from kvraft.layers.fleet.process.notify_socket import NotifySocket  # few units need it
 
             self._notices = NotifySocket(self._poll)
         event = self._run(MAIN)

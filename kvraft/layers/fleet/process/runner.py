@@ -20,7 +20,7 @@ from typing import Final
 from kvraft.layers.fleet.process import processes
 from kvraft.layers.fleet.process.plan import UMASK
 from kvraft.layers.fleet.process.run import Run
-from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
+from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 
 FOUND: Final = "found"
 

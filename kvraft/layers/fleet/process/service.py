@@ -17,14 +17,16 @@ from typing import Final, NamedTuple
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import commandline as environment
-from kvraft.layers.fleet.process import directives, exitstatus, mounts
+from kvraft.layers.fleet.process import command_line as environment
+from kvraft.layers.fleet.process import directives
+from kvraft.layers.fleet.process import exit_status as exitstatus
+from kvraft.layers.fleet.process import mounts
 from kvraft.layers.fleet.process.conditions import ARCHITECTURES, TESTS, absolute
 from kvraft.layers.fleet.process.lifecycle import Restart
 from kvraft.layers.fleet.process.plan import FORMAT, MAIN, UMASK, Condition, Folder, Plan, Relations
-from kvraft.layers.fleet.process.unitdirectory import boot_id
+from kvraft.layers.fleet.process.unit_directory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 
 class Host(NamedTuple):

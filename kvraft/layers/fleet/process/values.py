@@ -14,10 +14,12 @@ from typing import Final, TypeVar
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import commandline, directives, exitstatus
+from kvraft.layers.fleet.process import command_line as commandline
+from kvraft.layers.fleet.process import directives
+from kvraft.layers.fleet.process import exit_status as exitstatus
 from kvraft.layers.fleet.process.conditions import size
 from kvraft.layers.fleet.process.plan import Command, Exits
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 T = TypeVar("T")
 

@@ -23,7 +23,7 @@ from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.systemd import backend as printed
 from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.program.logs import logger
 
 _FILE_MODE: Final = 0o644

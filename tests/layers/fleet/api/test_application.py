@@ -16,7 +16,7 @@ from kvraft.layers.fleet.api import application as output
 from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.engine import EngineMetrics
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.testing.fakekeys import FakeKeys, Fault

@@ -17,7 +17,7 @@ from kvraft.layers.fleet.api.resources import (
     answer,
 )
 from kvraft.layers.fleet.model import Fleet, Machine, Wanted
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import NOTHING, a_fleet, a_state, a_unit
 
 ONE = "0682a8f2b6f04ae5a1bbdc6ce4a49a65"

@@ -12,7 +12,7 @@ from kvraft.layers.fleet.ctl.context import Clock
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState, Wanted
 from kvraft.layers.fleet.scheduler import Schedule, plan
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.cli.conftest import Ran, Stream
 
 MACHINES = (

@@ -7,7 +7,7 @@ import pytest
 from kvraft.layers.fleet.ctl import ssh
 from kvraft.layers.fleet.ctl.ssh import Access, Unreachable
 from kvraft.layers.fleet.model import Machine
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import a_fleet, a_unit
 
 ACCESS = Access(known_hosts="/home/me/.fleetctl/known_hosts")

@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.layers.fleet.ctl import submission as sources
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 
 CLEAN = "# why\n[Service]\nExecStart=/bin/sh -c \\\n  'sleep 9' \\\n  --\nNice=1\n"
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from jepsen_like.cluster.members import wait_until
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.cli.conftest import Ran
 from tests.layers.fleet.ctl.fakes import MACHINES, FakeFleet, fleetctl, run
 from tests.layers.fleet.hosts import Machines

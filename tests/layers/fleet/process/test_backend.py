@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process.backend import ProcessBackend
-from kvraft.layers.fleet.process.unitdirectory import PLAN
+from kvraft.layers.fleet.process.unit_directory import PLAN
 from tests.layers.fleet.process.units import at_rest, backend_in, logged, service, unit_in
 
 pytestmark = pytest.mark.asyncio

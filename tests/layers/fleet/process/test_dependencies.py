@@ -8,7 +8,7 @@ from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import State
 from kvraft.layers.fleet.process.plan import Relations
-from kvraft.layers.fleet.process.unitdirectory import STATUS, Status, start_id
+from kvraft.layers.fleet.process.unit_directory import STATUS, Status, start_id
 from tests.layers.fleet.process.units import at_rest, backend_in, logged, reached, service, unit_in
 
 SLEEP = "ExecStart=/bin/sleep 1000"

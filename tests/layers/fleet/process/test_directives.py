@@ -18,8 +18,8 @@ from kvraft.layers.fleet.process.directives import (
 )
 from kvraft.layers.fleet.process.service import Host, translate
 from kvraft.layers.fleet.process.values import Values
-from kvraft.layers.fleet.unitfile import parse
-from tests.layers.fleet.process.directivetable import PAGE, table
+from kvraft.layers.fleet.unit_file import parse
+from tests.layers.fleet.process.directive_table import PAGE, table
 from tests.layers.fleet.process.units import service
 
 SLOWER = (
@@ -100,5 +100,5 @@ def test_no_directive_of_systemd_is_missing():
 
 
 def test_the_manual_shows_this_table():
-    """`python -m tests.layers.fleet.process.directivetable` puts it there."""
+    """`python -m tests.layers.fleet.process.directive_table` puts it there."""
     assert table() in Path(PAGE).read_text("utf-8")

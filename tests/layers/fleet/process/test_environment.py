@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.process.commandline import (
+from kvraft.layers.fleet.process.command_line import (
     assignments,
     read_environment_file,
     unset_variables,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import at_rest, logged, said, unit_in
 
 # One process for each container, whose number stands in a file of its name.

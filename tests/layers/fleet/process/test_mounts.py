@@ -76,7 +76,9 @@ def test_what_cannot_be_done_is_refused(lines, reason):
 
 
 def test_without_the_right_to_mount_the_error_names_it():
-    code = "from kvraft.layers.fleet.process.mountspace import unshare_mounts; unshare_mounts()"
+    code = (
+        "from kvraft.layers.fleet.process.mount_namespace import unshare_mounts; unshare_mounts()"
+    )
     powerless = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
     command = [*(powerless if os.geteuid() == 0 else []), sys.executable, "-c", code]
     said = subprocess.run(command, capture_output=True, text=True, check=False).stderr

@@ -9,7 +9,7 @@ from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.plan import Exits, Folder
 from kvraft.layers.fleet.process.service import Host, specifiers, translate
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import service
 
 HOST = Host(machine_id="0682a8f2", home="/home/core")

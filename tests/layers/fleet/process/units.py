@@ -7,8 +7,8 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 from kvraft.layers.fleet.process.backend import ProcessBackend
-from kvraft.layers.fleet.process.unitdirectory import UnitDirectory
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.process.unit_directory import UnitDirectory
+from kvraft.layers.fleet.unit_file import parse
 
 PAUSE_S = 0.02
 MACHINE = "0682a8f2b6f04ae5a1bbdc6ce4a49a65"

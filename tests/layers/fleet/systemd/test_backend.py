@@ -9,7 +9,7 @@ from jepsen_like.cluster import machines
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.systemd import backend as module
 from kvraft.layers.fleet.systemd.backend import SystemdBackend
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 
 pytestmark = [
     pytest.mark.skipif(bool(machines.missing()), reason=machines.missing()),

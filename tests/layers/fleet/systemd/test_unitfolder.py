@@ -3,7 +3,7 @@
 import logging
 
 from kvraft.layers.fleet.systemd.backend import UnitFolder
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 
 UNIT = parse("[Service]\nExecStart=/bin/echo café 中\n")
 

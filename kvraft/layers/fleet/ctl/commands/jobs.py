@@ -25,9 +25,9 @@ from kvraft.layers.fleet.ctl.polling import (
     wait_for_state,
 )
 from kvraft.layers.fleet.ctl.submission import new_files
-from kvraft.layers.fleet.ctl.unitoutput import SIGNALLED, OutputReader
+from kvraft.layers.fleet.ctl.unit_output import SIGNALLED, OutputReader
 from kvraft.layers.fleet.model import Fleet, Wanted
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
 if TYPE_CHECKING:

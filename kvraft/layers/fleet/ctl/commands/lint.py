@@ -12,10 +12,12 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.layers.fleet import names, requirements, unitfile
+from kvraft.layers.fleet import names
+from kvraft.layers.fleet import requirements
+from kvraft.layers.fleet import unit_file as unitfile
 from kvraft.layers.fleet.ctl import submission as sources
 from kvraft.layers.fleet.requirements import SECTION, Requirements
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.go.globs import PatternError, translate
 

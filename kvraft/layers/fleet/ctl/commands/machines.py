@@ -13,7 +13,7 @@ from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl import ssh as ssh_commands
 from kvraft.layers.fleet.ctl.columns import label_of
 from kvraft.layers.fleet.ctl.polling import copies, read_fleet, unit_in
-from kvraft.layers.fleet.ctl.unitoutput import OutputReader
+from kvraft.layers.fleet.ctl.unit_output import OutputReader
 from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.layers.fleet.unitfile import (
+from kvraft.layers.fleet.unit_file import (
     MAX_LINE_BYTES,
     Option,
     UnitFile,

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.layers.fleet.process.commandline import CommandLineError, arguments, parse, split
+from kvraft.layers.fleet.process.command_line import CommandLineError, arguments, parse, split
 from kvraft.layers.fleet.process.plan import Command
 
 SPECIFIERS = {"i": "1", "m": "0682a8f2", "%": "%"}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
 from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
-from kvraft.layers.fleet.unitfile import Option, UnitFile
+from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
 from kvraft.lib.cli.http import JSON
 from kvraft.lib.cli.url import Url, encode_form

@@ -1,6 +1,6 @@
 """Boots a host of a lab: disk, programs, cloud-config, units.
 
-    python -m kvraft.tools.lab.machine < host.json
+    python -m kvraft.tools.lab.boot < host.json
 
 `supervisor.py` starts it, usually as the first process in new namespaces. It sees the disk of the
 real machine, but writes to its own layer above it. Without namespaces all files of the host lie

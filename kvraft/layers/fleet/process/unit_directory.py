@@ -29,8 +29,8 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from kvraft.layers.fleet.process import plan
-from kvraft.layers.fleet.process import unitdirectory as status
-from kvraft.layers.fleet.process.exitstatus import Exit
+from kvraft.layers.fleet.process import unit_directory as status
+from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Plan, Relations
 from kvraft.lib.files import PosixFiles

@@ -8,8 +8,8 @@ import pytest
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import JournalEntry
 from kvraft.layers.fleet.process.lifecycle import Result, State
-from kvraft.layers.fleet.process.statustext import Source, ago, describe, formatter
-from kvraft.layers.fleet.process.unitdirectory import Exit, Process, Status, status_from_json
+from kvraft.layers.fleet.process.status_text import Source, ago, describe, formatter
+from kvraft.layers.fleet.process.unit_directory import Exit, Process, Status, status_from_json
 
 NOW_S = 1_795_197_635.5  # Fri 2026-11-20 18:00:35 UTC
 PRE = Process("ExecStartPre", "/usr/bin/docker kill hello", 370, Exit(1))

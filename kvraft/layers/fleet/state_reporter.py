@@ -21,7 +21,7 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.backend import BAD, SAMPLE_INTERVAL_S, BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import UnitState, Wanted
 from kvraft.layers.fleet.records import Keys
 from kvraft.lib.program.logs import DedupLogger, logger

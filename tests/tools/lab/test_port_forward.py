@@ -9,7 +9,7 @@ import socket
 import pytest
 
 from kvraft.lib.http.user_gate import UserGate, open_netlink
-from kvraft.tools.lab.portforward import Outside, forward
+from kvraft.tools.lab.port_forward import Outside, forward
 
 INSIDE = b'{"clientURLs":["http://172.17.8.101:2379"]}'
 OUTSIDE = b'{"clientURLs":["http://127.0.0.1:9"]}'

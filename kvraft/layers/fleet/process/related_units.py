@@ -12,11 +12,11 @@ import select
 from collections.abc import Iterable
 from typing import Final
 
-from kvraft.layers.fleet.process import unitdirectory
+from kvraft.layers.fleet.process import unit_directory as unitdirectory
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import ACTIVE, AT_REST, ENDING, STARTING, Result, State
 from kvraft.layers.fleet.process.plan import Plan
-from kvraft.layers.fleet.process.unitdirectory import LEFT, UnitDirectory
+from kvraft.layers.fleet.process.unit_directory import LEFT, UnitDirectory
 
 _ACTIVE: Final = ("active", "activating")
 _NO_START: Final = (Result.DEPENDENCY, Result.ASSERT)

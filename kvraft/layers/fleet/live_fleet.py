@@ -21,7 +21,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Fleet
-from kvraft.layers.fleet.registryview import RegistryView
+from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.lib.program.logs import DedupLogger, logger
 
 SILENCE_S: Final = 10.0  # of the store, before it is asked whether it is there; by each machine

@@ -3,8 +3,8 @@
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Machine, UnitState, Wanted
-from kvraft.layers.fleet.registryview import RegistryView
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.registry_view import RegistryView
+from kvraft.layers.fleet.unit_file import parse
 
 KEYS = records.Keys()
 SLEEP = parse("[Service]\nExecStart=/bin/sleep 9\n[X-Fleet]\nMachineOf=%p@1.service\n")

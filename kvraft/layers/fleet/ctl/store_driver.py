@@ -20,8 +20,8 @@ from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus, Write
 from kvraft.layers.fleet.model import Fleet, Wanted
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.registryview import RegistryView
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.registry_view import RegistryView
+from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.quoting import quote
 from kvraft.lib.versions import FLEET_VERSION
 

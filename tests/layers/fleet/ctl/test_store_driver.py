@@ -2,7 +2,7 @@
 
 from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.ctl.storedriver import newest
+from kvraft.layers.fleet.ctl.store_driver import newest
 from kvraft.layers.fleet.model import Machine
 from kvraft.lib.versions import FLEET_VERSION
 from tests.layers.fleet.ctl.fakes import run

@@ -21,7 +21,7 @@ import pytest
 
 from jepsen_like.cluster import machines
 from kvraft.layers.fleet.process.lifecycle import ACTIVE, State
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import PAUSE_S, backend_in, unit_in
 
 _FILE = Path(__file__).with_name("unitcases.txt")

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from kvraft.layers.fleet.process.exitstatus import CODES, UNSEEN, Exit, signal_name, signal_number
+from kvraft.layers.fleet.process.exit_status import CODES, UNSEEN, Exit, signal_name, signal_number
 
 
 def test_ends_as_text():

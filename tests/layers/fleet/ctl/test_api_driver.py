@@ -6,11 +6,11 @@ from contextlib import closing
 
 import pytest
 
-from kvraft.layers.fleet.ctl.apidriver import ApiDriver
+from kvraft.layers.fleet.ctl.api_driver import ApiDriver
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, connect
 from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, OLD_FLAGS
 from kvraft.layers.fleet.model import Wanted
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from kvraft.lib.cli.errors import TransportError
 from kvraft.lib.cli.flags import parse as parse_flags
 from kvraft.lib.cli.http import Transport

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvraft.layers.fleet.backend import RunState
-from kvraft.tools.lab import machine
+from kvraft.tools.lab import boot as machine
 
 
 def test_a_unit_of_the_users_may_fail(monkeypatch):

@@ -6,10 +6,10 @@ import pytest
 import pytest_asyncio
 
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.livefleet import SILENCE_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import SILENCE_S, LiveFleet
 from kvraft.layers.fleet.model import Machine, Wanted
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.unitfile import parse
+from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])

@@ -7,10 +7,10 @@ from kvraft.embedded.node import Node
 from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.backend import BAD
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
-from kvraft.layers.fleet.livefleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import Keys
-from kvraft.layers.fleet.statereporter import StateReporter, heartbeats_of
+from kvraft.layers.fleet.state_reporter import StateReporter, heartbeats_of
 from tests.layers.fleet.fleets import a_fleet, a_unit
 
 KEYS = Keys()

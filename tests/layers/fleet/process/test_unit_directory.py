@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvraft.layers.fleet.process.lifecycle import Result, State
-from kvraft.layers.fleet.process.unitdirectory import (
+from kvraft.layers.fleet.process.unit_directory import (
     START,
     STATUS,
     STOP,

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import SYSTEMD, JournalEntry
 from kvraft.layers.fleet.process.lifecycle import ACTIVE, Result, State
-from kvraft.layers.fleet.process.unitdirectory import Process, Status
+from kvraft.layers.fleet.process.unit_directory import Process, Status
 from kvraft.lib.quoting import visible
 
 ACTIVE_CODE: Final = 0  # exit codes of `systemctl status`

@@ -21,7 +21,7 @@ from kvraft.client.tree import REMOVING, Tree, is_within
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import records, requirements
 from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
-from kvraft.layers.fleet.unitfile import UnitFile
+from kvraft.layers.fleet.unit_file import UnitFile
 
 _DELETING: Final = REMOVING - {"expire"}
 
