@@ -352,6 +352,7 @@ AS_FILES = (
     "kvraft.server.main",
     "kvraft.storage",
     "kvraft.store.machine",
+    "kvraft.testing.awaitable",
 )
 
 

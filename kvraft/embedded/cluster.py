@@ -233,10 +233,10 @@ class Cluster:
         running = [node for node in members if node.running or node.failed is not None]
         urls = {node.client_url for node in running if node.client_url is not None}
         for node in running:
-            life = node.running_member
-            if not life.member.is_ready():
+            member = node.running_member.member
+            if not member.is_ready():
                 return False
-            if not urls <= {url for info in life.member.members() for url in info.client_urls}:
+            if not urls <= {url for info in member.members() for url in info.client_urls}:
                 return False
         return True
 
@@ -262,7 +262,7 @@ class Cluster:
         leading = [node for node in self.nodes if node.is_leader]
         if not leading:
             raise LookupError("no member leads at the moment; wait_leader() waits for one")
-        return max(leading, key=lambda node: node.running_member.replica.core.term)
+        return max(leading, key=lambda node: node.running_member.status().term)
 
     async def wait_leader(
         self, timeout_s: float | None = None, *, other_than: Node | None = None
@@ -280,18 +280,20 @@ class Cluster:
 
     def followed_leader(self) -> Node | None:
         """The leader that a majority follows and hears now, if there is one."""
-        active = [node for node in self.nodes if node.running and not node.paused]
-        for leader in active:
-            core = leader.running_member.replica.core
+        active = {
+            node: node.running_member.status()
+            for node in self.nodes
+            if node.running and not node.paused
+        }
+        for leader, own in active.items():
             followers = [
                 node
-                for node in active
-                if node.running_member.replica.core.member_id in core.membership.voters
-                and node.running_member.replica.core.leader == core.member_id
-                and node.running_member.replica.core.term == core.term
+                for node, status in active.items()
+                if status.member_id in own.voters
+                and (status.leader, status.term) == (own.member_id, own.term)
                 and self.links.are_connected(leader, node)
             ]
-            if leader.is_leader and 2 * len(followers) > len(core.membership.voters):
+            if own.is_leader and 2 * len(followers) > len(own.voters):
                 return leader
         return None
 

@@ -30,12 +30,12 @@ from kvraft.embedded.values import nodes_of, read_tree, text
 from kvraft.embedded.watch import NodeWatch
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import BadParameters, parse_params
-from kvraft.server.http.target import decode_path
+from kvraft.server.client_port.target import decode_path
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.embedded.startup import Life
     from kvraft.server.member import Member
+    from kvraft.server.running_member import RunningMember
 
 _PREFIX = len(requests.KEYS)
 
@@ -48,7 +48,7 @@ class DirectKeys(KeyMethods):
 
     @property
     @abstractmethod
-    def running_member(self) -> Life:
+    def running_member(self) -> RunningMember:
         """All that exists from a start of the member to the next stop. Raises NodeStopped."""
 
     @abstractmethod
@@ -101,7 +101,7 @@ class DirectKeys(KeyMethods):
 
     async def _perform(self, request: requests.Request) -> Result:
         await self._wait_caught_up(DidNotHappen)
-        life = self.running_member
+        running = self.running_member
         target, _, query = request.target.partition("?")
         path = decode_path(target[_PREFIX:].encode("ascii"))
         assert path is not None, "the client's own quoting"
@@ -110,18 +110,18 @@ class DirectKeys(KeyMethods):
             params = parse_params(query.encode("ascii"), request.body or b"", method.encode())
         except BadParameters as bad:
             raise _client_error(bad.code, bad.cause, 0) from None
-        reply = _Reply(life.member, self.unavailable)
-        keys = life.http.keys
+        reply = _Reply(running.member, self.unavailable)
+        keys = running.client_port.keys
         handler = {"PUT": keys.put, "POST": keys.post, "DELETE": keys.delete}[method]
         handler(clean(path), params, reply)
         return await reply.result
 
     async def _wait_caught_up(self, kind: type[ClientError]) -> None:
         """Wait until this member has caught up after its start. Raises `kind` if it does not."""
-        life = self.running_member
-        if not life.member.accepting():
+        running = self.running_member
+        if not running.member.accepting():
             waiting = _StartupWaiter(kind)
-            life.http.startup.hold(waiting.resume, waiting)
+            running.client_port.startup.hold(waiting.resume, waiting)
             await waiting.done
             _ = self.running_member  # raises if the member has stopped meanwhile
 
@@ -192,10 +192,10 @@ class _Reply:
         else:
             self.result.set_exception(_client_error(code, cause, index))
 
-    def on_read(self, *_answer: object) -> None:
+    def on_read(self, *_result: object) -> None:
         raise AssertionError("a change has no such answer")
 
-    on_listing = watching = on_read
+    on_listing = on_watch = on_read
 
 
 def _store_error(error: StoreError) -> EtcdError:

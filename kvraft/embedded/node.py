@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown
 from kvraft.client.model import MemberRecord
 from kvraft.core.ids import format_id
-from kvraft.core.raft.core import Role
 from kvraft.core.replica.outcomes import (
     ChangeOutcome,
     MemberChange,
@@ -35,13 +34,14 @@ from kvraft.embedded.settings import (
     memory_host,
     validate,
 )
-from kvraft.embedded.startup import Life, Sockets, Starter, join_data
+from kvraft.embedded.startup import NodeStarter, Sockets, join_data
 from kvraft.lib.versions import SERVER_VERSION
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.core.storage import Identity
     from kvraft.lib.clock import Clock
+    from kvraft.server.running_member import RunningMember
     from kvraft.server.transport.memory import MemoryNetwork
 
 # Without this, Python would print our warnings in programs that configure no logging.
@@ -114,10 +114,10 @@ class Node(DirectKeys):
             ui=ui,
         )
         self._settings = validate(settings)
-        self._starter = Starter(self._settings)
+        self._starter = NodeStarter(self._settings)
         self._machine = state_machine
         self._machine_used = False
-        self._running_member: Life | None = None
+        self._running_member: RunningMember | None = None
         self._starting = False
         self._stopping: asyncio.Future[None] | None = None
         self._failed: BaseException | None = None
@@ -208,18 +208,18 @@ class Node(DirectKeys):
 
     async def stop(self) -> None:
         """Let requests finish, hand over if this node leads, and stop; harmless if stopped."""
-        await self._end(hand_over=True, at_once=False)
+        await self._stop(transfer=True, abort=False)
 
     async def stop_without_transfer(self) -> None:
         """Stop without handing over: for clusters of which all members stop."""
-        await self._end(hand_over=False, at_once=False)
+        await self._stop(transfer=False, abort=False)
 
     async def kill(self, *, keep_addresses: bool = False) -> None:
         """Stop at once, as if the process had been killed.
 
         `keep_addresses`: reserve its ports until it is started again, or stopped.
         """
-        await self._end(hand_over=False, at_once=True)
+        await self._stop(transfer=False, abort=True)
         if keep_addresses and self._sockets is None:
             # If another program has taken them, the next start says so.
             with contextlib.suppress(StartFailed):
@@ -243,19 +243,21 @@ class Node(DirectKeys):
         """Go on after `pause`, first of all with what has arrived meanwhile."""
         await self.running_member.resume()
 
-    async def _end(self, *, hand_over: bool, at_once: bool) -> None:
-        life, self._running_member = self._running_member, None
-        if life is None:
+    async def _stop(self, *, transfer: bool, abort: bool) -> None:
+        running, self._running_member = self._running_member, None
+        if running is None:
             if self._stopping is not None:
                 await asyncio.shield(self._stopping)
             if self._sockets is not None:  # taken, and not used
                 self._sockets.close()
                 self._sockets = None
             return
-        if at_once or self._failed is not None:
-            life.end()
-        self._notify_watches(life)
-        ending = asyncio.ensure_future(life.stop(hand_over and self._failed is None))
+        if abort or self._failed is not None:
+            running.abort()
+        self._notify_watches()
+        ending = asyncio.ensure_future(
+            running.stop(transfer_leadership=transfer and self._failed is None)
+        )
         self._stopping = ending
         try:
             await asyncio.shield(ending)
@@ -270,16 +272,15 @@ class Node(DirectKeys):
         if self._failed is None:
             self._failed = error
         if self._running_member is not None:
-            self._running_member.end()
-            self._notify_watches(self._running_member)
+            self._running_member.abort()
+            self._notify_watches()
 
-    def _notify_watches(self, life: Life) -> None:
-        life.ended = True
+    def _notify_watches(self) -> None:
         for watch in list(self.watches):
             watch.node_ended()
 
     @property
-    def running_member(self) -> Life:
+    def running_member(self) -> RunningMember:
         """See `DirectKeys.running_member`. Raises NodeFailed or NodeStopped."""
         if self._failed is not None:
             raise NodeFailed(f"node {self.name!r} has ended: {self._failed}") from self._failed
@@ -341,12 +342,12 @@ class Node(DirectKeys):
     @property
     def is_leader(self) -> bool:
         """Whether it leads, as far as it knows."""
-        return self.running and self.running_member.replica.core.role is Role.LEADER
+        return self.running and self.running_member.status().is_leader
 
     @property
     def leader_id(self) -> str | None:
         """The id of the leader, as far as it knows."""
-        leader = self.running_member.replica.core.leader
+        leader = self.running_member.status().leader
         return format_id(leader) if leader else None
 
     @property
@@ -367,7 +368,7 @@ class Node(DirectKeys):
     @property
     def state_machine(self) -> Machine | None:
         """The program's own state, as far as it is applied here."""
-        return self.running_member.machine
+        return self.running_member.config.machine
 
     # --- the cluster ----------------------------------------------------------------------
 
@@ -430,7 +431,7 @@ class Node(DirectKeys):
 
     def accept(self) -> asyncio.Protocol:
         """The server's side of a new connection of a client. Raises NodeStopped."""
-        return self.running_member.http.connection()
+        return self.running_member.client_port.connection()
 
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
         """Have the state machines of all members carry out a command; returns what `apply` did.
@@ -439,13 +440,13 @@ class Node(DirectKeys):
         more of them than an entry of the log may have, DidNotHappen, or OutcomeUnknown if the
         command may have been or may still be carried out.
         """
-        life = self.running_member
-        if life.machine is None:
+        running = self.running_member
+        if running.config.machine is None:
             raise ValueError("this node was started without a state_machine")
         done: asyncio.Future[Applied | Unavailable]
         done = asyncio.get_running_loop().create_future()
         payload = bytes(command) if isinstance(command, bytearray | memoryview) else command
-        life.member.submit(payload, lambda outcome: set_result_if_pending(done, outcome))
+        running.member.submit(payload, lambda outcome: set_result_if_pending(done, outcome))
         outcome = await done
         if isinstance(outcome, Unavailable):
             raise self.unavailable(outcome)

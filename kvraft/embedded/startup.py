@@ -7,7 +7,6 @@ Invariant: all that `start` has opened is closed when it raises, or by `stop`.
 from __future__ import annotations
 
 import asyncio
-import random
 import socket
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -21,13 +20,11 @@ from kvraft.core.storage.memory import MemoryFiles
 from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.settings import (
-    ANY_PORT,
     MEMORY_DATA_DIR,
     NodeSettings,
     as_server_settings,
     memory_peer_url,
 )
-from kvraft.lib.clock import SystemClock
 from kvraft.lib.files import make_dirs
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
@@ -35,7 +32,6 @@ from kvraft.lib.net.urls import address, url_of
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
-from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.initial_state import (
@@ -45,20 +41,21 @@ from kvraft.server.bootstrap.initial_state import (
     restore,
 )
 from kvraft.server.disk_queue import InlineQueue, MakeQueue, ThreadQueue
-from kvraft.server.http.listener import Listener, listen
-from kvraft.server.member import Member
+from kvraft.server.running_member import MemberConfig, RunningMember, bound_url
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.memory import MemoryNetwork
-from kvraft.server.webui.routes import add_web_ui
 
 if TYPE_CHECKING:
     import ssl
 
     from kvraft.core.raft.entry import Entry, HardState
     from kvraft.core.replica.outcomes import MemberInfo
-    from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Files
     from kvraft.core.store.machine import Machine
+
+MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
+MAX_SNAPSHOTS: Final = 2  # files that are kept
+MAX_WALS: Final = 5
 
 _log = logger("etcdserver")
 
@@ -133,14 +130,6 @@ def _opened(
     return OpenedMember(storage, recovered, store, start, founders, known_members)
 
 
-MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
-
-DRAIN_S: Final = 0.5
-"""How long requests may take to finish when a node stops."""
-MAX_SNAPSHOTS: Final = 2  # files that are kept
-MAX_WALS: Final = 5
-
-
 class Sockets(NamedTuple):
     """The addresses of a node, taken before anything is created anywhere."""
 
@@ -164,13 +153,6 @@ class Sockets(NamedTuple):
         addresses.close(self.peers, self.clients)
 
 
-def _real_url(bound: Bound) -> str | None:
-    """The only URL, with the port that its sockets have got in place of 0."""
-    for url, sockets in bound.items():
-        return url_of(address(url)._replace(port=sockets[0].getsockname()[1]))
-    return None
-
-
 def _dialable_url(url: str | None) -> str | None:
     """The URL for callers on this machine."""
     if url is None or address(url).host not in ("", "0.0.0.0", "::"):
@@ -178,100 +160,7 @@ def _dialable_url(url: str | None) -> str | None:
     return url_of(address(url)._replace(host="127.0.0.1"))
 
 
-class Life:
-    """A started member. `end` or `stop` it; nothing can be done with it afterwards."""
-
-    def __init__(
-        self,
-        member: Member,
-        replica: Replica,
-        sockets: Sockets,
-        machine: Machine | None,
-        founders: Sequence[int],
-        ui: str,
-    ) -> None:
-        """`founders`: the ids of the members that create the cluster, if this is one of them."""
-        self.member = member
-        self.replica = replica
-        self.sockets = sockets
-        self.machine = machine
-        self.ended = False
-        """Whether nothing more will be applied."""
-        self.founders = founders
-        hosts = {socket.gethostname()}
-        if sockets.client_url is not None:
-            hosts.add(address(sockets.client_url).host)
-        self.http = ClientPort(member, asyncio.get_running_loop(), Guards(hosts))
-        add_web_ui(self.http, ui)
-        self._listener: Listener | None = None
-        self.paused = False
-        self.observed_url = ""
-        """Where observers follow this member, once `admit_observers` was called."""
-
-    async def open(self) -> None:
-        """Serve peers and clients. Raises OSError."""
-        sockets = self.sockets
-        await self.member.start(tuple(sockets.peers), sockets.peers)
-        for bound in sockets.clients.values():
-            self._listener = await listen(self.http.loop, self.http.connection, bound, None)
-        self.http.start()
-
-    async def admit_observers(self, most: int) -> None:
-        """Let so many observers follow, at a port of their own, as members in memory have none.
-
-        Raises OSError.
-        """
-        if not self.observed_url:
-            self.member.max_observers = most
-            (bound,) = await addresses.bind_all(ListenGroup((ANY_PORT,)))
-            await self.member.listen((ANY_PORT,), bound)
-            self.observed_url = _real_url(bound) or ""
-
-    def campaign(self, *, first: bool = False) -> None:
-        """Campaign without waiting for an election timeout, if no member can lead yet.
-
-        `first`: the other founders run already, and wait for this one.
-        """
-        only = first and self.founders
-        self.member.campaign_early((self.member.member_id,) if only else self.founders)
-
-    def pause(self) -> None:
-        """Stand still, as a process does that got SIGSTOP."""
-        self.paused = True
-        if self._listener is not None:
-            self._listener.pause()
-        self.http.pause()
-        self.member.pause()
-
-    async def resume(self) -> None:
-        self.paused = False
-        if self._listener is not None:
-            await self._listener.resume()
-        self.member.resume()
-        self.http.resume()
-
-    def end(self) -> None:
-        """Cut all connections at once and acknowledge nothing more; `stop` is still due."""
-        self.member.abort()
-        if self._listener is not None:
-            self._listener.close()
-        for connection in list(self.http.connections):
-            connection.abort()
-
-    async def stop(self, hand_over: bool) -> None:
-        """Let clients finish, then end; as a leader, hand over before if that is wanted."""
-        if hand_over:
-            await self.member.transfer_leadership()
-        if self._listener is not None:
-            self._listener.close()
-        await self.http.drain(DRAIN_S)
-        await self.member.stop()
-        self.sockets.close()
-        for _ in range(2):  # loops let go of sockets a turn or two later
-            await asyncio.sleep(0)
-
-
-class Starter:
+class NodeStarter:
     """Starts the lives of a node, with its settings, and its files if they are in memory."""
 
     def __init__(self, settings: NodeSettings) -> None:
@@ -295,7 +184,7 @@ class Starter:
             )
         except OSError as error:
             raise StartFailed(str(error.strerror or error)) from error
-        self._urls = _real_url(clients), _real_url(peers)
+        self._urls = bound_url(clients), bound_url(peers)
         return Sockets(clients, peers, self._urls)
 
     async def start(
@@ -306,7 +195,7 @@ class Starter:
         initial_cluster: Mapping[str, Sequence[str]] | None,
         on_fatal: Callable[[BaseException], None],
         on_removed: Callable[[], None],
-    ) -> Life:
+    ) -> RunningMember:
         """Start a life with these addresses, which are given back if it fails.
 
         Raises StartFailed, StorageError (Locked: another process has the data), ValueError.
@@ -314,21 +203,28 @@ class Starter:
         try:
             opened = await self._open(sockets, initial_cluster)
             try:
-                life = self._make_life(opened, sockets, machine, on_fatal, on_removed)
+                running = RunningMember(
+                    self._member_config(sockets, machine),
+                    opened,
+                    sockets.peers,
+                    sockets.clients,
+                    on_fatal=on_fatal,
+                    on_removed=on_removed,
+                )
             except BaseException:
                 opened.storage.close()
                 raise
             try:
-                await life.open()
+                await running.start()
             except BaseException as error:
-                await _finish(life.stop(hand_over=False))
+                await _finish(running.stop())
                 if isinstance(error, OSError):
                     raise StartFailed(str(error.strerror or error)) from error
                 raise
         except BaseException:
             sockets.close()
             raise
-        return life
+        return running
 
     async def _open(
         self, sockets: Sockets, initial_cluster: Mapping[str, Sequence[str]] | None
@@ -379,20 +275,15 @@ class Starter:
         urls = {name: urls or (memory_peer_url(name),) for name, urls in names.items()}
         return bootstrap_data(urls, settings.initial_cluster_token, settings.name)
 
-    def _make_life(
-        self,
-        opened: OpenedMember,
-        sockets: Sockets,
-        machine: Machine | None,
-        on_fatal: Callable[[BaseException], None],
-        on_removed: Callable[[], None],
-    ) -> Life:
+    def _member_config(self, sockets: Sockets, machine: Machine | None) -> MemberConfig:
         settings = self.settings
-        identity = opened.recovered.identity
-        clock = SystemClock()
         client_urls = () if sockets.client_url is None else (sockets.client_url,)
-        replica = replica_builder.build_replica(
-            ReplicaSettings(
+        network = settings.network
+        if network is None and sockets.peer_url is None:
+            network = MemoryNetwork()  # with this member alone
+        make_queue: MakeQueue = ThreadQueue if self.memory is None else InlineQueue
+        return MemberConfig(
+            replica=ReplicaSettings(
                 name=settings.name,
                 client_urls=client_urls,
                 tick_ms=settings.tick_ms,
@@ -402,34 +293,16 @@ class Starter:
                 snapshot_keep_entries=replica_builder.SNAPSHOT_KEEP_ENTRIES,
                 cluster_version=CLUSTER_VERSION,
             ),
-            replica_builder.raft_settings(identity.member_id, settings.election_ticks),
-            random.Random(),
-            clock,
-            opened.start,
-            opened.recovered,
-            opened.store,
-            machine,
-            settings.clock,
-        )
-        network = settings.network
-        if network is None and sockets.peer_url is None:
-            network = MemoryNetwork()  # with this member alone
-        make_queue: MakeQueue = ThreadQueue if self.memory is None else InlineQueue
-        member = Member(
-            identity,
-            replica,
-            opened.storage,
-            clock,
-            on_fatal=on_fatal,
+            guards=Guards({socket.gethostname(), *(address(url).host for url in client_urls)}),
+            ui=settings.ui,
             max_snapshots=MAX_SNAPSHOTS,
             max_wals=MAX_WALS,
-            on_removed=on_removed,
-            known_members=opened.known_members,
-            network=network,
             make_queue=make_queue,
             make_log_queue=make_queue,
+            network=network,
+            machine=machine,
+            log_clock=settings.clock,
         )
-        return Life(member, replica, sockets, machine, opened.founders, settings.ui)
 
 
 P = ParamSpec("P")

@@ -19,12 +19,13 @@ from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.tree import EventFilter
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.path import clean
+from kvraft.embedded.errors import NodeStopped
 from kvraft.embedded.values import text, watch_event
 
 if TYPE_CHECKING:
     from kvraft.core.store.watch import Watcher
     from kvraft.embedded.keys import DirectKeys
-    from kvraft.embedded.startup import Life
+    from kvraft.server.running_member import RunningMember
 
 
 INITIAL = "initial"
@@ -54,7 +55,7 @@ class NodeWatch:
         self._seen = after_index or 0
         self._begun = after_index is not None
         self._resync = INITIAL if initial else ""  # why the state has to be read first
-        self._running_member: Life | None = None
+        self._running_member: RunningMember | None = None
         self._watcher: Watcher | None = None
         self._waiting: asyncio.Future[None] | None = None
         self._closed = False
@@ -120,16 +121,16 @@ class NodeWatch:
         if not self._begun:
             self._begin()
             return
-        life = self._node.running_member
+        running = self._node.running_member
         try:
-            watcher = life.member.store.watch(self._path, self._recursive, True, self._seen + 1)
+            watcher = running.member.store.watch(self._path, self._recursive, True, self._seen + 1)
         except StoreError as error:
             if error.kind is not ErrorKind.HISTORY_CLEARED:
                 raise
             self._resync = text(error.cause)
             return
         watcher.owner = self
-        self._running_member, self._watcher = life, watcher
+        self._running_member, self._watcher = running, watcher
         self._node.watches.add(self)
 
     def _pending_event(self) -> WatchEvent | None:
@@ -144,7 +145,7 @@ class NodeWatch:
                 if self._filter.wants(event):
                     return event
         assert self._running_member is not None
-        if not self._running_member.ended:
+        if not self._member_stopped():
             if watcher.closed:  # it was over-full: the rest is in the history
                 self._unregister()
             return None
@@ -153,6 +154,13 @@ class NodeWatch:
             self._seen = max(self._seen, self._running_member.member.store.index)
         self._unregister()
         return None
+
+    def _member_stopped(self) -> bool:
+        """Whether the member that the watcher is registered with has stopped or failed."""
+        try:
+            return self._node.running_member is not self._running_member
+        except NodeStopped:
+            return True
 
     async def _wait(self) -> None:
         if self._waiting is not None:
@@ -177,10 +185,10 @@ class NodeWatch:
         return Resync(tree, index, reason)
 
     def _unregister(self) -> None:
-        watcher, life = self._watcher, self._running_member
-        if watcher is not None and life is not None:
+        watcher, running = self._watcher, self._running_member
+        if watcher is not None and running is not None:
             watcher.owner = None
-            life.member.store.unwatch(watcher)
+            running.member.store.unwatch(watcher)
             self._node.watches.discard(self)
         self._watcher = self._running_member = None
 

@@ -13,6 +13,7 @@ from kvraft.core.raft.core import Role
 from kvraft.core.replica import membership
 from kvraft.lib.program.logs import NOTICE, logger
 from kvraft.lib.versions import check_version, major_minor
+from kvraft.server.status import RaftStatus, status_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,7 +28,7 @@ _raft_log = logger("raft")
 class Announcer:
     def __init__(self, replica: Replica, cluster_id: int) -> None:
         self._replica = replica
-        self._own_id = replica.core.member_id
+        self._own_id = status_of(replica).member_id
         self._own = format_id(self._own_id)
         self._cluster = format_id(cluster_id)
         self._seen: tuple[int, int, Role] = (0, 0, Role.FOLLOWER)
@@ -40,14 +41,15 @@ class Announcer:
 
     def log_changes(self) -> bool:
         """Log what has changed. Returns whether the leader is another one. Raises Downgrade."""
-        leader_changed = self._log_leadership()
+        status = status_of(self._replica)
+        leader_changed = self._log_leadership(status)
         members = self._replica.members
         if members is not self._members:
             self._log_member_changes(self._members, members)
             self._members = members
             self._log_publication(members.get(self._own_id))
-        self._log_promotions()
-        self._log_cluster_version()
+        self._log_promotions(status)
+        self._log_cluster_version(status)
         return leader_changed
 
     def log_removal(self) -> None:
@@ -60,10 +62,9 @@ class Announcer:
             self._removed = True
             log_removal()
 
-    def _log_leadership(self) -> bool:
-        core = self._replica.core
+    def _log_leadership(self, status: RaftStatus) -> bool:
         term, previous_leader, _ = self._seen
-        seen = (core.term, core.leader, core.role)
+        seen = (status.term, status.leader, status.role)
         if seen == self._seen:
             return False
         self._seen = (term, leader, role) = seen
@@ -99,11 +100,10 @@ class Announcer:
             name = format_id(member_id)
             _log.log(NOTICE, "removed member %s from cluster %s", name, self._cluster)
 
-    def _log_promotions(self) -> None:
-        voters, learners = self._replica.core.membership
-        for member in self._learners.intersection(voters):
+    def _log_promotions(self, status: RaftStatus) -> None:
+        for member in self._learners.intersection(status.voters):
             _log.info("member %s has caught up and takes part in votes", format_id(member))
-        self._learners = frozenset(learners)
+        self._learners = frozenset(status.learners)
 
     def _log_publication(self, own: MemberInfo | None) -> None:
         if own is None or not own.client_urls:
@@ -119,10 +119,10 @@ class Announcer:
             )
         self._published = own
 
-    def _log_cluster_version(self) -> None:
+    def _log_cluster_version(self, status: RaftStatus) -> None:
         record = self._replica.store.get_record(membership.VERSION_RECORD)
         if record is None:
-            if self._replica.core.role is Role.LEADER and not self._setting_up:
+            if status.is_leader and not self._setting_up:
                 self._setting_up = True
                 wanted = major_minor(self._replica.settings.cluster_version)
                 _log.info("setting up the initial cluster version to %s", wanted)

@@ -18,12 +18,12 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
-from kvraft.core.raft.core import Role
 from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison, compare_digests
 from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
 from kvraft.lib.program.logs import logger
 from kvraft.server.frames import CHECK_DIGEST_BYTES
+from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
     from collections.abc import Set
@@ -113,7 +113,7 @@ class CorruptionCheck:
         self._connected = connected
         self._wake = wake
         self._on_fatal = on_fatal
-        self._own_id = replica.core.member_id
+        self._own_id = status_of(replica).member_id
         self._random = random.SystemRandom()
         self._comparison: _Comparison | None = None
         self._digesting: asyncio.Task[None] | None = None
@@ -141,13 +141,13 @@ class CorruptionCheck:
 
     async def compare(self) -> DigestComparison | None:
         """As the leader, compare the members' data now; None if there is nothing to compare."""
-        core = self._replica.core
-        members = {*core.membership.voters, *core.membership.learners}
+        status = status_of(self._replica)
+        members = {*status.voters, *status.learners}
         expected = {self._own_id, *(members & self._connected())}
-        if core.role is not Role.LEADER or len(expected) < 2 or self._comparison is not None:
+        if not status.is_leader or len(expected) < 2 or self._comparison is not None:
             return None
         number = self._random.getrandbits(63)
-        comparison = self._comparison = _Comparison(number, core.term, expected)
+        comparison = self._comparison = _Comparison(number, status.term, expected)
         try:
             if not self._replica.propose_check(number):
                 return None
@@ -155,9 +155,11 @@ class CorruptionCheck:
             await comparison.wait()
         finally:
             self._comparison = None
-        if core.role is not Role.LEADER or core.term != comparison.term:
-            return None
-        return self._conclude(comparison)
+        return self._conclude(comparison) if self._leads(comparison.term) else None
+
+    def _leads(self, term: int) -> bool:
+        status = status_of(self._replica)
+        return status.is_leader and status.term == term
 
     def _conclude(self, comparison: _Comparison) -> DigestComparison | None:
         own = comparison.reports.get(self._own_id)
@@ -171,7 +173,7 @@ class CorruptionCheck:
         }
         if len(digests) < 2:
             return None
-        voters = self._replica.core.membership.voters
+        voters = status_of(self._replica).voters
         judgement = compare_digests(digests, voters)
         self._metrics.checks += 1
         if not judgement.deviating:
@@ -212,7 +214,7 @@ class CorruptionCheck:
     def _send_verdicts(
         self, judgement: DigestComparison, own: CheckReport, majority: bytes
     ) -> None:
-        term = self._replica.core.term
+        term = status_of(self._replica).term
         for member in (*judgement.agreeing, *judgement.deviating):
             agrees = member in judgement.agreeing
             if member != self._own_id:
@@ -226,7 +228,7 @@ class CorruptionCheck:
     # --- as any member ----------------------------------------------------------------------
 
     def reached(self, number: int, at: int, store: Store) -> None:
-        if self._replica.core.leader == 0:
+        if status_of(self._replica).leader == 0:
             return  # read from the log after a start: no leader waits for it
         if self._digesting is not None:
             self._digesting.cancel()
@@ -237,12 +239,8 @@ class CorruptionCheck:
         self._digesting.add_done_callback(lambda _: view.close())  # even if it has never begun
 
     def leader_changed(self) -> None:
-        core = self._replica.core
-        comparison = self._comparison
-        if comparison is not None and (
-            core.role is not Role.LEADER or core.term != comparison.term
-        ):
-            comparison.end()
+        if self._comparison is not None and not self._leads(self._comparison.term):
+            self._comparison.end()
 
     async def _digest(self, number: int, at: int, view: SnapshotView) -> None:
         total = sha256()
@@ -252,15 +250,15 @@ class CorruptionCheck:
             else:
                 total.update(chunk)
             await asyncio.sleep(CHECK_PAUSE_S)
-        core = self._replica.core
+        status = status_of(self._replica)
         digest = total.digest()
         report = CheckReport(
-            core.leader, self._own_id, core.term, number, at, digest, self._version
+            status.leader, self._own_id, status.term, number, at, digest, self._version
         )
         self._latest = report
-        if core.leader == self._own_id:
+        if status.leader == self._own_id:
             self.received(report)
-        elif core.leader:
+        elif status.leader:
             self._replica.post(report)
             self._wake()
 
@@ -269,9 +267,9 @@ class CorruptionCheck:
             if self._comparison is not None and frame.number == self._comparison.number:
                 self._comparison.add_report(frame)
             return
-        core = self._replica.core
+        status = status_of(self._replica)
         own = self._latest
-        if frame.sender != core.leader or frame.term != core.term or own is None:
+        if frame.sender != status.leader or frame.term != status.term or own is None:
             return
         if (frame.number, frame.at) != (own.number, own.at):
             return

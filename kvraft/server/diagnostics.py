@@ -17,10 +17,10 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvraft.core.ids import format_id
-from kvraft.core.raft.core import Role
 from kvraft.core.raft.progress import ProgressState
 from kvraft.lib.program import logs
 from kvraft.lib.quoting import without_credentials
+from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from kvraft.server.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
 
-_ROLES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
 _PROGRESS = {
     ProgressState.PROBE: "ProgressStateProbe",
     ProgressState.REPLICATE: "ProgressStateReplicate",
@@ -64,10 +63,10 @@ class MemberDiagnostics:
             return f"{cause.value} ({share_s:.3f}s)"
         if local:
             return "the answer itself took so long"
-        core = parts.replica.core
-        if core.role is not Role.LEADER:
-            return f"waited for the leader {format_id(core.leader)} and a quorum"
-        voters = core.membership.voters
+        status = status_of(parts.replica)
+        if not status.is_leader:
+            return f"waited for the leader {format_id(status.leader)} and a quorum"
+        voters = status.voters
         reached = len(parts.hub.connected().intersection(voters)) + 1
         return f"waited for a quorum ({reached} of {len(voters)} members are connected)"
 
@@ -101,12 +100,17 @@ class MemberDiagnostics:
 
     def raft_status(self) -> dict[str, object]:
         """Consensus as this member sees it. (etcd-2.3.8.md, section 17.)"""
-        core = self._parts.replica.core
-        own_id = self._parts.member_id
+        status = status_of(self._parts.replica)
         progress: dict[str, object] = {}
-        if core.role is Role.LEADER:
-            marks = {member: (p.match, p.next, p.state) for member, p in core.progress.items()}
-            marks[own_id] = (core.log.last, core.log.last + 1, ProgressState.PROBE)  # as etcd
+        if status.is_leader:
+            followers = self._parts.replica.core.progress
+            marks = {member: (p.match, p.next, p.state) for member, p in followers.items()}
+            # etcd lists the leader itself, too.
+            marks[status.member_id] = (
+                status.last_index,
+                status.last_index + 1,
+                ProgressState.PROBE,
+            )
             for member, (match, following, state) in sorted(marks.items()):
                 progress[format_id(member)] = {
                     "match": match,
@@ -114,12 +118,12 @@ class MemberDiagnostics:
                     "state": _PROGRESS[state],
                 }
         return {
-            "id": format_id(own_id),
-            "term": core.term,
-            "vote": format_id(core.vote),
-            "commit": core.commit,
-            "lead": format_id(core.leader),
-            "raftState": _ROLES.get(core.role, "StateCandidate"),
+            "id": format_id(status.member_id),
+            "term": status.term,
+            "vote": format_id(status.vote),
+            "commit": status.commit_index,
+            "lead": format_id(status.leader),
+            "raftState": status.state_name,
             "progress": progress,
         }
 

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import random
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
-from kvraft.lib.clock import SystemClock
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import usual_backlog
 from kvraft.lib.net.tls import TlsError
@@ -27,61 +25,21 @@ from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus, StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
-from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, process_kind, replica_builder
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
-from kvraft.server.bootstrap.initial_state import OpenedMember, open_member
+from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.process_kind import ProcessKind
-from kvraft.server.disk_queue import AdaptiveQueue
-from kvraft.server.http.listener import Listener, listen
-from kvraft.server.member import Member
-from kvraft.server.webui.routes import add_web_ui
+from kvraft.server.disk_queue import AdaptiveQueue, ThreadQueue
+from kvraft.server.running_member import MemberConfig, RunningMember
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.server.bootstrap.settings import ServerSettings
 
-YOUNG_OBJECTS = 20_000
-"""Collected at once: about 2 ms."""
+YOUNG_OBJECTS = 20_000  # collected at once: about 2 ms
 CHECK_SECONDS = 0.05
-
-
-class Collector:
-    """Collects young objects in place of the automatic collector."""
-
-    def __init__(self, pauses: Histogram | None = None) -> None:
-        """`pauses`: where the seconds of each collection are counted."""
-        self._pauses = pauses
-        self._handle: asyncio.TimerHandle | None = None
-
-    def start(self) -> None:
-        gc.collect()
-        gc.freeze()
-        gc.disable()
-        self._schedule()
-
-    def stop(self) -> None:
-        if self._handle is not None:
-            self._handle.cancel()
-        gc.enable()
-
-    def _schedule(self) -> None:
-        self._handle = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check)
-
-    def _check(self) -> None:
-        if gc.get_count()[0] > YOUNG_OBJECTS:
-            began_s = monotonic()
-            gc.collect(0)
-            gc.freeze()
-            if self._pauses is not None:
-                self._pauses.observe(monotonic() - began_s)
-        self._schedule()
-
-
-DRAIN_SECONDS: Final = 0.5
-"""Requests that take longer are cut off when the member stops."""
 
 _log = logs.logger("etcdserver")
 _main_log = logs.logger("etcdmain")
@@ -112,7 +70,12 @@ async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
     # A member need not load the HTTP client and server of a proxy.
     from kvraft.server.proxy.main import start_proxy
 
-    server = await start_proxy(settings, shutdown)
+    if settings.proxy == "observe":
+        from kvraft.server.observer.main import ObserverServer  # a plain proxy starts without it
+
+        server = await start_proxy(settings, shutdown, ObserverServer)
+    else:
+        server = await start_proxy(settings, shutdown)
     if settings.proxy == "observe":
         Collector().start()  # until the process exits: it holds as many objects as a member
     return server
@@ -122,37 +85,22 @@ async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
 
 
 class MemberServer(Server):
-    """A member with its client port."""
+    """A `RunningMember` as a daemon, with certificate reloading and garbage collection."""
 
-    def __init__(
-        self, member: Member, guards: Guards, certificates: Certificates, *, alone: bool = True
-    ) -> None:
+    def __init__(self, running: RunningMember, certificates: Certificates, *, alone: bool) -> None:
         """`alone`: see `start_member`."""
-        self.member = member
+        self.member = running.member
         self.certificates = certificates
-        self._port = ClientPort(member, asyncio.get_running_loop(), guards)
-        self._listeners: list[Listener] = []
         self.follow_up: asyncio.Task[None] | None = None
-        self._collector = Collector(member.metrics.gc_pauses) if alone else None
+        self._running = running
+        self._collector = Collector(self.member.metrics.gc_pauses) if alone else None
 
-    async def start(self, settings: ServerSettings, peers: Bound, clients: Bound) -> None:
-        """Serve at both ports. Raises OSError if another process serves there."""
-        await self.member.start(tuple(peers), peers)
-        if settings.slow_request_ms:
-            self._port.slow.limit_s = settings.slow_request_ms / 1000
-        if settings.enable_pprof:
-            from kvraft.server.api.profiling import add_profiling_routes
-
-            add_profiling_routes(self._port.router)
-        add_web_ui(self._port, settings.ui)
-        if settings.corrupt_check_interval_s:
-            self.member.corruption.start(settings.corrupt_check_interval_s)
-        loop = asyncio.get_running_loop()
-        for url, sockets in clients.items():
-            context = self.certificates.client.listener(url)
-            listener = await listen(loop, self._port.connection, sockets, context)
-            self._listeners.append(listener)
-        self._port.start()
+    async def start(self) -> None:
+        """Serve peers and clients. Raises OSError if another process listens there."""
+        version = self.member.cluster_version
+        shown = "to_be_decided" if version is None else version.rpartition(".")[0]
+        _log.info("starting server... [version: %s, cluster version: %s]", SERVER_VERSION, shown)
+        await self._running.start()
         if self._collector is not None:
             self._collector.start()
         self.certificates.start()
@@ -183,10 +131,7 @@ class MemberServer(Server):
         if self.follow_up is not None:
             self.follow_up.cancel()
             await asyncio.wait((self.follow_up,))
-        for listener in self._listeners:
-            listener.close()
-        await self._port.drain(DRAIN_SECONDS)
-        await self.member.stop()
+        await self._running.stop()
         await self.certificates.stop()
         if self._collector is not None:
             self._collector.stop()
@@ -214,19 +159,20 @@ async def start_member(
     bound = await _take_addresses(settings)
     try:
         opened = await open_member(settings, certificates.peer.client_context)
-        member = _member(settings, opened, certificates, on_fatal, on_removed)
-        server = MemberServer(member, _guards(settings), certificates, alone=alone)
+        config = _member_config(settings, certificates)
+        running = RunningMember(config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed)
+        server = MemberServer(running, certificates, alone=alone)
         try:
-            await server.start(settings, *bound)
+            await server.start()
         except OSError as error:
             await server.stop()
             raise refused(str(error.strerror or error)) from error
     except BaseException:
         addresses.close(*bound)
         raise
-    member.campaign_early(opened.founders)
+    running.campaign()
     if opened.follow_up is not None:
-        server.follow_up = asyncio.create_task(opened.follow_up(member))
+        server.follow_up = asyncio.create_task(opened.follow_up(running.member))
     return server
 
 
@@ -249,46 +195,63 @@ async def _take_addresses(settings: ServerSettings) -> Sequence[Bound]:
     return bound
 
 
-def _member(
-    settings: ServerSettings,
-    opened: OpenedMember,
-    certificates: Certificates,
-    on_fatal: Callable[[BaseException], None],
-    on_removed: Callable[[], None],
-) -> Member:
-    identity = opened.recovered.identity
-    clock = SystemClock()
-    replica = replica_builder.build_replica(
-        replica_builder.replica_settings(settings),
-        replica_builder.raft_settings(identity.member_id, settings.election_ticks),
-        random.Random(),
-        clock,
-        opened.start,
-        opened.recovered,
-        opened.store,
-    )
-    member = Member(
-        identity,
-        replica,
-        opened.storage,
-        clock,
-        on_fatal=on_fatal,
+def _member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
+    host_names = {address(url).host for url in settings.advertise_client_urls}
+    host_names |= {socket.gethostname(), *settings.host_whitelist}
+    return MemberConfig(
+        replica=replica_builder.replica_settings(settings),
+        guards=Guards(host_names, settings.cors, strict=bool(settings.host_whitelist)),
+        ui=settings.ui,
         max_snapshots=settings.max_snapshots,
         max_wals=settings.max_wals,
-        tls=certificates.peer,
-        on_removed=on_removed,
-        known_members=opened.known_members,
+        make_queue=ThreadQueue,
         make_log_queue=AdaptiveQueue,
+        max_observers=settings.max_observers,
+        slow_request_ms=settings.slow_request_ms,
+        enable_pprof=settings.enable_pprof,
+        corrupt_check_interval_s=settings.corrupt_check_interval_s,
+        certificates=certificates,
     )
-    member.max_observers = settings.max_observers
-    version = member.cluster_version
-    shown = "to_be_decided" if version is None else version.rpartition(".")[0]
-    _log.info("starting server... [version: %s, cluster version: %s]", SERVER_VERSION, shown)
-    return member
 
 
-def _guards(settings: ServerSettings) -> Guards:
-    """Names by which clients may call this member, beside addresses."""
-    names = {address(url).host for url in settings.advertise_client_urls}
-    names |= {socket.gethostname(), *settings.host_whitelist}
-    return Guards(names, settings.cors, strict=bool(settings.host_whitelist))
+# --- garbage collection ---------------------------------------------------------------------
+
+
+class Collector:
+    """Replaces the automatic garbage collector, whose pauses would stall the event loop.
+
+    A full collection visits every object: with a million keys that is most of a second, several
+    election timeouts. The request path creates no reference cycles, so young objects are collected
+    in small batches between requests, and the survivors are frozen. Cycles that outlive one batch
+    are never freed; only rare paths (connection setup, errors) create any, and they are small.
+
+    An application that embeds a member keeps its own collector.
+    """
+
+    def __init__(self, pauses: Histogram | None = None) -> None:
+        """`pauses`: where the seconds of each collection are counted."""
+        self._pauses = pauses
+        self._handle: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        gc.collect()
+        gc.freeze()
+        gc.disable()
+        self._schedule()
+
+    def stop(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+        gc.enable()
+
+    def _schedule(self) -> None:
+        self._handle = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check)
+
+    def _check(self) -> None:
+        if gc.get_count()[0] > YOUNG_OBJECTS:
+            began_s = monotonic()
+            gc.collect(0)
+            gc.freeze()
+            if self._pauses is not None:
+                self._pauses.observe(monotonic() - began_s)
+        self._schedule()

@@ -51,6 +51,7 @@ from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wir
 from kvraft.server.http.listener import Listener, close_between_calls, listen
 from kvraft.server.metrics import Metrics
 from kvraft.server.peer_stats import PeerStats
+from kvraft.server.status import status_of
 from kvraft.server.transport.codec import FrameEncoder, MalformedFrame
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
@@ -73,7 +74,6 @@ if TYPE_CHECKING:
 
 HEALTH_TIMEOUT_MS: Final = 1000  # /health fails if a quorum read takes longer
 
-_STATES = {Role.LEADER: "StateLeader", Role.FOLLOWER: "StateFollower"}  # others: candidates
 
 _log = logger("etcdserver")
 _peer_log = logger("rafthttp")
@@ -260,13 +260,13 @@ class Member:
         return [member_id for member_id in self._replica.members if member_id != self.member_id]
 
     def _campaign_if_alone(self) -> None:
-        if self._replica.core.membership.voters == (self.member_id,):
+        if status_of(self._replica).voters == (self.member_id,):
             self._campaign_if_leaderless()
 
     def _campaign_if_leaderless(self) -> None:
-        core = self._replica.core
-        if core.leader == 0 and core.role is Role.FOLLOWER:
-            core.campaign()
+        status = status_of(self._replica)
+        if status.leader == 0 and status.role is Role.FOLLOWER:
+            self._replica.core.campaign()
             self._driver.wake()
 
     # --- for clients: `api.service.Service` ------------------------------------------------
@@ -350,7 +350,7 @@ class Member:
 
     def leader(self) -> MemberInfo | None:
         """The leader as far as it is known here."""
-        return self._replica.members.get(self._replica.core.leader)
+        return self._replica.members.get(status_of(self._replica).leader)
 
     def health(self, done: Callable[[bool], None]) -> None:
         """Tell whether this member takes writes and makes a linearizable read in time."""
@@ -375,14 +375,14 @@ class Member:
 
     def self_stats(self) -> dict[str, object]:
         """The document of `/v2/stats/self`."""
-        core = self._replica.core
+        status = status_of(self._replica)
         own = self._replica.members.get(self.member_id)
-        leader = core.leader
+        leader = status.leader
         uptime = (datetime.now(UTC) - self._leader_started).total_seconds() if leader else 0.0
         return {
             "name": own.name if own is not None else self._replica.settings.name,
             "id": format_id(self.member_id),
-            "state": _STATES.get(core.role, "StateCandidate"),
+            "state": status.state_name,
             "startTime": _timestamp(self._started),
             "leaderInfo": {
                 "leader": format_id(leader) if leader else "",
@@ -394,7 +394,7 @@ class Member:
 
     def leader_stats(self) -> dict[str, object] | None:
         """The document of `/v2/stats/leader`; None if this member does not lead."""
-        if self._replica.core.role is not Role.LEADER:
+        if not status_of(self._replica).is_leader:
             return None
         followers = self._stats.followers_document(self._other_members())
         return {"leader": format_id(self.member_id), "followers": followers}
@@ -434,9 +434,8 @@ class Member:
             if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
             self._no_space_logged = True
-            await asyncio.sleep(
-                replica_limits.SNAPSHOT_RETRY_S
-            )  # it is sent again once this one has ended
+            # The leader sends it again as soon as this transfer has ended.
+            await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:
             _log.warning("a snapshot from the leader could not be taken: %s", error)
@@ -484,7 +483,7 @@ class Member:
             body = json.dumps({"callers": [format_id(member) for member in sorted(self._callers)]})
             return Document("application/json", body.encode())
         if path == LEADER_PATH:
-            leader = self._replica.core.leader
+            leader = status_of(self._replica).leader
             body = json.dumps({"leader": format_id(leader) if leader else ""})
             return Document("application/json", body.encode(), names_cluster=True)
         if path == "/raft/probing":

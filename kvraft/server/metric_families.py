@@ -30,12 +30,12 @@ from prometheus_client.utils import floatToGoString
 from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.raft import message
-from kvraft.core.raft.core import Role
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.lib.versions import BUILD
 from kvraft.server.api.request_metrics import COUNTED
+from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
@@ -297,21 +297,23 @@ def _with_samples(*metrics: Metric) -> Iterator[Metric]:
 
 def _own_consensus(parts: MemberParts) -> Iterator[Metric]:
     replica, metrics = parts.replica, parts.metrics
-    core = replica.core
-    yield _gauge("kvraft_term", "The term of consensus.", core.term)
-    yield _gauge("kvraft_commit_index", "The last entry known to be committed.", core.commit)
+    status = status_of(replica)
+    yield _gauge("kvraft_term", "The term of consensus.", status.term)
+    yield _gauge(
+        "kvraft_commit_index", "The last entry known to be committed.", status.commit_index
+    )
     yield _gauge(
         "kvraft_applied_index", "The last entry applied to the store.", replica.applied_index
     )
-    lag = max(0, core.commit - replica.applied_index)
+    lag = max(0, status.commit_index - replica.applied_index)
     yield _gauge("kvraft_apply_lag_entries", "Committed entries that are not applied yet.", lag)
-    yield _gauge("kvraft_is_leader", "1 if this member leads.", float(core.role is Role.LEADER))
-    yield _gauge("kvraft_has_leader", "1 if this member knows a leader.", float(core.leader != 0))
+    yield _gauge("kvraft_is_leader", "1 if this member leads.", float(status.is_leader))
+    yield _gauge("kvraft_has_leader", "1 if this member knows a leader.", float(status.leader != 0))
     yield _gauge("kvraft_observers", "Observers that follow this member.", metrics.observers)
     yield _gauge(
         "kvraft_voters",
         "Members that count for majorities; a new one does once it has caught up.",
-        len(core.membership.voters),
+        len(status.voters),
     )
     yield _counter(
         "kvraft_leader_changes_total",

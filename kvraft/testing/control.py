@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 from kvraft.core.raft.core import Role
 from kvraft.embedded.cluster import Cluster as EmbeddedCluster
 from kvraft.embedded.errors import StartFailed
+from kvraft.embedded.settings import ANY_PORT
 from kvraft.errors import KvraftError
 from kvraft.lib.clock import ShiftedClock
 
@@ -212,8 +213,8 @@ class AsyncCluster:
         if name in self._observers:
             state, term = OBSERVER, self._observers[name].raft_term
         else:
-            core = self._nodes[name].running_member.replica.core
-            state, term = _STATES.get(core.role, "candidate"), core.term
+            raft = self._nodes[name].running_member.status()
+            state, term = _STATES.get(raft.role, "candidate"), raft.term
         state = "paused" if node.paused else state
         return MemberStatus(name, url, state, term, node.raft_index)
 
@@ -279,7 +280,7 @@ class AsyncCluster:
             async with asyncio.timeout(timeout_s):
                 while self._observers and self._has_majority():
                     leader = self._nodes[await self.wait_leader(timeout_s)]
-                    last = leader.running_member.replica.core.log.last
+                    last = leader.running_member.status().last_index
                     while self._leading() is leader:
                         behind = [
                             name
@@ -302,7 +303,7 @@ class AsyncCluster:
     async def _admit_observers(self) -> None:
         for node in self._nodes.values():
             if node.running:
-                await node.running_member.admit_observers(MAX_OBSERVERS)
+                await node.running_member.listen_for_observers(ANY_PORT, MAX_OBSERVERS)
 
     async def _refresh_observers(self) -> None:
         """Let observers notice at once that they reach other members than before."""
@@ -428,12 +429,12 @@ class AsyncCluster:
         leader = self._leading()
         if leader is None:
             return False
-        replica = leader.running_member.replica
+        running = leader.running_member
         while leader.running:
             # Also if it knows of no TTL: a new leader may not have applied its whole log.
-            if not leader.running_member.member.expire_now():
+            if not running.member.expire_now():
                 return False
-            last = replica.core.log.last
+            last = running.status().last_index
             # The leader's own ticks stamp, too: the others have to be as far as it is.
             while not all(
                 node.raft_index >= max(last, leader.raft_index)
@@ -442,7 +443,7 @@ class AsyncCluster:
                 await asyncio.sleep(_POLL_S / 4)
                 if self._leading() is not leader:
                     return False
-            if not replica.store.expiry_due():
+            if not running.member.store.expiry_due():
                 break
         return leader.running
 
@@ -507,12 +508,12 @@ class AsyncCluster:
 
     def _connected_members(self, leader: Node) -> list[Node]:
         """Its members that are awake and hear it, if only soon after its election; itself too."""
-        voters, learners = leader.running_member.replica.core.membership
+        status = leader.running_member.status()
         return [
             node
             for node in self._active_members()
             if self._are_connected(leader, node)
-            and node.running_member.replica.core.member_id in (*voters, *learners)
+            and int(node.id, 16) in (*status.voters, *status.learners)
         ]
 
     def _leading(self) -> Node | None:
@@ -528,4 +529,4 @@ class AsyncCluster:
 
 
 def _voters(node: Node) -> int:
-    return len(node.running_member.replica.core.membership.voters)
+    return len(node.running_member.status().voters)

@@ -6,17 +6,17 @@ needs no data directory, and can be cut off.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.server.observer.server import ObserverServer
+from kvraft.server.proxy.main import MemberUrls
+from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.embedded.node import Node
-    from kvraft.lib.http.pool import Pool
 
 ReachableMembers = Callable[[], Sequence["Node"]]
 """Returns the members that are not cut off, running or not."""
@@ -35,7 +35,7 @@ class Observer:
         self.paused = False
         self._settings = _settings(name, client_url, ui)
         self._reachable_members = reachable_members
-        self._server: _Server | None = None
+        self._server: ObserverServer | None = None
 
     @property
     def running(self) -> bool:
@@ -44,7 +44,7 @@ class Observer:
     @property
     def raft_term(self) -> int:
         """The latest term that it has heard of."""
-        return self._running().state.replica.core.term
+        return status_of(self._running().state.replica).term
 
     @property
     def raft_index(self) -> int:
@@ -68,7 +68,7 @@ class Observer:
         await self.kill()
         self.failed = None
         self.paused = False
-        server = _Server(self._settings, self._fail, self._reachable_members)
+        server = ObserverServer(self._settings, (), self._fail, members=self._member_urls)
         await server.start()
         self._server = server
 
@@ -80,7 +80,7 @@ class Observer:
     async def kill(self) -> None:
         """Stop at once; harmless if it does not run."""
         if self._server is not None:
-            self._server.cut_clients()
+            self._server.abort()
         await self.stop()
 
     def pause(self) -> None:
@@ -97,75 +97,26 @@ class Observer:
         """Take notice that other members can be reached than before."""
         await self._running().refresh_sources()
 
-    def _running(self) -> _Server:
+    def _member_urls(self) -> MemberUrls:
+        nodes = self._reachable_members()
+        return MemberUrls(
+            peer_urls=tuple(url for node in nodes if (url := _url(node))),
+            client_urls=tuple(node.client_url for node in nodes if node.client_url),
+        )
+
+    def _running(self) -> ObserverServer:
         assert self._server is not None, "it runs"
         return self._server
 
     def _fail(self, error: BaseException) -> None:
         self.failed = self.failed or error
         if self._server is not None:
-            self._server.cut_clients()
-
-
-class _Server(ObserverServer):
-    """One life of an observer."""
-
-    def __init__(
-        self,
-        settings: ServerSettings,
-        on_fatal: Callable[[BaseException], None],
-        reachable_members: ReachableMembers,
-    ) -> None:
-        super().__init__(settings, (), on_fatal)
-        self._reachable_members = reachable_members
-
-    async def _open_directory(self) -> None:
-        """See `ProxyServer._open_directory`; the cluster knows what would stand there."""
-
-    async def _refresh(self, upstream: Pool) -> None:
-        self._director.refresh(
-            node.client_url for node in self._reachable_members() if node.client_url
-        )
-
-    def _sources(self) -> list[str]:
-        urls = [url for node in self._reachable_members() if (url := _url(node))]
-        return random.sample(urls, len(urls))
-
-    async def refresh_sources(self) -> None:
-        """See `Observer.refresh_sources`; a source that is still there is kept."""
-        assert self._upstream is not None, "started"
-        await self._refresh(self._upstream)
-        if self.follower.search.url not in self._sources():
-            await self._stop_following()
-            self._follow()
-
-    def cut_clients(self) -> None:
-        """Accept no more clients, and end all connections at once."""
-        for listener in self._listeners:
-            listener.close()
-        assert self._port is not None, "started"
-        for connection in list(self._port.connections):
-            connection.abort()
-
-    def pause(self) -> None:
-        assert self._port is not None, "started"
-        assert self._follower_task is not None, "started"
-        for listener in self._listeners:
-            listener.pause()
-        self._port.pause()
-        self._follower_task.cancel()
-
-    async def resume(self) -> None:
-        assert self._port is not None, "started"
-        for listener in self._listeners:
-            await listener.resume()
-        await self.refresh_sources()
-        self._port.resume()
+            self._server.abort()
 
 
 def _url(node: Node) -> str:
     """The URL at which a member can be followed; empty if it does not run."""
-    return node.running_member.observed_url if node.running else ""
+    return node.running_member.observer_url if node.running else ""
 
 
 def _settings(name: str, client_url: str, ui: str) -> ServerSettings:

@@ -174,9 +174,7 @@ def test_members_come_and_go(run: Run, peer_sockets: bool) -> None:
                 assert (await added.get("/a", quorum=True)).value == "1"
                 assert len(await added.members()) == size
             await cluster.wait_ready(10)
-            await until(
-                lambda: len(cluster.leader().running_member.replica.core.membership.voters) == 3
-            )
+            await until(lambda: len(cluster.leader().running_member.status().voters) == 3)
             old = cluster.leader()
             await cluster.remove(old)
             assert old not in cluster.nodes

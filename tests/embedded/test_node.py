@@ -17,7 +17,7 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft.core.store.machine import MachineMissing
-from kvraft.embedded import startup as nodelife
+from kvraft.embedded import startup
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeStopped, StartFailed
 from kvraft.embedded.node import Node
@@ -89,7 +89,7 @@ async def test_a_broken_disk_ends_the_node_and_all_its_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = FaultyFiles()
-    monkeypatch.setattr(nodelife, "PosixFiles", lambda: files)
+    monkeypatch.setattr(startup, "PosixFiles", lambda: files)
     async with Node(tmp_path, client_url="http://127.0.0.1:0") as node:
         await node.set("/a", "1")
         files.broken = "/wal/"

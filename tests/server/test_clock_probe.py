@@ -15,7 +15,7 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import process
 from kvraft.lib.program.process import count_descriptors
-from kvraft.server import clock_probe as clockprobe
+from kvraft.server import clock_probe
 from kvraft.server.clock_probe import ClockProbe, ahead_s
 from kvraft.server.metrics import Metrics
 from tests.support.loops import until
@@ -50,7 +50,9 @@ def metrics() -> Metrics:
 
 @pytest_asyncio.fixture
 async def peer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scripted]:
-    monkeypatch.setattr(clockprobe, "MAX_PROBE_ROUND_TRIP_S", 60)  # a busy machine may take a while
+    monkeypatch.setattr(
+        clock_probe, "MAX_PROBE_ROUND_TRIP_S", 60
+    )  # a busy machine may take a while
     async with Scripted() as peer:
         yield peer
     assert {*map(str, peer.seen)} == {"GET /raft/probing"}
@@ -141,8 +143,8 @@ async def test_a_member_that_cannot_be_asked_tells_no_time(metrics: Metrics) -> 
 async def test_rounds_are_made_now_and_then(
     peer: Scripted, metrics: Metrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(clockprobe, "PROBE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(clockprobe, "DESCRIPTORS_REFRESH_S", 0.01)
+    monkeypatch.setattr(clock_probe, "PROBE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(clock_probe, "DESCRIPTORS_REFRESH_S", 0.01)
     peer.act = tells(datetime.now(UTC))
     looking = observer(peer.url, metrics)
     looking.start()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from kvraft.server import disk_queue as diskqueue
+from kvraft.server import disk_queue
 from kvraft.server.disk_queue import AdaptiveQueue, DiskQueue, InlineQueue, ThreadQueue
 
 pytestmark = pytest.mark.asyncio
@@ -22,7 +22,7 @@ class Watch:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now_s = 0.0
-        monkeypatch.setattr(diskqueue, "monotonic", lambda: self.now_s)
+        monkeypatch.setattr(disk_queue, "monotonic", lambda: self.now_s)
 
     def job(self, takes_s: float) -> str:
         self.now_s += takes_s

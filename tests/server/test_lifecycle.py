@@ -8,7 +8,7 @@ import weakref
 
 import pytest
 
-from kvraft.server import lifecycle as collector
+from kvraft.server import lifecycle
 from kvraft.server.lifecycle import Collector
 
 
@@ -21,8 +21,8 @@ class Knot:
 
 @pytest.mark.asyncio
 async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collector, "YOUNG_OBJECTS", 10)
-    monkeypatch.setattr(collector, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(lifecycle, "YOUNG_OBJECTS", 10)
+    monkeypatch.setattr(lifecycle, "CHECK_SECONDS", 0.001)
     own = Collector()
     own.start()
     try:
@@ -42,8 +42,8 @@ async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.M
 
 @pytest.mark.asyncio
 async def test_few_young_objects_are_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collector, "YOUNG_OBJECTS", 1 << 30)
-    monkeypatch.setattr(collector, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(lifecycle, "YOUNG_OBJECTS", 1 << 30)
+    monkeypatch.setattr(lifecycle, "CHECK_SECONDS", 0.001)
     own = Collector()
     own.start()
     frozen = gc.get_freeze_count()

@@ -13,7 +13,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.core.replica.limits import KEPT_LOG_BYTES
 from kvraft.server.api.client_port import ClientPort
-from kvraft.server.observer import follower as source_module
+from kvraft.server.observer import follower
 from kvraft.testing import control
 from kvraft.testing.control import AsyncCluster, ControlError
 from tests.support.loops import until
@@ -173,7 +173,7 @@ async def test_all_members_are_restarted() -> None:
 
 @pytest.mark.asyncio
 async def test_a_late_observer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(source_module, "SOURCE_SILENCE_S", 600)  # it waits for a silent source
+    monkeypatch.setattr(follower, "SOURCE_SILENCE_S", 600)  # it waits for a silent source
     async with observed() as (cluster, _, _):
         source = cluster.source("o1")
         await cluster.pause(source)

@@ -16,6 +16,7 @@ from kvraft.server.bootstrap.peer_documents import fetch
 from kvraft.server.observer.protocol import SOURCE_SILENCE_S
 from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
 from kvraft.server.observer.tree import Reporter
+from kvraft.server.status import status_of
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import (
     OBSERVE_PATH,
@@ -118,7 +119,7 @@ class SourceFollower:
         context = context_for(url, self._context)
         reader, writer = await connect_streams(address, DOCUMENT_TIMEOUT_S, context)
         try:
-            hello = Hello(cluster_id, replica.core.member_id, 0, self.search.own_urls)
+            hello = Hello(cluster_id, status_of(replica).member_id, 0, self.search.own_urls)
             position = f"{POSITION}: {replica.applied_index}-{replica.applied_term}"
             checksum, clock_ns = self._state.verification(last_resort=self.search.rounds > 1)
             verify = f"{VERIFY}: {checksum}-{clock_ns}"

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvraft.core.replica import membership
 from kvraft.lib.go.json_encoding import go_json
-from kvraft.lib.program import logs
 from kvraft.lib.program.logs import logger
 from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.status import status_of
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.listener import Document
 from kvraft.server.transport.peer import set_silence_limit
@@ -64,16 +64,13 @@ def admit(
     return ObserverConnection(feeds, feed) if isinstance(feed, Feed) else feed
 
 
-_log = logs.logger("observer")
-
-
 class ObserverPeers:
     """Implements `transport.listener.PeerPort` for other observers."""
 
     def __init__(self, state: ObserverState, follower: SourceFollower, max_observers: int) -> None:
         self._state = state
         self._follower = follower
-        self.member_id = state.replica.core.member_id
+        self.member_id = status_of(state.replica).member_id
         soon = asyncio.get_running_loop().call_soon
         self.feeds = state.feeds = Feeds(state.replica, max_observers, soon)
 

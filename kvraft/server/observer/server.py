@@ -10,6 +10,7 @@ import asyncio
 import random
 import secrets
 import socket
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,7 @@ from kvraft.server.transport.listener import PeerConnection, peer_protocol_facto
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
+    from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.http.port import Port
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import HealthChecker
@@ -41,13 +43,38 @@ _log = logs.logger("observer")
 
 
 class ObserverServer(ProxyServer):
-    """See the module's description."""
+    """A proxy that serves reads from a local copy of the store."""
 
     state: ObserverState
     follower: SourceFollower
     _follower_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
     _reclaiming: asyncio.Task[None] | None = None
+
+    def __init__(
+        self,
+        settings: ServerSettings,
+        peer_urls: Sequence[str],
+        on_fatal: Callable[[BaseException], None],
+        *,
+        members: Callable[[], MemberUrls] | None = None,
+    ) -> None:
+        """`members` returns the reachable members, for an observer in the same process as they.
+
+        It replaces both the data directory and the requests for the member list.
+        """
+        super().__init__(settings, peer_urls, on_fatal)
+        self._members = members
+
+    async def _open_directory(self) -> None:
+        if self._members is None:
+            await super()._open_directory()
+
+    async def _refresh(self, upstream: Pool) -> None:
+        if self._members is None:
+            await super()._refresh(upstream)
+        else:
+            self._director.refresh(self._members().client_urls)
 
     async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
         """Serve clients, and observers at the peer port if there is one."""
@@ -107,7 +134,10 @@ class ObserverServer(ProxyServer):
 
     def _sources(self) -> list[str]:
         """The peer ports of the members in any order, so that observers spread."""
-        urls = list({*self._peer_urls, *self._members_in_log().peer_urls})
+        if self._members is None:
+            urls = list({*self._peer_urls, *self._members_in_log().peer_urls})
+        else:
+            urls = list(self._members().peer_urls)
         return random.sample(urls, len(urls))
 
     def _members_in_log(self) -> MemberUrls:
@@ -142,6 +172,38 @@ class ObserverServer(ProxyServer):
         if not source:
             return "looking for a member to follow"
         return f"{'answering reads' if self.ready() else 'catching up'}, following {source}"
+
+    async def refresh_sources(self) -> None:
+        """Follow a change of `members`; the current source is kept if it is still among them."""
+        assert self._upstream is not None, "started"
+        await self._refresh(self._upstream)
+        if self.follower.search.url not in self._sources():
+            await self._stop_following()
+            self._follow()
+
+    def pause(self) -> None:
+        """Stall like a process after SIGSTOP, but disconnect from the source."""
+        assert self._port is not None, "started"
+        assert self._follower_task is not None, "started"
+        for listener in self._listeners:
+            listener.pause()
+        self._port.pause()
+        self._follower_task.cancel()
+
+    async def resume(self) -> None:
+        assert self._port is not None, "started"
+        for listener in self._listeners:
+            await listener.resume()
+        await self.refresh_sources()
+        self._port.resume()
+
+    def abort(self) -> None:
+        """Stop accepting clients, and reset their connections; `stop` must still be called."""
+        assert self._port is not None, "started"
+        for listener in self._listeners:
+            listener.close()
+        for connection in list(self._port.connections):
+            connection.abort()
 
     async def stop(self) -> None:
         await self._stop_following()

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.testing.control import AsyncCluster
-from kvraft.tools.dev import frontends as fronts
+from kvraft.tools.dev import frontends
 from kvraft.tools.dev.frontends import PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.screen import Screen
 from tests.support.loops import until
@@ -26,7 +26,7 @@ class _SlowToKill(AsyncCluster):
 
     async def kill(self, name: str | None = None) -> str:
         killed = await super().kill(name)
-        await asyncio.sleep(20 * fronts.POLL_S)
+        await asyncio.sleep(20 * frontends.POLL_S)
         return killed
 
 
@@ -48,7 +48,7 @@ async def shown(out: io.StringIO, text: str) -> None:
 async def test_news_come_after_the_answer_that_explains_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(fronts, "POLL_S", 0.001)
+    monkeypatch.setattr(frontends, "POLL_S", 0.001)
     out = io.StringIO()
     async with _SlowToKill(3) as cluster, typing(cluster, out) as say:
         say("kill")
@@ -57,7 +57,7 @@ async def test_news_come_after_the_answer_that_explains_them(
 
 
 async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fronts, "POLL_S", 0.001)
+    monkeypatch.setattr(frontends, "POLL_S", 0.001)
     out = io.StringIO()
     async with AsyncCluster(3) as cluster:
         await cluster.add_observer()
@@ -69,7 +69,7 @@ async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatc
 
 
 async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fronts, "PROGRESS_NOTE_S", 0.005)
+    monkeypatch.setattr(frontends, "PROGRESS_NOTE_S", 0.005)
     out = Terminal()
     async with AsyncCluster(3) as cluster, typing(cluster, out) as say:
         await cluster.kill("m2")
@@ -110,7 +110,7 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
 async def test_commands_are_answered_until_there_are_no_more(
     given: bytes, answers: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fronts, "LINE_MAX_BYTES", 40)
+    monkeypatch.setattr(frontends, "LINE_MAX_BYTES", 40)
     read, write = os.pipe()
     out = io.StringIO()
     with os.fdopen(read):

@@ -1,0 +1,197 @@
+"""The one assembly of a member: replica, peer port, client port, web UI and listeners.
+
+The `kvraft` command (`lifecycle.py`) and `kvraft.Node` both bind their addresses, open their data,
+and hand the result to `RunningMember`. Whatever a member serves to clients is added in
+`_client_port`. Nothing here affects the rest of the process: no signal handlers, logging setup or
+garbage collector settings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvraft.core.replica.replica import ReplicaSettings
+from kvraft.lib.clock import SystemClock
+from kvraft.lib.net.urls import address, url_of
+from kvraft.server.api.client_port import ClientPort
+from kvraft.server.bootstrap import addresses, replica_builder
+from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.disk_queue import MakeQueue
+from kvraft.server.http.listener import Listener, listen
+from kvraft.server.member import Member
+from kvraft.server.status import RaftStatus, status_of
+from kvraft.server.webui.routes import add_web_ui
+
+if TYPE_CHECKING:
+    from kvraft.core.store.machine import Machine
+    from kvraft.lib.clock import Clock
+    from kvraft.lib.http.guards import Guards
+    from kvraft.server.bootstrap.certificates import Certificates
+    from kvraft.server.bootstrap.initial_state import OpenedMember
+    from kvraft.server.transport.memory import MemoryNetwork
+
+DRAIN_S: Final = 0.5  # requests that take longer are cut off when the member stops
+
+
+class MemberConfig(NamedTuple):
+    """The configuration of a member, from flags or from the arguments of `Node`."""
+
+    replica: ReplicaSettings
+    guards: Guards
+    ui: str
+    max_snapshots: int
+    max_wals: int
+    make_queue: MakeQueue  # for snapshots and other files
+    make_log_queue: MakeQueue
+    max_observers: int = 0
+    slow_request_ms: int = 0  # 0: slow requests are not logged
+    enable_pprof: bool = False
+    corrupt_check_interval_s: float = 0  # 0: no checks
+    certificates: Certificates | None = None  # None: no TLS
+    network: MemoryNetwork | None = None  # None: peers are reached over sockets
+    machine: Machine | None = None  # the application's own state machine
+    log_clock: Clock | None = None  # for TTLs; None: the system clock
+
+
+class RunningMember:
+    """A member from one start to the next stop; it cannot be started again."""
+
+    def __init__(
+        self,
+        config: MemberConfig,
+        opened: OpenedMember,
+        peers: Bound,
+        clients: Bound,
+        *,
+        on_fatal: Callable[[BaseException], None],
+        on_removed: Callable[[], None],
+    ) -> None:
+        """Build the parts. From then on `stop` closes the storage and the sockets.
+
+        `on_removed` is called when the member has been removed from its cluster and may stop.
+        """
+        identity = opened.recovered.identity
+        clock = SystemClock()
+        self.config = config
+        self.replica = replica_builder.build_replica(
+            config.replica,
+            replica_builder.raft_settings(identity.member_id, config.replica.election_ticks),
+            random.Random(),
+            clock,
+            opened.start,
+            opened.recovered,
+            opened.store,
+            config.machine,
+            config.log_clock,
+        )
+        self.member = Member(
+            identity,
+            self.replica,
+            opened.storage,
+            clock,
+            on_fatal=on_fatal,
+            max_snapshots=config.max_snapshots,
+            max_wals=config.max_wals,
+            tls=None if config.certificates is None else config.certificates.peer,
+            on_removed=on_removed,
+            known_members=opened.known_members,
+            network=config.network,
+            make_queue=config.make_queue,
+            make_log_queue=config.make_log_queue,
+        )
+        self.member.max_observers = config.max_observers
+        self.client_port = _client_port(self.member, config)
+        self.founders = opened.founders  # empty unless this start bootstraps the cluster
+        self.paused = False
+        self.observer_url = ""  # set by `listen_for_observers`
+        self._peers = peers
+        self._clients = clients
+        self._listeners: list[Listener] = []
+
+    async def start(self) -> None:
+        """Serve peers and clients. Raises OSError; `stop` must be called even then."""
+        config, port = self.config, self.client_port
+        await self.member.start(tuple(self._peers), self._peers)
+        if config.corrupt_check_interval_s:
+            self.member.corruption.start(config.corrupt_check_interval_s)
+        for url, sockets in self._clients.items():
+            tls = None if config.certificates is None else config.certificates.client.listener(url)
+            self._listeners.append(await listen(port.loop, port.connection, sockets, tls))
+        port.start()
+
+    def campaign(self, *, first: bool = False) -> None:
+        """Start an election without waiting for the timeout, if there cannot be a leader yet.
+
+        `first`: the other founders are running already, and wait for this member.
+        """
+        alone = first and self.founders
+        self.member.campaign_early((self.member.member_id,) if alone else self.founders)
+
+    def status(self) -> RaftStatus:
+        return status_of(self.replica)
+
+    async def listen_for_observers(self, url: str, max_observers: int) -> None:
+        """Open a peer port, once, for a member of an in-memory network. Raises OSError."""
+        if not self.observer_url:
+            self.member.max_observers = max_observers
+            (bound,) = await addresses.bind_all(ListenGroup((url,)))
+            await self.member.listen((url,), bound)
+            self.observer_url = bound_url(bound) or ""
+
+    def pause(self) -> None:
+        """Stall like a process after SIGSTOP."""
+        self.paused = True
+        for listener in self._listeners:
+            listener.pause()
+        self.client_port.pause()
+        self.member.pause()
+
+    async def resume(self) -> None:
+        self.paused = False
+        for listener in self._listeners:
+            await listener.resume()
+        self.member.resume()
+        self.client_port.resume()
+
+    def abort(self) -> None:
+        """Reset all connections and acknowledge nothing more; `stop` must still be called."""
+        self.member.abort()
+        for listener in self._listeners:
+            listener.close()
+        for connection in list(self.client_port.connections):
+            connection.abort()
+
+    async def stop(self, *, transfer_leadership: bool = False) -> None:
+        """Drain the clients' requests, then stop the member and release its addresses."""
+        if transfer_leadership:
+            await self.member.transfer_leadership()
+        for listener in self._listeners:
+            listener.close()
+        await self.client_port.drain(DRAIN_S)
+        await self.member.stop()
+        addresses.close(self._peers, self._clients)
+        for _ in range(2):  # event loops release sockets one or two iterations later
+            await asyncio.sleep(0)
+
+
+def _client_port(member: Member, config: MemberConfig) -> ClientPort:
+    """Build the client port with everything that it serves."""
+    port = ClientPort(member, asyncio.get_running_loop(), config.guards)
+    if config.slow_request_ms:
+        port.slow.limit_s = config.slow_request_ms / 1000
+    if config.enable_pprof:
+        from kvraft.server.api.profiling import add_profiling_routes
+
+        add_profiling_routes(port.router)
+    add_web_ui(port, config.ui)
+    return port
+
+
+def bound_url(bound: Bound) -> str | None:
+    """The only URL of `bound`, with the actual port instead of 0; None if there is no URL."""
+    for url, sockets in bound.items():
+        return url_of(address(url)._replace(port=sockets[0].getsockname()[1]))
+    return None
