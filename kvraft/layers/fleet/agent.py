@@ -111,7 +111,6 @@ STOP_NOTICE_S: Final = 5.0  # until a unit that was told to stop begins with it:
 END_INTERVAL_S: Final = 1.0  # between looks whether a slow unit has ended
 LEAVE_S: Final = 80.0  # for units to end when the daemon does; systemd waits 90 s for all of it
 
-_log = logger("fleet")
 _ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
 _ENDING: Final = frozenset((Action.UNLOAD, Action.STOP))
 _DONE: Final = {

@@ -19,23 +19,16 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
+from typing import Final
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockLost
 from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.agent import (
-    CONTENT_PATIENCE_S,
-    LEASE_INTERVALS,
-    PLANNED_INLINE,
-    SETTLE_S,
-    START_PATIENCE_S,
-    WRITES_AT_ONCE,
-)
-from kvraft.layers.fleet.live_fleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import SETTLE_S, LiveFleet
 from kvraft.layers.fleet.model import SHORT_ID
-from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.registry import WRITES_AT_ONCE, Registry
 from kvraft.layers.fleet.scheduler import (
     LostMachines,
     Patience,
@@ -46,6 +39,11 @@ from kvraft.layers.fleet.scheduler import (
     starting,
 )
 from kvraft.lib.program.logs import logger
+
+START_PATIENCE_S: Final = 90.0  # before the next unit leaves a drained machine; systemd's own limit
+CONTENT_PATIENCE_S: Final = 5.0  # for who has written a unit's content to write the unit, too
+LEASE_INTERVALS: Final = 4  # passes that may fail before another engine leads: 8 s by default
+PLANNED_INLINE: Final = 100  # units whose plan takes a few ms: everything else waits for it
 
 _log = logger("fleet")
 

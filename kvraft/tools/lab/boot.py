@@ -23,8 +23,7 @@ from typing import Final
 
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
 from kvraft.lib.http.user_gate import ONLY_USER
-from kvraft.tools.lab import disk, programs, systemctl
-from kvraft.tools.lab import docker as containers
+from kvraft.tools.lab import disk, docker, programs, systemctl
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
@@ -58,7 +57,7 @@ def set_up_network() -> None:
         socket.sethostname(file.read().strip())
     with open("/proc/sys/net/ipv4/ip_forward", "w", encoding="ascii") as file:
         file.write("1")
-    containers.make_bridge()
+    docker.make_bridge()
 
 
 def _id(host: Host) -> str:

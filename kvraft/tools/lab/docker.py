@@ -28,7 +28,6 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.errors import CallerError
 from kvraft.layers.flannel.subnet_file import read_subnet_file
-from kvraft.tools.lab import docker as containers
 from kvraft.tools.lab import programs
 from kvraft.tools.lab.isolation import Bridge, CableError, inside, ip
 from kvraft.tools.lab.port_forward import forward
@@ -165,7 +164,7 @@ def run(words: Sequence[str]) -> int:
     given = parser.parse_args(words)
     own_id = secrets.token_hex(32)
     ports = tuple(_published(text) for text in given.publish)
-    container = containers.connect_container(
+    container = connect_container(
         Container(
             given.name or f"container_{own_id[:6]}",
             own_id,
@@ -184,7 +183,7 @@ def run(words: Sequence[str]) -> int:
     environ = dict(each.partition("=")[::2] for each in given.env)
     code = asyncio.run(_look_after(container, environ))
     if given.rm:
-        containers.remove_container(container)
+        remove_container(container)
     return code
 
 
@@ -207,7 +206,7 @@ async def _look_after(container: Container, environ: dict[str, str]) -> int:
         *inside(container.name), *command, env={**os.environ, **environ}
     )
     container = container._replace(pid=process.pid)
-    containers.save_container(container)
+    save_container(container)
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, process.send_signal, number)
     for outside, own in container.ports:
@@ -215,7 +214,7 @@ async def _look_after(container: Container, environ: dict[str, str]) -> int:
         await forward(listening, container.address, (own,))
     code = await process.wait()
     code = code if code >= 0 else 128 - code
-    containers.save_container(container._replace(exit_code=code))
+    save_container(container._replace(exit_code=code))
     return code
 
 
@@ -231,7 +230,7 @@ def pull(words: Sequence[str]) -> int:
 
 def ps(words: Sequence[str]) -> int:
     rows = [_HEAD]
-    for each in containers.list_containers():
+    for each in list_containers():
         if each.is_running() or "-a" in words:
             ports = ", ".join(f"0.0.0.0:{outside}->{own}/tcp" for outside, own in each.ports)
             state = "Up" if each.is_running() else f"Exited ({each.exit_code or 0})"
@@ -249,7 +248,7 @@ def _named(words: Sequence[str], verb: str) -> list[Container]:
     """The containers that are named. Raises CallerError."""
     found = []
     for word in words:
-        container = containers.find_container(word)
+        container = find_container(word)
         if container is None:
             raise CallerError(f"{verb}: No such container: {word}")
         found.append(container)
@@ -287,7 +286,7 @@ def rm(words: Sequence[str]) -> int:
             if "-f" not in words:
                 raise CallerError(f"Cannot remove {container.name}: it runs; stop it before")
             _end(container, signal.SIGKILL)
-        containers.remove_container(container)
+        remove_container(container)
         print(container.name)
     return 0
 

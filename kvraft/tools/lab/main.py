@@ -17,7 +17,7 @@ from typing import Any, Final, NoReturn
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
-from kvraft.lib.http import user_gate as usergate
+from kvraft.lib.http import user_gate
 from kvraft.lib.program.optional_deps import need
 from kvraft.tools.lab import control, isolation, plan, programs
 
@@ -127,7 +127,9 @@ def up(given: argparse.Namespace) -> None:
             f"there is a lab of the name {given.name}: end it with `kvraft lab down`, or give this "
             "one another --name"
         ) from None
-    kernel = usergate.open_netlink()  # the supervisor may be in another network and see other users
+    kernel = (
+        user_gate.open_netlink()
+    )  # the supervisor may be in another network and see other users
     ports = [socket.create_server(("127.0.0.1", 0)) for _ in hosts]
     folder = "" if namespaces else _new_folder(given.name)
     request = {

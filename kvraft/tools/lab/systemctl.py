@@ -15,22 +15,19 @@ from contextlib import suppress
 from typing import Final
 
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.fleet import names
-from kvraft.layers.fleet import unit_file as unitfile
+from kvraft.layers.fleet import names, unit_file
 from kvraft.layers.fleet.backend import RunState
 from kvraft.layers.fleet.process.backend import ProcessBackend
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, State
 from kvraft.layers.fleet.process.unit_directory import UNIT, UnitDirectory, relations
 from kvraft.layers.fleet.unit_file import UnitFile
-from kvraft.tools.lab import systemctl as units
 from kvraft.tools.lab.plan import POLL_S
 from kvraft.tools.lab.programs import BIN_DIR, LAB, ROOT, print_table
 
 UNIT_START_S: Final = 90.0  # for `systemctl start`, as systemd
 UNITS: Final = f"{ROOT}/run/units"
 FLEET_UNITS: Final = f"{ROOT}/run/fleet/units"
-WANTED: Final = f"{units.UNIT_DIRS[0]}/multi-user.target.wants"
 _USAGE: Final = """\
 usage: systemctl start|stop|restart|status|is-active|enable|disable|cat UNIT...
        systemctl list-units|daemon-reload"""
@@ -82,7 +79,7 @@ class Manager:
 
     async def reload(self) -> None:
         """Read all unit files again; running units go on unchanged."""
-        for name in sorted(units.known_units()):
+        for name in sorted(known_units()):
             with suppress(KvraftError):  # starting the unit reports the error
                 await self._load(name)
 
@@ -144,7 +141,7 @@ class Manager:
         """Have the unit started at each boot."""
         os.makedirs(WANTED, exist_ok=True)
         with suppress(FileExistsError):
-            os.symlink(f"{units.UNIT_DIRS[0]}/{name}", f"{WANTED}/{name}")
+            os.symlink(f"{UNIT_DIRS[0]}/{name}", f"{WANTED}/{name}")
         return 0
 
     async def disable(self, name: str) -> int:
@@ -158,7 +155,7 @@ class Manager:
 
     def _text(self, name: str) -> str:
         text = (
-            units.unit_text(name)
+            unit_text(name)
             if self._directory == UNITS
             else UnitDirectory(self._directory, name).read(UNIT)
         )
@@ -169,7 +166,7 @@ class Manager:
     async def _load(self, name: str) -> None:
         if not self._text(name):
             raise SystemctlError(f"Unit {name} is masked.")
-        file = units.find_unit(name)
+        file = find_unit(name)
         assert file is not None
         await self._backend.load(name, file)
 
@@ -239,6 +236,7 @@ if __name__ == "__main__":
 
 UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
 """Of two files with one name the first counts."""
+WANTED: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
 _MASKED: Final = "/dev/null"
 _AGAIN: Final = "Restart=always\nRestartSec=3\n"
 _ETCD: Final = (
@@ -295,7 +293,7 @@ def find_unit(name: str) -> UnitFile | None:
     Raises UnitFileError or OSError.
     """
     text = unit_text(name)
-    return unitfile.parse(_placed(text)) if text else None
+    return unit_file.parse(_placed(text)) if text else None
 
 
 def _placed(text: str) -> str:

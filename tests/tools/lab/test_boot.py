@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvraft.layers.fleet.backend import RunState
-from kvraft.tools.lab import boot as machine
+from kvraft.tools.lab import boot
 
 
 def test_a_unit_of_the_users_may_fail(monkeypatch):
@@ -19,7 +19,7 @@ def test_a_unit_of_the_users_may_fail(monkeypatch):
     async def states():
         return {name: RunState("loaded", active, "") for name, active in next(looks).items()}
 
-    monkeypatch.setattr(machine, "_states", states)
-    monkeypatch.setattr(machine, "POLL_S", 0)
-    assert machine.wait_for_units() == ["b.service"]
+    monkeypatch.setattr(boot, "_states", states)
+    monkeypatch.setattr(boot, "POLL_S", 0)
+    assert boot.wait_for_units() == ["b.service"]
     assert not list(looks)

@@ -9,19 +9,18 @@ import pytest
 
 from kvraft.errors import CallerError
 from kvraft.tools.lab import docker
-from kvraft.tools.lab import docker as containers
 from kvraft.tools.lab.docker import Container
 
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(containers, "STATE_DIR", str(tmp_path))
-    containers.save_container(
+    monkeypatch.setattr(docker, "STATE_DIR", str(tmp_path))
+    docker.save_container(
         Container(
             "web", "a" * 64, "nginx", ["nginx", "-g"], 2.0, "10.1.5.2", os.getpid(), ((80, 8),)
         )
     )
-    containers.save_container(Container("old", "b" * 64, "redis", [], 1.0, "10.1.5.3", exit_code=3))
+    docker.save_container(Container("old", "b" * 64, "redis", [], 1.0, "10.1.5.3", exit_code=3))
 
 
 def test_ps(capsys):
@@ -57,7 +56,7 @@ def test_nothing_is_done_to_what_is_not_there_or_runs():
     with pytest.raises(CallerError, match="it runs"):
         docker.rm(["web"])
     docker.rm(["old"])
-    assert [each.name for each in containers.list_containers()] == ["web"]
+    assert [each.name for each in docker.list_containers()] == ["web"]
 
 
 @pytest.mark.parametrize(
@@ -78,7 +77,7 @@ def test_options_end_before_the_command(monkeypatch):
     async def look_after(_container, _environ):
         return 0
 
-    monkeypatch.setattr(containers, "connect_container", connect)
+    monkeypatch.setattr(docker, "connect_container", connect)
     monkeypatch.setattr(docker, "_look_after", look_after)
     options = "--privileged -it -h name -v /a:/b:ro --name a -p 80:80"
     assert docker.run([*options.split(), "busybox", "ls", "-it", "--rm"]) == 0

@@ -5,18 +5,17 @@ from __future__ import annotations
 import pytest
 
 from kvraft.tools.lab import main
-from kvraft.tools.lab import main as settings
 
 
 def test_a_first_word_that_is_no_command(tmp_path, capsys):
     document = tmp_path / "user-data"
     document.touch()
-    assert settings.parse([]).command == "up"
-    assert settings.parse(["--workers", "1"]).workers == 1
-    assert settings.parse([str(document)]).document == str(document)
-    assert settings.parse(["logs"]).command == "logs"
+    assert main.parse([]).command == "up"
+    assert main.parse(["--workers", "1"]).workers == 1
+    assert main.parse([str(document)]).document == str(document)
+    assert main.parse(["logs"]).command == "logs"
     with pytest.raises(SystemExit):
-        settings.parse(["log"])
+        main.parse(["log"])
     assert "invalid choice: 'log'" in capsys.readouterr().err
 
 

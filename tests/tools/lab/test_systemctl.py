@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvraft.tools.lab import systemctl
-from kvraft.tools.lab import systemctl as units
 from kvraft.tools.lab.systemctl import Manager, SystemctlError
 from tests.layers.fleet.process.units import backend_in, service
 
@@ -42,7 +41,7 @@ async def test_stop_and_start_return_when_it_is_done(tmp_path):
 async def test_what_is_no_service_changes_nothing(tmp_path, monkeypatch, capsys):
     """A well-known cloud-config opens a socket for docker."""
     monkeypatch.setattr(systemctl, "UNITS", str(tmp_path / "units"))
-    monkeypatch.setattr(units, "UNIT_DIRS", (str(tmp_path),))
+    monkeypatch.setattr(systemctl, "UNIT_DIRS", (str(tmp_path),))
     (tmp_path / "docker-tcp.socket").write_text("[Socket]\nListenStream=2375\n")
     async with backend_in(tmp_path) as backend:
         manager = Manager(backend, systemctl.UNITS)

@@ -25,7 +25,6 @@ from prometheus_client.registry import Collector
 from kvraft.client.errors import ClientError, EtcdError, OutcomeUnknown
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import names
-from kvraft.layers.fleet.api import application as metrics
 from kvraft.layers.fleet.api import resources
 from kvraft.layers.fleet.api.resources import (
     JSON,
@@ -130,12 +129,12 @@ def application(
 ) -> web.Application:
     api = _Api(live, registry, token_limit)
     output = Output(machine, backend)
-    fleet_metrics = metrics.FleetMetrics(live, engine)
+    fleet_metrics = FleetMetrics(live, engine)
 
     async def show_metrics(_request: web.Request) -> web.Response:
         return web.Response(
             body=fleet_metrics.exposition(),
-            headers={hdrs.CONTENT_TYPE: metrics.METRICS_CONTENT_TYPE},
+            headers={hdrs.CONTENT_TYPE: METRICS_CONTENT_TYPE},
         )
 
     app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_refusing])

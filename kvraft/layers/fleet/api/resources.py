@@ -16,8 +16,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet import names, requirements
-from kvraft.layers.fleet import unit_file as unitfile
+from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.api import discovery, documents
 from kvraft.layers.fleet.model import Fleet, Unit, UnitState, Wanted
 from kvraft.layers.fleet.records import write_json
@@ -248,7 +247,7 @@ def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> Reply:
     if unit is None and not body.options:
         raise RequestRefused(HTTPStatus.CONFLICT, "unit does not exist and options field empty")
     file = UnitFile.of(body.options)
-    unitfile.check(file)
+    unit_file.check(file)
     requirements.check(file)
     if body.desired not in ("", *Wanted):
         raise CallerError(f"invalid value {quote(body.desired)} for JobState")

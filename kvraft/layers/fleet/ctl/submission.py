@@ -11,10 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet import names
-from kvraft.layers.fleet import requirements
-from kvraft.layers.fleet import unit_file as unitfile
-from kvraft.layers.fleet.ctl import submission as sources
+from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import Fleet, Unit, Wanted
 from kvraft.layers.fleet.unit_file import UnitFile, UnitFileError, parse
@@ -174,9 +171,9 @@ class Submission:
         """The new content for a unit that the fleet has; None if that is to stay."""
         name = unit.name
         try:
-            file = sources.read_unit_file(path)
+            file = read_unit_file(path)
             if file is None and (template_file := template_path(path)):
-                file = sources.read_unit_file(template_file)
+                file = read_unit_file(template_file)
         except BadSource:
             if self._replace:
                 self._local(path, name, "file")
@@ -205,7 +202,7 @@ class Submission:
 
     def _local(self, path: str, name: str, kind: str) -> UnitFile | None:
         try:
-            return sources.read_unit_file(path)
+            return read_unit_file(path)
         except BadSource as error:
             place = f"\n{error.place}" if error.place else ""
             raise SubmissionRefused(
@@ -218,7 +215,7 @@ class Submission:
             raise SubmissionRefused(f"cannot activate template {quote(name)}")
         try:
             requirements.check(file)
-            unitfile.check(file)
+            unit_file.check(file)
         except CallerError as error:
             raise SubmissionRefused(str(error)) from None
         self.warnings += [

@@ -22,10 +22,9 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final, ParamSpec, TypeVar
 
-from kvraft.layers.fleet import unit_file as unitfile
+from kvraft.layers.fleet import unit_file
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
-from kvraft.layers.fleet.process import directives, jobs, lifecycle, service
-from kvraft.layers.fleet.process import status_text as statustext
+from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, status_text
 from kvraft.layers.fleet.process.journal import FOLLOW_S, SYSTEMD, Journal, JournalReader
 from kvraft.layers.fleet.process.lifecycle import AT_REST
 from kvraft.layers.fleet.process.plan import Relations
@@ -103,12 +102,12 @@ class ProcessBackend:
     async def journal(
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"
     ) -> AsyncIterator[str]:
-        write = statustext.formatter(output, statustext.Source(self._host.name, name))
+        write = status_text.formatter(output, status_text.Source(self._host.name, name))
         reader = JournalReader(self._unit(name).journal)
         try:
             found = await _in_thread(reader.last, lines)
             if not found and not follow and output.startswith("short"):
-                yield statustext.NO_ENTRIES
+                yield status_text.NO_ENTRIES
             for entry in found:
                 yield write(entry)
             while follow:
@@ -201,11 +200,11 @@ class ProcessBackend:
         if self._has_renewed:
             return
         for unit in map(self._unit, self._names()):
-            with contextlib.suppress(FileNotFoundError, unitfile.UnitFileError):
+            with contextlib.suppress(FileNotFoundError, unit_file.UnitFileError):
                 text = unit.read(UNIT)
                 if text is not None and not unit.is_planned():
                     with unit.locked():
-                        if refusal := self._plan(unit, unitfile.parse(text)):
+                        if refusal := self._plan(unit, unit_file.parse(text)):
                             _warn(unit, [refusal])
         self._has_renewed = True
 
@@ -220,19 +219,19 @@ class ProcessBackend:
         state = unit.status().state
         if state in AT_REST and not unit.can_run():
             return BAD
-        return RunState("loaded", lifecycle.ACTIVE[state], statustext.shown_state(state))
+        return RunState("loaded", lifecycle.ACTIVE[state], status_text.shown_state(state))
 
     def _status(self, name: str) -> tuple[str, int]:
         unit = self._unit(name)
         text = unit.read(UNIT)
         if text is None:
-            return f"Unit {name} could not be found.\n", statustext.NOT_FOUND_CODE
+            return f"Unit {name} could not be found.\n", status_text.NOT_FOUND_CODE
         refusal = unit.refusal()
         description = "" if refusal else unit.plan().description
         title = f"{name} - {description}" if description else name
         path = f"{unit.path}/{UNIT}"
-        about, code = statustext.describe(title, path, unit.status(), time.time(), refusal)
-        write = statustext.formatter("short", statustext.Source(self._host.name, name))
+        about, code = status_text.describe(title, path, unit.status(), time.time(), refusal)
+        write = status_text.formatter("short", status_text.Source(self._host.name, name))
         reader = JournalReader(unit.journal)
         last = "".join(f"{write(entry)}\n" for entry in reader.last(STATUS_LINES))
         reader.close()
@@ -253,8 +252,8 @@ async def _in_thread(function: Callable[P, T], *arguments: P.args, **named: P.kw
 def _hash(text: str) -> str:
     """The hash of a unit file; "" for a spoilt one, so that it is loaded again."""
     try:
-        return unitfile.parse(text).hash
-    except unitfile.UnitFileError:
+        return unit_file.parse(text).hash
+    except unit_file.UnitFileError:
         return ""
 
 

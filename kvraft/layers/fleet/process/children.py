@@ -12,11 +12,7 @@ import select
 import signal
 from collections.abc import Collection, Iterator, Mapping
 
-from kvraft.layers.fleet.process import command_line as commandline
-from kvraft.layers.fleet.process import execution
-from kvraft.layers.fleet.process import processes
-from kvraft.layers.fleet.process import command_line as environment
-from kvraft.layers.fleet.process import execution as folders
+from kvraft.layers.fleet.process import command_line, execution, processes
 from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.layers.fleet.process.journal import Outputs
 from kvraft.layers.fleet.process.plan import Command, Plan
@@ -43,9 +39,9 @@ class Children:
         read complaints from: see `execution.become`.
         """
         plan = self._plan
-        environ = environment.unset_variables({**self._environ(), **variables}, plan.unset)
+        environ = command_line.unset_variables({**self._environ(), **variables}, plan.unset)
         environ[processes.MARK] = self._mark
-        words = commandline.arguments(command, environ)
+        words = command_line.arguments(command, environ)
         arguments = words[command.renamed :]
         program = execution.Program(
             words[0],
@@ -53,7 +49,7 @@ class Children:
             environ,
             directive,
             command,
-            folders.private_tmp_paths(plan, private),
+            execution.private_tmp_paths(plan, private),
         )
         output, writing = os.pipe()
         errors, complaining = os.pipe()
@@ -170,7 +166,7 @@ class Children:
             try:
                 for path in _files(pattern.removeprefix("-")):
                     with open(path, encoding="utf-8", errors="replace") as file:
-                        found.update(environment.read_environment_file(file.read()))
+                        found.update(command_line.read_environment_file(file.read()))
             except OSError:
                 if not pattern.startswith("-"):
                     raise

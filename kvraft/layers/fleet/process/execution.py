@@ -14,7 +14,6 @@ import signal
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, NoReturn
 
-from kvraft.layers.fleet.process.execution import identity
 from kvraft.layers.fleet.process.exit_status import CODES
 from kvraft.layers.fleet.process.plan import MAIN, PRIVATE_PATHS, Command, MountKind, Plan
 
@@ -177,7 +176,9 @@ class _Execution:
         plan = self._plan
         brings_kernel = bool(root) and plan.has_kernel_in_root
         if plan.mounts or plan.own_mounts or brings_kernel:
-            from kvraft.layers.fleet.process import mount_namespace as mountspace  # few units need it
+            from kvraft.layers.fleet.process import (
+                mount_namespace as mountspace,  # few units need it
+            )
 
             mountspace.unshare_mounts()
             mountspace.apply(plan.mounts, self._program.private)

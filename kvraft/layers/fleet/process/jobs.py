@@ -14,9 +14,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import execution as folders
-from kvraft.layers.fleet.process import processes
-from kvraft.layers.fleet.process import unit_directory as unitdirectory
+from kvraft.layers.fleet.process import execution, processes, unit_directory
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
@@ -37,7 +35,7 @@ _ERRORS: Final = "errors"  # what a runner prints before it crashes
 
 def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
     """Start a unit, with what it depends on before it. Raises BackendError or OSError."""
-    relations = unitdirectory.relations(directory)
+    relations = unit_directory.relations(directory)
     dependencies = Dependencies(relations)
 
     def can_run(other: str) -> bool:
@@ -64,7 +62,7 @@ def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
 
 def stop(directory: str, name: str, *, forget: bool = False) -> None:
     """Stop a unit, and first those that cannot be without it. Raises BackendError or OSError."""
-    dependencies = Dependencies(unitdirectory.relations(directory))
+    dependencies = Dependencies(unit_directory.relations(directory))
     for each, earlier in dependencies.stopped_with(name).items():
         unit = UnitDirectory(directory, each)
         with contextlib.suppress(FileNotFoundError), unit.locked():
@@ -115,7 +113,7 @@ def _recover(unit: UnitDirectory) -> bool:
         return True
     if not processes.kill_marked(unit.path):
         raise BackendError(f"{unit.name}: processes of its last run cannot be killed")
-    folders.remove_private_tmp(before.private)
+    execution.remove_private_tmp(before.private)
     ended = before._replace(state=State.DEAD, result=Result.SUCCESS, private="")
     unit.write(STATUS, ended.to_json())
     return False

@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvraft.layers.fleet.process import processes
 from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.lib.program.process_tree import (
     adopt_orphans,
@@ -104,8 +103,8 @@ class Leftovers:
 
     def find(self) -> None:
         """Look for new ones."""
-        known = {*self._pids.values(), *processes.descendants(os.getpid())}
-        for pid in processes.marked(self._mark):
+        known = {*self._pids.values(), *descendants(os.getpid())}
+        for pid in marked(self._mark):
             if pid in known:
                 continue
             try:

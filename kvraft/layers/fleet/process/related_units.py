@@ -12,7 +12,7 @@ import select
 from collections.abc import Iterable
 from typing import Final
 
-from kvraft.layers.fleet.process import unit_directory as unitdirectory
+from kvraft.layers.fleet.process import unit_directory
 from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import ACTIVE, AT_REST, ENDING, STARTING, Result, State
 from kvraft.layers.fleet.process.plan import Plan
@@ -35,7 +35,7 @@ class RelatedUnits:
 
     def read_relations(self) -> None:
         """Read the relations of all units anew."""
-        self._dependencies = Dependencies(unitdirectory.relations(self._own.directory))
+        self._dependencies = Dependencies(unit_directory.relations(self._own.directory))
 
     def are_starting(self) -> bool:
         """Whether a unit that comes first is being started, or ends, as after a failed start."""
@@ -76,7 +76,7 @@ class RelatedUnits:
 
     def tell_bound(self) -> None:
         """Tell the units that are bound to this one that it has ended, though it starts again."""
-        for name, relations in unitdirectory.relations(self._own.directory).items():
+        for name, relations in unit_directory.relations(self._own.directory).items():
             if self._plan.name in relations.binds_to:
                 other = self._own.other(name)
                 with contextlib.suppress(FileNotFoundError), other.locked():

@@ -15,8 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvraft.errors import KvraftError
-from kvraft.layers.fleet.process import execution as folders
-from kvraft.layers.fleet.process import lifecycle, processes
+from kvraft.layers.fleet.process import execution, lifecycle, processes
 from kvraft.layers.fleet.process.children import Children
 from kvraft.layers.fleet.process.exit_status import UNSEEN, Exit
 from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, Outputs
@@ -402,8 +401,8 @@ class Run:
         starts_s = (*self._status.starts_s, time.monotonic())
         self._status = self._status._replace(main=None, processes=(), starts_s=starts_s)
         try:
-            folders.make_directories(self._plan)
-            self._status = self._status._replace(private=folders.make_private_tmp(self._plan))
+            execution.make_directories(self._plan)
+            self._status = self._status._replace(private=execution.make_private_tmp(self._plan))
         except (OSError, KeyError) as error:
             self._log(f"{self._plan.name}: Failed to make its directories: {error}")
             self._fail(Result.RESOURCES)
@@ -464,8 +463,8 @@ class Run:
         final = status.asked or self._has_given_up
         state = lifecycle.end_state(status.result, Restart(plan.restart), final=final, force=force)
         if self._begun:
-            folders.remove_directories(plan, restarts=state is State.AUTO_RESTART)
-            folders.remove_private_tmp(status.private)
+            execution.remove_directories(plan, restarts=state is State.AUTO_RESTART)
+            execution.remove_private_tmp(status.private)
         self._log_end(state)
         return state
 
@@ -533,7 +532,7 @@ class Run:
 
     def _variables(self, directive: str) -> dict[str, str]:
         """The variables that tell a command of the run so far."""
-        found = folders.directory_variables(self._plan)
+        found = execution.directory_variables(self._plan)
         if self._notices is not None:
             found["NOTIFY_SOCKET"] = self._notices.address
         main = self._status.main

@@ -17,10 +17,7 @@ from typing import Final, NamedTuple
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import command_line as environment
-from kvraft.layers.fleet.process import directives
-from kvraft.layers.fleet.process import exit_status as exitstatus
-from kvraft.layers.fleet.process import mounts
+from kvraft.layers.fleet.process import command_line, directives, exit_status, mounts
 from kvraft.layers.fleet.process.conditions import ARCHITECTURES, TESTS, absolute
 from kvraft.layers.fleet.process.lifecycle import Restart
 from kvraft.layers.fleet.process.plan import FORMAT, MAIN, UMASK, Condition, Folder, Plan, Relations
@@ -214,14 +211,14 @@ def _with_exit(plan: Plan, values: Values) -> Plan:
     restart = values.choice("Restart", tuple(Restart), Restart.NO)
     if plan.oneshot and restart in (Restart.ALWAYS, Restart.ON_SUCCESS):
         raise BackendError(f"Restart={restart} would never let a unit with Type=oneshot end")
-    last_signal = values.parsed("FinalKillSignal", exitstatus.signal_number, int(signal.SIGKILL))
+    last_signal = values.parsed("FinalKillSignal", exit_status.signal_number, int(signal.SIGKILL))
     return plan._replace(
         restart=restart,
         clean=values.exits("SuccessExitStatus"),
         never_again=values.exits("RestartPreventExitStatus"),
         always_again=values.exits("RestartForceExitStatus"),
         kill_mode=values.choice("KillMode", _KILL_MODES, "control-group"),
-        kill_signal=values.parsed("KillSignal", exitstatus.signal_number, int(signal.SIGTERM)),
+        kill_signal=values.parsed("KillSignal", exit_status.signal_number, int(signal.SIGTERM)),
         final_signal=last_signal if values.yes("SendSIGKILL", True) else 0,
         hangs_up=values.yes("SendSIGHUP"),
     )
@@ -236,7 +233,7 @@ def _with_surroundings(plan: Plan, values: Values, host: Host, environ: Mapping[
     if source != "null" and not source.startswith("file:"):
         raise BackendError(f"StandardInput={source} needs systemd: use file:")
     return plan._replace(
-        environ={**environ, **environment.assignments(values.words("Environment"))},
+        environ={**environ, **command_line.assignments(values.words("Environment"))},
         environ_files=tuple(map(values.expanded, values.all("EnvironmentFile"))),
         passed=values.words("PassEnvironment"),
         unset=values.words("UnsetEnvironment"),

@@ -29,7 +29,6 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from kvraft.layers.fleet.process import plan
-from kvraft.layers.fleet.process import unit_directory as status
 from kvraft.layers.fleet.process.exit_status import Exit
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Plan, Relations
@@ -241,12 +240,12 @@ class UnitDirectory:
     def last_status(self) -> Status:
         """The last status that was written; one from before the last boot does not count."""
         text = self.read(STATUS)
-        return status.status_from_json(text) if text and self.is_of_this_boot() else Status()
+        return status_from_json(text) if text and self.is_of_this_boot() else Status()
 
     def is_of_this_boot(self) -> bool:
         """Whether the unit has not run yet, or since the machine has started."""
         text = self.read(STATUS)
-        return not text or start_id().startswith(status.status_from_json(text).boot_id)
+        return not text or start_id().startswith(status_from_json(text).boot_id)
 
     def listen(self) -> int:
         """Become the unit's runner; returns the pipe where commands arrive. Needs the lock.

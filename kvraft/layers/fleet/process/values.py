@@ -14,9 +14,7 @@ from typing import Final, TypeVar
 
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process import command_line as commandline
-from kvraft.layers.fleet.process import directives
-from kvraft.layers.fleet.process import exit_status as exitstatus
+from kvraft.layers.fleet.process import command_line, directives, exit_status
 from kvraft.layers.fleet.process.conditions import size
 from kvraft.layers.fleet.process.plan import Command, Exits
 from kvraft.layers.fleet.unit_file import UnitFile
@@ -84,7 +82,7 @@ class Values:
         return self.expanded(self.last_raw(name))
 
     def expanded(self, text: str) -> str:
-        return commandline.expand(text, self._specifiers)
+        return command_line.expand(text, self._specifiers)
 
     def parse(self, name: str, read: Callable[[str], T], value: str) -> T:
         """Let `read` have a value. Raises BackendError."""
@@ -118,19 +116,19 @@ class Values:
 
     def words(self, name: str) -> tuple[str, ...]:
         """The words of all values, with their specifiers, each once."""
-        lists = [self.parse(name, commandline.split, value) for value in self.all(name)]
+        lists = [self.parse(name, command_line.split, value) for value in self.all(name)]
         return tuple(dict.fromkeys(self.expanded(word) for words in lists for word in words))
 
     def exits(self, name: str) -> Exits:
         """Exit codes and signals, by name or number."""
         codes, signals = [], []
         for word in self.words(name):
-            if word.isdecimal() and int(word) <= exitstatus.MAX_CODE:
+            if word.isdecimal() and int(word) <= exit_status.MAX_CODE:
                 codes.append(int(word))
-            elif word in exitstatus.CODES:
-                codes.append(exitstatus.CODES[word])
+            elif word in exit_status.CODES:
+                codes.append(exit_status.CODES[word])
             else:
-                signals.append(self.parse(name, exitstatus.signal_number, word))
+                signals.append(self.parse(name, exit_status.signal_number, word))
         return Exits(tuple(codes), tuple(signals))
 
     def limits(self) -> dict[str, tuple[int, int]]:
@@ -148,7 +146,7 @@ class Values:
 
     def commands(self, name: str) -> tuple[Command, ...]:
         def parse(line: str) -> list[Command]:
-            return commandline.parse(line, self._specifiers)
+            return command_line.parse(line, self._specifiers)
 
         lines = [self.parse(name, parse, value) for value in self.all(name)]
         return tuple(command for commands in lines for command in commands)

@@ -21,7 +21,6 @@ from typing import Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
-from kvraft.layers.fleet.systemd import backend as printed
 from kvraft.layers.fleet.systemd.manager import NO_SUCH_UNIT, Manager, SystemdError
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.program.logs import logger
@@ -151,7 +150,7 @@ class SystemdBackend:
         return wanted | {unit[0]: RunState(*unit[2:5]) for unit in units}
 
     async def unchanged_for_s(self, name: str) -> float:
-        return time.monotonic() - await printed.unchanged_since_s(name, self._user)
+        return time.monotonic() - await unchanged_since_s(name, self._user)
 
     async def close(self) -> None:
         """See `UnitBackend.close`. Systemd still knows how to end what is stopping."""
@@ -165,12 +164,12 @@ class SystemdBackend:
         await self._manager.close()
 
     async def status(self, name: str) -> tuple[str, int]:
-        return await printed.unit_status(name, self._user)
+        return await unit_status(name, self._user)
 
     def journal(
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"
     ) -> AsyncIterator[str]:
-        return printed.unit_journal(name, self._user, lines, follow=follow, output=output)
+        return unit_journal(name, self._user, lines, follow=follow, output=output)
 
     async def _clean_up(self) -> None:
         """Forget each unit that was unloaded as soon as it has stopped."""

@@ -12,7 +12,6 @@ from yarl import URL
 
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.api import application as api
-from kvraft.layers.fleet.api import application as output
 from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.engine import EngineMetrics
@@ -212,8 +211,8 @@ async def test_status_with_the_exit_status_of_systemctl(world):
     path = f"{OURS}/status"
     async with world.client.get(path) as response:
         assert await response.text() == "● a.service\n"
-        assert response.headers[output.EXIT_STATUS] == "3"
-        assert response.headers[output.MACHINE_ID] == MACHINE
+        assert response.headers[api.EXIT_STATUS] == "3"
+        assert response.headers[api.MACHINE_ID] == MACHINE
 
 
 @pytest.mark.parametrize(
@@ -235,7 +234,7 @@ async def test_a_journal(world, query, status, text):
 
 
 async def test_a_client_that_stops_following_a_journal_makes_place_for_the_next(world, monkeypatch):
-    monkeypatch.setattr(output, "MAX_FOLLOWERS", 1)
+    monkeypatch.setattr(api, "MAX_FOLLOWERS", 1)
     response = await world.client.get(FOLLOW)
     assert await response.content.readline() == b"short 0\n"
     await world.backend.followed.wait()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.ctl import submission as sources
+from kvraft.layers.fleet.ctl import submission
 from kvraft.layers.fleet.unit_file import parse
 
 CLEAN = "# why\n[Service]\nExecStart=/bin/sh -c \\\n  'sleep 9' \\\n  --\nNice=1\n"
@@ -20,7 +20,7 @@ CLEAN = "# why\n[Service]\nExecStart=/bin/sh -c \\\n  'sleep 9' \\\n  --\nNice=1
     ids=["clean", "byte order mark", "Windows", "blanks", "no last newline"],
 )
 def test_one_unit_however_it_was_saved(data):
-    assert sources.parse_content(data, "web.service").hash == parse(CLEAN).hash
+    assert submission.parse_content(data, "web.service").hash == parse(CLEAN).hash
 
 
 @pytest.mark.parametrize(
@@ -34,21 +34,21 @@ def test_one_unit_however_it_was_saved(data):
     ],
 )
 def test_bad_files_are_refused_with_the_line(data, reason, place):
-    with pytest.raises(sources.BadSource, match=reason) as refused:
-        sources.parse_content(data, "web.service")
+    with pytest.raises(submission.BadSource, match=reason) as refused:
+        submission.parse_content(data, "web.service")
     assert refused.value.place == place
 
 
 def test_files_of_arguments(tmp_path):
-    assert sources.path_of("web") == "web.service"
-    assert sources.path_of("./units/web@1.socket") == "./units/web@1.socket"
-    assert sources.template_path("units/web@1.service") == "units/web@.service"
-    assert sources.template_path("web@.service") == sources.template_path("web.service") == ""
-    assert sources.read_unit_file(f"{tmp_path}/web.service") is None
-    assert sources.read_unit_file(f"{tmp_path}/none/web.service") is None
-    with pytest.raises(sources.BadSource, match="is a directory"):
-        sources.read_unit_file(str(tmp_path))
+    assert submission.path_of("web") == "web.service"
+    assert submission.path_of("./units/web@1.socket") == "./units/web@1.socket"
+    assert submission.template_path("units/web@1.service") == "units/web@.service"
+    assert submission.template_path("web@.service") == submission.template_path("web.service") == ""
+    assert submission.read_unit_file(f"{tmp_path}/web.service") is None
+    assert submission.read_unit_file(f"{tmp_path}/none/web.service") is None
+    with pytest.raises(submission.BadSource, match="is a directory"):
+        submission.read_unit_file(str(tmp_path))
     big = tmp_path / "big.service"
-    big.write_bytes(b"#" * (sources.MAX_BYTES + 1))
-    with pytest.raises(sources.BadSource, match="larger than"):
-        sources.read_unit_file(str(big))
+    big.write_bytes(b"#" * (submission.MAX_BYTES + 1))
+    with pytest.raises(submission.BadSource, match="larger than"):
+        submission.read_unit_file(str(big))

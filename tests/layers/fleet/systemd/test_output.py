@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.systemd import backend as output
+from kvraft.layers.fleet.systemd import backend
 
 pytestmark = pytest.mark.asyncio
 
@@ -21,23 +21,23 @@ def programs(tmp_path, monkeypatch):
 
 
 async def read(*, user=False, follow=False):
-    lines = output.unit_journal("a.service", user, 10, follow=follow, output="cat")
+    lines = backend.unit_journal("a.service", user, 10, follow=follow, output="cat")
     return [line async for line in lines]
 
 
 async def test_the_status_comes_with_the_exit_status(programs):
     programs("systemctl", 'echo "$@"; echo 中 >&2; exit 3')
     asked = "status --no-pager -l -- a.service\n中\n"
-    assert await output.unit_status("a.service", False) == (asked, 3)
-    assert await output.unit_status("a.service", True) == (f"--user {asked}", 3)
+    assert await backend.unit_status("a.service", False) == (asked, 3)
+    assert await backend.unit_status("a.service", True) == (f"--user {asked}", 3)
 
 
 async def test_since_when_a_unit_is_what_it_is(programs):
     programs("systemctl", 'echo "StateChangeTimestampMonotonic=${#5}500000"')
-    assert await output.unchanged_since_s("a.service", True) == 9.5
+    assert await backend.unchanged_since_s("a.service", True) == 9.5
     programs("systemctl", "echo nothing")
     with pytest.raises(BackendError, match=r"since when a\.service is so: nothing"):
-        await output.unchanged_since_s("a.service", False)
+        await backend.unchanged_since_s("a.service", False)
 
 
 async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
@@ -48,7 +48,7 @@ async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
 
 
 async def test_a_line_without_an_end_is_refused(programs, monkeypatch):
-    monkeypatch.setattr(output, "MAX_LINE_BYTES", 100)
+    monkeypatch.setattr(backend, "MAX_LINE_BYTES", 100)
     programs("journalctl", "while :; do printf 0123456789; done")
     with pytest.raises(BackendError, match=r"a\.service has put out a line of more than 100 bytes"):
         await read()
@@ -56,4 +56,4 @@ async def test_a_line_without_an_end_is_refused(programs, monkeypatch):
 
 async def test_a_missing_program_is_named(programs):
     with pytest.raises(BackendError, match="systemctl cannot be run: No such file"):
-        await output.unit_status("a.service", False)
+        await backend.unit_status("a.service", False)

@@ -12,10 +12,8 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.layers.fleet import names
-from kvraft.layers.fleet import requirements
-from kvraft.layers.fleet import unit_file as unitfile
-from kvraft.layers.fleet.ctl import submission as sources
+from kvraft.layers.fleet import names, requirements, unit_file
+from kvraft.layers.fleet.ctl import submission
 from kvraft.layers.fleet.requirements import SECTION, Requirements
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
@@ -55,15 +53,15 @@ def _findings(path: str) -> list[Finding]:
 
     def text_of(other: str) -> str | None:
         other_path = os.path.join(directory, other)
-        data = sources.load(other_path)
-        return None if data is None else sources.decode(data, other_path)
+        data = submission.load(other_path)
+        return None if data is None else submission.decode(data, other_path)
 
     try:
         text = text_of(name)
         if text is None:
             return [Finding(WHOLE_FILE, "there is no such file")]
         found = findings(name, text, text_of)
-    except sources.BadSource as error:
+    except submission.BadSource as error:
         return [Finding(WHOLE_FILE, str(error))]
     return sorted([*found, *_ask_systemd(os.path.abspath(path))])
 
@@ -86,10 +84,10 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
     found = []
     try:
         names.check(name)
-        file = unitfile.parse(text)
+        file = unit_file.parse(text)
     except names.UnitNameError as error:
         return [Finding(WHOLE_FILE, str(error))]
-    except unitfile.UnitFileError as error:
+    except unit_file.UnitFileError as error:
         return [Finding(error.line, str(error))]
     if not file.options:
         return [Finding(WHOLE_FILE, "it has no options: a section in brackets comes first")]
@@ -162,8 +160,8 @@ def _partner(name: str, file: UnitFile, other: Callable[[str], str | None]) -> l
     if text is None:
         return [Finding(WHOLE_FILE, f"it starts {partner}, which is not beside it")]
     try:
-        theirs = requirements.read(unitfile.parse(text), partner)
-    except unitfile.UnitFileError:
+        theirs = requirements.read(unit_file.parse(text), partner)
+    except unit_file.UnitFileError:
         return []  # that file has its own findings
     mine = requirements.read(file, name)
     if _are_together(mine, theirs, name, partner):
