@@ -30,7 +30,7 @@ from kvraft.embedded.values import nodes_of, read_tree, text
 from kvraft.embedded.watch import NodeWatch
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import BadParameters, parse_params
-from kvraft.server.client_port.target import decode_path
+from kvraft.server.http.target import decode_path
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event

@@ -70,14 +70,12 @@ async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
     # A member need not load the HTTP client and server of a proxy.
     from kvraft.server.proxy.main import start_proxy
 
-    if settings.proxy == "observe":
-        from kvraft.server.observer.main import ObserverServer  # a plain proxy starts without it
+    if settings.proxy != "observe":
+        return await start_proxy(settings, shutdown)
+    from kvraft.server.observer.server import ObserverServer  # a plain proxy starts without it
 
-        server = await start_proxy(settings, shutdown, ObserverServer)
-    else:
-        server = await start_proxy(settings, shutdown)
-    if settings.proxy == "observe":
-        Collector().start()  # until the process exits: it holds as many objects as a member
+    server = await start_proxy(settings, shutdown, ObserverServer)
+    Collector().start()  # until the process exits: it holds as many objects as a member
     return server
 
 
