@@ -30,7 +30,7 @@ WANTED: Final = os.environ.get("KVRAFT_COMPILED") in ("1", "core")
 ABOUT: Final = frozenset(("egg_info", "dist_info"))  # commands that tell of it and build nothing
 CORE: Final = """
     kvraft/lib/limits kvraft/core/histogram kvraft/core/ids kvraft/core/raft/*
-    kvraft/core/store/* kvraft/core/storage/record
+    kvraft/lib/go/json_encoding kvraft/lib/go/paths kvraft/core/store/* kvraft/core/storage/record
 """
 COMPILED: Final = f"""
     {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/permission
@@ -39,13 +39,13 @@ COMPILED: Final = f"""
     kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
     kvraft/server/member kvraft/server/metrics kvraft/server/peer_stats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
-    kvraft/server/transport/listener kvraft/server/transport/peer kvraft/server/api/access
-    kvraft/server/http/scheduling kvraft/server/http/connection kvraft/server/http/exchange
-    kvraft/server/api/request_metrics kvraft/server/api/keys kvraft/server/api/keys_route
-    kvraft/server/api/limits kvraft/server/api/params kvraft/server/http/scheduling
-    kvraft/server/api/params kvraft/server/http/paused kvraft/server/http/target
-    kvraft/server/api/client_port kvraft/server/http/response kvraft/server/http/router
-    kvraft/server/api/service kvraft/server/api/request_metrics kvraft/server/http/target
+    kvraft/server/transport/listener kvraft/server/transport/peer
+    kvraft/server/http/connection kvraft/server/http/exchange kvraft/server/http/limits
+    kvraft/server/http/paused kvraft/server/http/port kvraft/server/http/response
+    kvraft/server/http/router kvraft/server/http/scheduling kvraft/server/http/target
+    kvraft/server/api/access kvraft/server/api/client_port kvraft/server/api/keys
+    kvraft/server/api/keys_route kvraft/server/api/limits kvraft/server/api/member_connection
+    kvraft/server/api/params kvraft/server/api/request_metrics kvraft/server/api/service
     kvraft/server/api/streams
 """.split()
 # Programs derive exceptions of their own from these classes, which no compiled class allows.

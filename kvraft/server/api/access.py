@@ -18,23 +18,33 @@ import logging
 import re
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, user_bits
 from kvraft.core.auth.model import GUEST, ROOT, User
-from kvraft.core.auth.permission import PermissionVerdict, below, decide_guest, decide_user
+from kvraft.core.auth.permission import (
+    GUEST_BITS,
+    SWITCH_BIT,
+    PermissionVerdict,
+    below,
+    decide_guest,
+    decide_user,
+    user_bits,
+)
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.auth_store import AuthStore
 from kvraft.server.api.errors import TOO_MANY_LOGINS, UNAUTHORIZED, ErrorCode
 from kvraft.server.api.keys import StartupQueue
-from kvraft.server.api.limits import GUEST_LOG_INTERVAL_S
 from kvraft.server.api.params import Params
 from kvraft.server.api.password import Passwords
 from kvraft.server.api.request_metrics import excerpt
 from kvraft.server.api.service import Service
-from kvraft.server.http.exchange import Exchange
+
+if TYPE_CHECKING:
+    from kvraft.server.api.member_connection import MemberConnection
+
+GUEST_LOG_INTERVAL_S: Final = 1  # the line about anonymous requests: not for each of thousands
 
 INSUFFICIENT: Final = "Insufficient credentials"
 BUSY: Final = "too many passwords are being checked or changed; try again"
@@ -64,7 +74,7 @@ def parse_basic(header: bytes) -> Credentials | None:
     return Credentials(name.decode("utf-8", "surrogateescape"), password)
 
 
-def authorization(exchange: Exchange) -> bytes:
+def authorization(exchange: MemberConnection) -> bytes:
     """The Authorization header of a request; empty if there is none."""
     return (exchange.field(b"authorization") or b"").strip(b" \t")
 
@@ -90,7 +100,7 @@ class _Rejections(NamedTuple):
 class _MessageErrorHandler:
     """Takes the refusal of an operation for a route whose errors are plain messages."""
 
-    def __init__(self, exchange: Exchange) -> None:
+    def __init__(self, exchange: MemberConnection) -> None:
         self._exchange = exchange
 
     def on_error(self, _code: ErrorCode, _cause: bytes, _index: int) -> None:
@@ -160,7 +170,9 @@ class AccessControl:
         self._count(verdict)
         return user_bits(user)
 
-    def admit(self, exchange: Exchange, needed: NeededPermission, run: Callable[[], None]) -> None:
+    def admit(
+        self, exchange: MemberConnection, needed: NeededPermission, run: Callable[[], None]
+    ) -> None:
         """Carry out a request on keys, or refuse it.
 
         `run` is called in the turn in which the request was judged, and `exchange` tells by what.
@@ -201,7 +213,7 @@ class AccessControl:
         self._authenticate(exchange, header, judge, rejections)
 
     def admit_change(
-        self, exchange: Exchange, request: Request, recursive: bool, run: Callable[[], None]
+        self, exchange: MemberConnection, request: Request, recursive: bool, run: Callable[[], None]
     ) -> None:
         """Carry out a change of keys, or refuse it: judged by what it would do.
 
@@ -232,7 +244,7 @@ class AccessControl:
         )
 
     def admit_read(
-        self, exchange: Exchange, path: bytes, params: Params, run: Callable[[], None]
+        self, exchange: MemberConnection, path: bytes, params: Params, run: Callable[[], None]
     ) -> None:
         """Carry out a read or a watch, or refuse it.
 
@@ -252,7 +264,7 @@ class AccessControl:
             return None
 
     def reauthorize(
-        self, exchange: Exchange, request: Request | None, go_on: Callable[[], None]
+        self, exchange: MemberConnection, request: Request | None, go_on: Callable[[], None]
     ) -> None:
         if request is None:
             self.require_root(exchange, go_on)
@@ -260,7 +272,7 @@ class AccessControl:
             self.admit_change(exchange, request, request.recursive, go_on)
 
     def _admit_guest(
-        self, exchange: Exchange, needed: NeededPermission, run: Callable[[], None]
+        self, exchange: MemberConnection, needed: NeededPermission, run: Callable[[], None]
     ) -> None:
         self._note_guest()
         rules = self.auth.rules(GUEST)
@@ -291,14 +303,14 @@ class AccessControl:
 
     # --- everything else ----------------------------------------------------------------
 
-    def when_ready(self, exchange: Exchange, run: Callable[[], None]) -> None:
+    def when_ready(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
         """Go on once this member knows everything that was committed before its start."""
         if self._service.accepting():
             run()
         else:
             self._startup.hold(run, _MessageErrorHandler(exchange))
 
-    def require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
+    def require_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
         """Go on if auth is off or the client is an administrator, or answer 401."""
         if self.auth.guarded:
             self.when_ready(exchange, lambda: self._require_root(exchange, run))
@@ -306,13 +318,13 @@ class AccessControl:
             exchange.auth_records = SWITCH_BIT
             run()
 
-    def identify_root(self, exchange: Exchange, callback: Callable[[bool], None]) -> None:
+    def identify_root(self, exchange: MemberConnection, callback: Callable[[bool], None]) -> None:
         """Tell whether this is an administrator, also while auth is off."""
         self.identify(
             exchange, lambda user: callback(user is not None and ROOT in (user.roles or ()))
         )
 
-    def identify(self, exchange: Exchange, callback: Callable[[User | None], None]) -> None:
+    def identify(self, exchange: MemberConnection, callback: Callable[[User | None], None]) -> None:
         """Tell which user this is; None without a name, or with a wrong password."""
         header = authorization(exchange)
         if not header:
@@ -323,7 +335,7 @@ class AccessControl:
         )
         self._authenticate(exchange, header, callback, rejections)
 
-    def _require_root(self, exchange: Exchange, run: Callable[[], None]) -> None:
+    def _require_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
         if not self.auth.enabled:
             exchange.auth_records = SWITCH_BIT
             run()
@@ -355,7 +367,7 @@ class AccessControl:
 
     def _authenticate(
         self,
-        exchange: Exchange,
+        exchange: MemberConnection,
         header: bytes,
         accepted: Callable[[User], None],
         rejections: _Rejections,
@@ -398,7 +410,7 @@ class AccessControl:
             known(matches)
 
 
-def require_root(exchange: Exchange, run: Callable[[], None]) -> None:
+def require_root(exchange: MemberConnection, run: Callable[[], None]) -> None:
     """Call `run` if the client may administer the cluster, at once or later; otherwise answer 401.
 
     For handlers of routes that change more than keys. Nothing may have been answered before.
@@ -406,15 +418,15 @@ def require_root(exchange: Exchange, run: Callable[[], None]) -> None:
     exchange.member.access.require_root(exchange, run)
 
 
-def _of_directory(exchange: Exchange, path: bytes) -> bytes:
+def _of_directory(exchange: MemberConnection, path: bytes) -> bytes:
     """The path of a directory, with the trailing slash if the request has one."""
     return path + b"/" if exchange.path[-1:] == b"/" and path != b"/" else path
 
 
-def _address(exchange: Exchange) -> str:
+def _address(exchange: MemberConnection) -> str:
     peer = exchange.transport.get_extra_info("peername")
     return str(peer[0]) if peer else ""
 
 
-def _reject(exchange: Exchange) -> None:
+def _reject(exchange: MemberConnection) -> None:
     exchange.on_error(UNAUTHORIZED, INSUFFICIENT.encode(), 0)

@@ -18,11 +18,13 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api.access import BUSY, AccessControl
 from kvraft.server.api.auth_store import Busy, Problem
 from kvraft.server.api.errors import failure_text
-from kvraft.server.api.limits import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
+from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.service import Service
-from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import JSON
 from kvraft.server.http.router import Router, reject_method
+
+MAX_AUTH_BODY_BYTES: Final = 256 << 10  # a user or role in a request: about 2 ms of parsing
+AUTH_INLINE_RECORDS: Final = 500  # longer lists of users or roles are made in a thread: 3 ms
 
 PATH: Final = b"/v2/auth"
 NOT_CAPABLE: Final = "Not capable of accessing auth feature during rolling upgrades."
@@ -30,8 +32,8 @@ _LIST_METHODS: Final = (b"GET",)
 _ITEM_METHODS: Final = (b"GET", b"PUT", b"DELETE")
 _log: Final = logging.getLogger("kvraft.etcdhttp")
 
-Serve = Callable[[Exchange], None]
-ServeOne = Callable[[Exchange, str], None]
+Serve = Callable[[MemberConnection], None]
+ServeOne = Callable[[MemberConnection, str], None]
 
 
 class AuthRoutes:
@@ -47,7 +49,7 @@ class AuthRoutes:
 
     # --- the order of checks ------------------------------------------------------------
 
-    def when_capable(self, serve: Serve, exchange: Exchange) -> None:
+    def when_capable(self, serve: Serve, exchange: MemberConnection) -> None:
         """Serve if the cluster has agreed on a version: each of them can do auth.
 
         A member that has just been started may not know yet that it has.
@@ -64,7 +66,7 @@ class AuthRoutes:
         else:
             serve(exchange)
 
-    def enable(self, exchange: Exchange) -> None:
+    def enable(self, exchange: MemberConnection) -> None:
         """Serve `/v2/auth/enable`."""
         method = exchange.method
         if method not in _ITEM_METHODS:
@@ -76,19 +78,19 @@ class AuthRoutes:
             done = partial(self._changed, exchange)
             self._access.require_root(exchange, lambda: change(done, exchange))
 
-    def users(self, exchange: Exchange) -> None:
+    def users(self, exchange: MemberConnection) -> None:
         """Serve `/v2/auth/users` and everything below it."""
         get, put, delete = self._get_user, self._put_user, self._delete_user
         self._serve(exchange, b"/users", self._list_users, get, put, delete)
 
-    def roles(self, exchange: Exchange) -> None:
+    def roles(self, exchange: MemberConnection) -> None:
         """Serve `/v2/auth/roles` and everything below it."""
         get, put, delete = self._get_role, self._put_role, self._delete_role
         self._serve(exchange, b"/roles", self._list_roles, get, put, delete)
 
     def _serve(
         self,
-        exchange: Exchange,
+        exchange: MemberConnection,
         collection: bytes,
         show_all: Serve,
         get: ServeOne,
@@ -115,18 +117,18 @@ class AuthRoutes:
 
     # --- reading ------------------------------------------------------------------------
 
-    def _show_enabled(self, exchange: Exchange) -> None:
+    def _show_enabled(self, exchange: MemberConnection) -> None:
         document = b'{"enabled":true}\n' if self._auth.enabled else b'{"enabled":false}\n'
         self._respond(exchange, 200, document)
 
-    def _list_users(self, exchange: Exchange) -> None:
+    def _list_users(self, exchange: MemberConnection) -> None:
         self._show_list(exchange, model.users_document)
 
-    def _list_roles(self, exchange: Exchange) -> None:
+    def _list_roles(self, exchange: MemberConnection) -> None:
         self._show_list(exchange, model.roles_document)
 
     def _show_list(
-        self, exchange: Exchange, document: Callable[[Mapping[bytes, bytes]], bytes]
+        self, exchange: MemberConnection, document: Callable[[Mapping[bytes, bytes]], bytes]
     ) -> None:
         records = self._auth.records()
         if len(records) <= AUTH_INLINE_RECORDS:
@@ -135,7 +137,7 @@ class AuthRoutes:
         made = self._loop.run_in_executor(None, document, records)
         made.add_done_callback(lambda made: self._respond(exchange, 200, made.result() + b"\n"))
 
-    def _get_user(self, exchange: Exchange, name: str) -> None:
+    def _get_user(self, exchange: MemberConnection, name: str) -> None:
         user = self._auth.user(name)
         if user is None:
             self._reject(exchange, 404, f"auth: User {name} does not exist.")
@@ -147,7 +149,7 @@ class AuthRoutes:
         else:
             self._respond(exchange, 200, model.user_json(user, roles) + b"\n")
 
-    def _get_role(self, exchange: Exchange, name: str) -> None:
+    def _get_role(self, exchange: MemberConnection, name: str) -> None:
         try:
             role = self._existing_role(name)
         except AuthError as error:
@@ -163,7 +165,7 @@ class AuthRoutes:
 
     # --- changing -----------------------------------------------------------------------
 
-    def _put_user(self, exchange: Exchange, name: str) -> None:
+    def _put_user(self, exchange: MemberConnection, name: str) -> None:
         def put(problem: Problem, user: User | None, created: bool) -> None:
             if user is None:
                 self._failed(exchange, problem)
@@ -180,7 +182,7 @@ class AuthRoutes:
             creates_only = _creates_only(exchange)
             self._auth.put_user(request, put, exchange, new_only=creates_only)
 
-    def _put_role(self, exchange: Exchange, name: str) -> None:
+    def _put_role(self, exchange: MemberConnection, name: str) -> None:
         def put(problem: Problem, role: Role | None, created: bool) -> None:
             if role is None:
                 self._failed(exchange, problem)
@@ -194,21 +196,21 @@ class AuthRoutes:
         else:
             self._auth.put_role(request, put, exchange)
 
-    def _delete_user(self, exchange: Exchange, name: str) -> None:
+    def _delete_user(self, exchange: MemberConnection, name: str) -> None:
         self._auth.delete_user(name, partial(self._changed, exchange), exchange)
 
-    def _delete_role(self, exchange: Exchange, name: str) -> None:
+    def _delete_role(self, exchange: MemberConnection, name: str) -> None:
         self._auth.delete_role(name, partial(self._changed, exchange), exchange)
 
     # --- answers ------------------------------------------------------------------------
 
-    def _changed(self, exchange: Exchange, problem: Problem) -> None:
+    def _changed(self, exchange: MemberConnection, problem: Problem) -> None:
         if problem is None:
             self._respond(exchange, 200, b"")
         else:
             self._failed(exchange, problem)
 
-    def _failed(self, exchange: Exchange, problem: Problem) -> None:
+    def _failed(self, exchange: MemberConnection, problem: Problem) -> None:
         if isinstance(problem, AuthError):
             self._reject(exchange, problem.status, problem.text)
         elif isinstance(problem, Busy):
@@ -218,14 +220,14 @@ class AuthRoutes:
             _log.error("%s", problem.cause)
             self._reject(exchange, 500, failure_text(problem))
 
-    def _reject(self, exchange: Exchange, status: int, text: str) -> None:
+    def _reject(self, exchange: MemberConnection, status: int, text: str) -> None:
         exchange.respond_message(status, text, exchange.member.cluster_header)
 
-    def _respond(self, exchange: Exchange, status: int, body: bytes) -> None:
+    def _respond(self, exchange: MemberConnection, status: int, body: bytes) -> None:
         exchange.respond(status, JSON + exchange.member.cluster_header, body)
 
 
-def _creates_only(exchange: Exchange) -> bool:
+def _creates_only(exchange: MemberConnection) -> bool:
     """Whether a PUT must not change an existing user: `If-None-Match: *`.
 
     Without it a PUT of name and password creates a user or replaces a password, as in etcd, and
@@ -236,14 +238,17 @@ def _creates_only(exchange: Exchange) -> bool:
     )
 
 
-def _body(exchange: Exchange) -> bytes:
+def _body(exchange: MemberConnection) -> bytes:
     if exchange.body_too_large or len(exchange.body) > MAX_AUTH_BODY_BYTES:
         raise AuthError(413, f"The request body has more than {MAX_AUTH_BODY_BYTES} bytes")
     return exchange.body
 
 
 def add_auth_routes(
-    router: Router, service: Service, access: AccessControl, loop: AbstractEventLoop
+    router: Router[MemberConnection],
+    service: Service,
+    access: AccessControl,
+    loop: AbstractEventLoop,
 ) -> None:
     routes = AuthRoutes(service, access, loop)
     enable, users, roles = (

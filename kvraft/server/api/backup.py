@@ -22,15 +22,16 @@ from kvraft.core.auth.model import USERS
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.machine import MachineNotSaved
 from kvraft.server.api.access import require_root
-from kvraft.server.api.limits import MAX_BACKUPS
+from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.params import BadParameters, get_params
 from kvraft.server.api.service import Service
-from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import message
 from kvraft.server.http.router import Router
 
 if TYPE_CHECKING:
     from kvraft.server.api.service import Backup
+
+MAX_BACKUPS: Final = 2  # at a time: each holds a view, and what is changed meanwhile twice
 
 PATH: Final = b"/v2/admin/backup"
 _BUSY: Final = f"{MAX_BACKUPS} backups are being sent already, try again later"
@@ -46,7 +47,7 @@ class BackupResponse:
 
     def __init__(
         self,
-        exchange: Exchange,
+        exchange: MemberConnection,
         backup: Backup,
         loop: AbstractEventLoop,
         ended: Callable[[], None],
@@ -109,14 +110,14 @@ class BackupRoute:
         self._loop = loop
         self._running = 0
 
-    def __call__(self, exchange: Exchange) -> None:
+    def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request, whose method has been checked, once the member has caught up.
 
         While auth is on, a copy of everything is for administrators.
         """
         require_root(exchange, lambda: self._serve(exchange))
 
-    def _serve(self, exchange: Exchange) -> None:
+    def _serve(self, exchange: MemberConnection) -> None:
         try:
             params = get_params(exchange.query)
         except BadParameters as bad:
@@ -134,7 +135,7 @@ class BackupRoute:
         else:
             self._check_passwords(exchange)
 
-    def _check_passwords(self, exchange: Exchange) -> None:
+    def _check_passwords(self, exchange: MemberConnection) -> None:
         """Find out whether the hashes of passwords may be in it, if there are any."""
         if any(name.startswith(USERS) for name in self._service.store.records()):
             access = exchange.member.access
@@ -142,7 +143,7 @@ class BackupRoute:
         else:
             self._begin(exchange, True)
 
-    def _begin(self, exchange: Exchange, passwords: bool) -> None:
+    def _begin(self, exchange: MemberConnection, passwords: bool) -> None:
         if self._running >= MAX_BACKUPS:
             self._reject(exchange, _BUSY)
             return
@@ -172,10 +173,12 @@ class BackupRoute:
     def _end(self) -> None:
         self._running -= 1
 
-    def _reject(self, exchange: Exchange, reason: str) -> None:
+    def _reject(self, exchange: MemberConnection, reason: str) -> None:
         headers = b"Content-Type: application/json\r\nRetry-After: 5\r\n"
         exchange.respond(503, headers + exchange.member.cluster_header, message(reason))
 
 
-def add_backup_route(router: Router, service: Service, loop: AbstractEventLoop) -> None:
+def add_backup_route(
+    router: Router[MemberConnection], service: Service, loop: AbstractEventLoop
+) -> None:
     router.add(PATH, (b"GET", b"HEAD"), BackupRoute(service, loop))

@@ -18,7 +18,6 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
-from kvraft.server.api.limits import MAX_WAITING_FOR_START, START_POLL_MS, START_WAIT_S
 from kvraft.server.api.params import Params
 from kvraft.server.api.service import ClientJudge, Service
 from kvraft.server.http.scheduling import LoopBudget
@@ -26,6 +25,10 @@ from kvraft.server.http.scheduling import LoopBudget
 if TYPE_CHECKING:
     from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
+
+MAX_WAITING_FOR_START: Final = 10_000  # requests held back until the member has caught up
+START_WAIT_S: Final = 7  # how long; then error 300, as for any request that is not served in time
+START_POLL_MS: Final = 10  # how often it is asked whether it has
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
 

@@ -6,7 +6,7 @@ Knows HTTP methods and Content-Types; the operations themselves are in keys.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from typing import Final
 
 from kvraft.core.auth.permission import SWITCH_BIT
@@ -14,7 +14,8 @@ from kvraft.core.store.path import clean
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.errors import INVALID_FORM
 from kvraft.server.api.keys import Keys, delete_request, post_request, put_request
-from kvraft.server.api.limits import LISTING_COST_BYTES, PARSE_SLICE_BYTES
+from kvraft.server.api.limits import LISTING_COST_BYTES
+from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.params import (
     BadParameters,
     Params,
@@ -23,8 +24,8 @@ from kvraft.server.api.params import (
     read_content_type,
     read_params,
 )
-from kvraft.server.api.request_metrics import GET, KINDS, QGET, WATCH
-from kvraft.server.http.exchange import Exchange
+from kvraft.server.api.request_metrics import KINDS, kind_of_get
+from kvraft.server.http.limits import PARSE_SLICE_BYTES
 
 PREFIX: Final = b"/v2/keys"
 METHODS: Final = (b"HEAD", b"GET", b"PUT", b"POST", b"DELETE")
@@ -41,8 +42,8 @@ class KeysRoute:
         self._access = access
         self._auth = access.auth
 
-    def __call__(self, exchange: Exchange) -> None:
-        """Serve one request, whose method has been checked."""
+    def __call__(self, exchange: MemberConnection, form: Params | None = None) -> None:
+        """Serve one request, whose method has been checked; `form` is a long form, parsed."""
         path = clean(exchange.path[len(PREFIX) :])
         method = exchange.method
         keys = self._keys
@@ -52,7 +53,8 @@ class KeysRoute:
                 params = get_params(exchange.query)
                 kind, operation = kind_of_get(params), keys.get
             elif method in (b"PUT", b"POST"):
-                form = _form_params(exchange, self)
+                if form is None:
+                    form = _form_params(exchange, self)
                 if form is None:
                     return  # a long one: this is called again when it has been read
                 params = form
@@ -79,19 +81,11 @@ class KeysRoute:
             self._access.admit_change(exchange, change(path, params), params.recursive, run)
 
 
-def kind_of_get(params: Params) -> int:
-    if params.quorum:
-        return QGET
-    return WATCH if params.wait else GET
-
-
-def _form_params(exchange: Exchange, serve: Callable[[Exchange], None]) -> Params | None:
+def _form_params(exchange: MemberConnection, serve: KeysRoute) -> Params | None:
     """The parameters of a request; None if reading them takes a while.
 
     `serve` then gets the request once more, unless it is refused. Raises BadParameters.
     """
-    if exchange.params is not None:
-        return exchange.params
     content_type = exchange.content_type
     form = b""
     if content_type is not None:
@@ -116,7 +110,7 @@ class _LongForm:
 
     __slots__ = ("_exchange", "_serve", "_steps")
 
-    def __init__(self, exchange: Exchange, form: bytes, serve: Callable[[Exchange], None]) -> None:
+    def __init__(self, exchange: MemberConnection, form: bytes, serve: KeysRoute) -> None:
         self._exchange = exchange
         self._serve = serve
         self._steps: Generator[None, None, Params] = read_params(
@@ -130,8 +124,7 @@ class _LongForm:
         try:
             next(self._steps)
         except StopIteration as end:
-            exchange.params = end.value
-            self._serve(exchange)
+            self._serve(exchange, end.value)
         except BadParameters as bad:
             exchange.on_error(bad.code, bad.cause, 0)
         else:

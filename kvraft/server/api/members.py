@@ -20,12 +20,13 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
+from kvraft.lib.go.json_encoding import go_json
 from kvraft.server.api.access import require_root
 from kvraft.server.api.errors import failure_text
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
+from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.service import Service
-from kvraft.server.http.exchange import Exchange
-from kvraft.server.http.response import JSON, PLAIN_ERROR, go_json, message
+from kvraft.server.http.response import JSON, PLAIN_ERROR, message
 from kvraft.server.http.router import METHOD_NOT_ALLOWED, Router, plain_text
 
 PATH: Final = b"/v2/members"
@@ -103,7 +104,7 @@ class MembersRoute:
     def __init__(self, service: Service) -> None:
         self._service = service
 
-    def __call__(self, exchange: Exchange) -> None:
+    def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request, whose method has been checked."""
         if exchange.method != b"GET":
             require_root(exchange, lambda: self._change(exchange))
@@ -114,29 +115,29 @@ class MembersRoute:
         else:
             self._respond(exchange, 404, message("Not found"))
 
-    def machines(self, exchange: Exchange) -> None:
+    def machines(self, exchange: MemberConnection) -> None:
         """Serve `/v2/machines`: all client URLs."""
         urls = sorted(url for member in self._service.members() for url in member.client_urls)
         plain_text(exchange, ", ".join(urls).encode())
 
-    def _list(self, exchange: Exchange) -> None:
+    def _list(self, exchange: MemberConnection) -> None:
         members = sorted(self._service.members())
         body = b'{"members":[%b]}\n' % b",".join(member_json(member) for member in members)
         self._respond(exchange, 200, body)
 
-    def _leader(self, exchange: Exchange) -> None:
+    def _leader(self, exchange: MemberConnection) -> None:
         leader = self._service.leader()
         if leader is None:
             self._respond(exchange, 503, message("During election"))
         else:
             self._respond(exchange, 200, member_json(leader) + b"\n")
 
-    def _respond(self, exchange: Exchange, status: int, body: bytes) -> None:
+    def _respond(self, exchange: MemberConnection, status: int, body: bytes) -> None:
         exchange.respond(status, JSON + exchange.member.cluster_header, body)
 
     # --- changes -------------------------------------------------------------------------
 
-    def _change(self, exchange: Exchange) -> None:
+    def _change(self, exchange: MemberConnection) -> None:
         member_id = 0
         if exchange.method != b"POST":
             text = exchange.path[len(PATH) :].removeprefix(b"/").decode("utf-8", "surrogateescape")
@@ -167,11 +168,13 @@ class MembersRoute:
         kind = ChangeKind.ADD if exchange.method == b"POST" else ChangeKind.UPDATE
         self._submit(exchange, MemberChange(kind, member_id, urls))
 
-    def _submit(self, exchange: Exchange, change: MemberChange) -> None:
+    def _submit(self, exchange: MemberConnection, change: MemberChange) -> None:
         done = partial(self._changed, exchange, change)
         self._service.change_membership(change, done, exchange)
 
-    def _changed(self, exchange: Exchange, change: MemberChange, outcome: ChangeOutcome) -> None:
+    def _changed(
+        self, exchange: MemberConnection, change: MemberChange, outcome: ChangeOutcome
+    ) -> None:
         if isinstance(outcome, MemberChangeError):
             self._respond(exchange, *_rejection(change, outcome))
         elif isinstance(outcome, Unavailable):
@@ -200,7 +203,7 @@ def _rejection(change: MemberChange, error: MemberChangeError) -> tuple[int, byt
     return _INTERNAL
 
 
-def add_member_routes(router: Router, service: Service) -> None:
+def add_member_routes(router: Router[MemberConnection], service: Service) -> None:
     route = MembersRoute(service)
     router.add(PATH, METHODS, route)
     router.add(PATH + b"/", METHODS, route)

@@ -24,14 +24,13 @@ from kvraft.server.api.errors import (
     TTL_NOT_A_NUMBER,
     ErrorCode,
 )
-from kvraft.server.api.limits import (
-    MAX_CONTENT_TYPE_BYTES,
-    MAX_PARAMETERS,
-    MAX_SHARED_QUERIES,
-    MAX_SHARED_QUERY_BYTES,
-    PARSE_SLICE_BYTES,
-)
+from kvraft.server.http.limits import PARSE_SLICE_BYTES
 from kvraft.server.http.target import PERCENT, decode, is_well_escaped
+
+MAX_PARAMETERS: Final = 1000  # pairs of a query or form: 15 are known; a thousand take 1 ms
+MAX_CONTENT_TYPE_BYTES: Final = 4096  # a type and its parameters: 100 bytes are usual
+MAX_SHARED_QUERIES: Final = 512  # parsed query strings kept; a client uses a handful
+MAX_SHARED_QUERY_BYTES: Final = 64  # longer queries hold values and indices that do not recur
 
 _AMPERSAND: Final = ord("&")
 _PLUS: Final = ord("+")

@@ -22,9 +22,12 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.lib.quoting import without_credentials
-from kvraft.server.api.limits import PROFILE_SLICE_OBJECTS, PROFILED_OBJECTS, PROFILED_TASKS
-from kvraft.server.http.exchange import Exchange
+from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.router import Router, plain_text
+
+PROFILED_TASKS: Final = 200  # whose stacks are shown: a millisecond for ten of them
+PROFILED_OBJECTS: Final = 200_000  # counted by type; a server has far fewer that are not settled
+PROFILE_SLICE_OBJECTS: Final = 20_000  # of them in one turn of the loop: about 2 ms
 
 PREFIX: Final = b"/debug/pprof"
 _METHODS: Final = ()
@@ -91,7 +94,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
 class HeapPage:
     """Memory, and the number of objects of each type that the collector looks at."""
 
-    def __call__(self, exchange: Exchange) -> None:
+    def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request."""
         objects = gc.get_objects()
         count = len(objects)
@@ -99,7 +102,7 @@ class HeapPage:
         self._count(exchange, objects, count, Counter())
 
     def _count(
-        self, exchange: Exchange, rest: list[object], count: int, types: Counter[type]
+        self, exchange: MemberConnection, rest: list[object], count: int, types: Counter[type]
     ) -> None:
         types.update(map(type, rest[-PROFILE_SLICE_OBJECTS:]))
         del rest[-PROFILE_SLICE_OBJECTS:]
@@ -118,11 +121,11 @@ class HeapPage:
         plain_text(exchange, "\n".join([*lines, ""]).encode())
 
 
-def _serve(page: Callable[[], str]) -> Callable[[Exchange], None]:
+def _serve(page: Callable[[], str]) -> Callable[[MemberConnection], None]:
     return lambda exchange: plain_text(exchange, page().encode("utf-8", "replace"))
 
 
-def add_profiling_routes(router: Router) -> None:
+def add_profiling_routes(router: Router[MemberConnection]) -> None:
     router.add(PREFIX, _METHODS, _serve(index))
     for name, page in PAGES.items():
         router.add(b"%b/%b" % (PREFIX, name.encode()), _METHODS, _serve(page))

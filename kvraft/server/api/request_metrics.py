@@ -13,10 +13,13 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.histogram import Histogram, doubling
-from kvraft.server.api.limits import SHOWN_TEXT_BYTES, SLOW_LINES_PER_SECOND
 
 if TYPE_CHECKING:
+    from kvraft.server.api.params import Params
     from kvraft.server.api.service import Service
+
+SLOW_LINES_PER_SECOND: Final = 10  # slow requests logged; when all are slow, some are enough
+SHOWN_TEXT_BYTES: Final = 200  # of a path or a name in a log line; it may have a megabyte
 
 
 def excerpt(text: bytes | str) -> str:
@@ -42,6 +45,12 @@ COUNTED: Final = ("GET", "QGET", "PUT", "POST", "DELETE", "HEAD")
 KINDS: Final = {name.encode(): kind for kind, name in enumerate(COUNTED)}
 BOUNDS_S: Final = doubling(0.0005, 13)
 QUICK_S: Final = BOUNDS_S[0]
+
+
+def kind_of_get(params: Params) -> int:
+    if params.quorum:
+        return QGET
+    return WATCH if params.wait else GET
 
 
 class HttpMetrics:

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.api.params import Params
     from kvraft.server.api.request_metrics import HttpMetrics
-    from kvraft.server.http.exchange import Exchange
 
 
 WriteDone = Callable[["Event | StoreError | Unavailable"], None]
@@ -54,22 +53,6 @@ class Diagnostics(Protocol):
 
     def set_log_level(self, level: str) -> bool:
         """Log from this level on; False if there is no such level."""
-
-
-class Upstream(Protocol):
-    """The members behind a port that answers reads from a copy of the keys."""
-
-    def takes(self, exchange: Exchange) -> bool:
-        """Have a member answer a request; False if it can be answered here."""
-
-    def forward(self, exchange: Exchange) -> None:
-        """Have a member answer a plain request on keys, which comes without a longer look at it."""
-
-    def is_current(self) -> bool:
-        """Whether the copy may be read."""
-
-    def age_header(self) -> bytes:
-        """A header that says how old answers may be, while that is more than a moment."""
 
 
 class Backup(Protocol):

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
+from kvraft.server.api.member_connection import HEALTH, MemberConnection
 from kvraft.server.api.service import Service
-from kvraft.server.http.exchange import HEALTH, Exchange
-from kvraft.server.http.response import JSON, PLAIN_ERROR, go_json
+from kvraft.server.http.response import JSON, PLAIN_ERROR
 from kvraft.server.http.router import Router, plain_text
 
 _GET: Final = (b"GET",)
@@ -28,14 +29,14 @@ class StatusRoutes:
     def __init__(self, service: Service) -> None:
         self._service = service
 
-    def version(self, exchange: Exchange) -> None:
+    def version(self, exchange: MemberConnection) -> None:
         document = {
             "etcdserver": SERVER_VERSION,
             "etcdcluster": self._service.cluster_version or "not_decided",
         }
         exchange.respond(200, JSON, go_json(document))
 
-    def health(self, exchange: Exchange) -> None:
+    def health(self, exchange: MemberConnection) -> None:
 
         def known(healthy: bool) -> None:
             if healthy:
@@ -47,30 +48,30 @@ class StatusRoutes:
 
         self._service.health(known)
 
-    def self_stats(self, exchange: Exchange) -> None:
+    def self_stats(self, exchange: MemberConnection) -> None:
         """Serve `/v2/stats/self`."""
         exchange.respond(200, JSON, go_json(self._service.self_stats()))
 
-    def leader(self, exchange: Exchange) -> None:
+    def leader(self, exchange: MemberConnection) -> None:
         stats = self._service.leader_stats()
         if stats is None:
             exchange.respond_message(403, "not current leader")
         else:
             exchange.respond(200, JSON, go_json(stats))
 
-    def observers(self, exchange: Exchange) -> None:
+    def observers(self, exchange: MemberConnection) -> None:
         exchange.respond(200, JSON, go_json(self._service.observer_stats()))
 
-    def store(self, exchange: Exchange) -> None:
+    def store(self, exchange: MemberConnection) -> None:
         exchange.respond(200, JSON, self._service.store.stats_body())
 
-    def variables(self, exchange: Exchange) -> None:
+    def variables(self, exchange: MemberConnection) -> None:
         """Serve `/debug/vars`: one variable per line, in order."""
         values = self._service.diagnostics.variables()
         lines = [b'"%b": %b' % (name.encode(), go_json(values[name])) for name in sorted(values)]
         exchange.respond(200, _JSON_UTF8, b"{\n%b\n}\n" % b",\n".join(lines))
 
-    def log_level(self, exchange: Exchange) -> None:
+    def log_level(self, exchange: MemberConnection) -> None:
         """Serve `/config/local/log`."""
         try:
             if exchange.body_too_large or len(exchange.body) > MAX_CHANGE_BYTES:
@@ -105,7 +106,7 @@ def _level_in(body: bytes) -> str:
     return level
 
 
-def add_status_routes(router: Router, service: Service) -> None:
+def add_status_routes(router: Router[MemberConnection], service: Service) -> None:
     routes = StatusRoutes(service)
     router.add(b"/version", _GET, routes.version)
     router.add(HEALTH, _GET, routes.health)

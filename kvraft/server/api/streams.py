@@ -10,22 +10,19 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop
 from collections import deque
 from time import monotonic as now
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from kvraft.server.api.limits import (
-    LISTING_COST_BYTES,
-    SHARED_WRITE_BYTES,
-    VIEW_SLICE_NODES,
-    WAKE_COST_BYTES,
-)
+from kvraft.server.api.limits import LISTING_COST_BYTES, VIEW_SLICE_NODES
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.core.store.view import NameListing
-    from kvraft.core.store.view import DirectoryView
+    from kvraft.core.store.view import DirectoryView, NameListing
     from kvraft.core.store.watch import Watcher
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
+
+WAKE_COST_BYTES: Final = 2000  # and a watcher that gets its event
+SHARED_WRITE_BYTES: Final = 16384  # events of a watch that leave together: a few dozen small ones
 
 
 class WatchResponse:

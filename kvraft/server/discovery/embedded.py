@@ -1,7 +1,7 @@
-"""A key space of the discovery service's own: a member in the same process, asked without a hop.
+"""The embedded backend of the discovery service: a member in the same process, called directly.
 
-It implements the reply that the operations on keys expect, and turns it into an `BackendResponse`. (The
-other implementation of a reply is `api/exchange.py`, which writes to a socket.)
+`_ResultHandler` turns the results of operations on keys into a `BackendResponse`, where
+`api/member_connection.py` writes them to a socket.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def _form(request: BackendRequest) -> bytes:
 
 
 class _ResultHandler:
-    """Takes the outcome of one question, then events or parts of a list; see `api.keys.ResultHandler`."""
+    """Receives the result of one request; implements `api.keys.ResultHandler`."""
 
     judge = None  # the service itself asks, and needs no permission
 

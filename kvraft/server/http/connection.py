@@ -15,38 +15,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
-from time import monotonic as now
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from kvraft.core.auth.authversion import GUEST_BITS, SWITCH_BIT
-from kvraft.core.store.path import looks_clean
 from kvraft.lib.http.guards import READS_ONLY, UNSAFE_METHODS
-from kvraft.server.api.access import NeededPermission
-from kvraft.server.api.keys import put_request
-from kvraft.server.api.keys_route import kind_of_get
-from kvraft.server.api.limits import (
-    INPUT_SLICE_BYTES,
+from kvraft.server.http.exchange import Exchange, Stage
+from kvraft.server.http.limits import (
     LINGER_TIMEOUT_S,
     MAX_BUFFERED_BODY_BYTES,
-    MAX_DISCARD_BYTES,
-    MAX_HEAD_BYTES,
-    MAX_HEADER_FIELDS,
-    MAX_PIPELINED,
-    MAX_PIPELINED_BYTES,
-    MAX_REJECTED_CONNECTIONS,
-    MAX_SILENT_FRAMING_BYTES,
     MAX_UNSENT_BYTES,
     PARSE_SLICE_BYTES,
-    REQUEST_COST_BYTES,
-    REQUEST_OVERHEAD_BYTES,
     SMALL_INPUT_BYTES,
 )
-from kvraft.server.api.params import FORM, BadParameters, is_plain, known_get_params, parse_params
-from kvraft.server.api.request_metrics import GET, OTHER, PUT
-from kvraft.server.http.exchange import Exchange, Stage
 from kvraft.server.http.response import (
     BAD_REQUEST,
     CONTINUE,
@@ -59,7 +40,6 @@ from kvraft.server.http.response import (
     TRANSFER_ENCODING,
 )
 from kvraft.server.http.target import (
-    PERCENT,
     decode_path,
     normalize_request_line,
     normalize_start,
@@ -67,11 +47,18 @@ from kvraft.server.http.target import (
 )
 
 if TYPE_CHECKING:
-    from kvraft.core.store.request import Request
-    from kvraft.server.api.access import AccessControl
-    from kvraft.server.api.auth_store import AuthStore
-    from kvraft.server.api.client_port import ClientPort, Port
-    from kvraft.server.api.keys import Keys
+    from kvraft.server.http.port import Port
+
+MAX_HEAD_BYTES: Final = (1 << 20) + 4096  # request line and headers; what Go 1.19 allows
+MAX_HEADER_FIELDS: Final = 1000  # each costs some 150 bytes beside its own
+MAX_DISCARD_BYTES: Final = 256 << 10  # of a body that is too large, until its sender is cut off
+MAX_SILENT_FRAMING_BYTES: Final = 1 << 20  # chunk headers and trailers without any data: an attack
+INPUT_SLICE_BYTES: Final = 16 << 10  # given to the parser at once: at most 600 pipelined requests
+MAX_PIPELINED: Final = 64  # parsed requests waiting for an answer before reading stops
+MAX_PIPELINED_BYTES: Final = 1 << 20  # and so many bytes of them: one more body may follow
+REQUEST_OVERHEAD_BYTES: Final = 2000  # a waiting request beside its body and target: the head
+REQUEST_COST_BYTES: Final = 5000  # a pipelined request takes as long as so many bytes: 25 us
+MAX_REJECTED_CONNECTIONS: Final = 64  # told that there are too many; beyond it they are cut
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -98,17 +85,11 @@ _KNOWN: Final = {
     for name in names
     for spelling in (name, b"-".join(part.capitalize() for part in name.split(b"-")))
 }
-_FORWARDED: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the short way
 _NO_PARSER: Final = HttpRequestParser(object())  # of a connection that has ended
-_SLASH: Final = ord("/")
 _CARRIAGE_RETURN: Final = ord("\r")
-_READ: Final = b"GET "
-_WRITE: Final = b"PUT "
-_TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # what a target may consist of
-_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep and takes the long way
 
 
-class _Request(NamedTuple):
+class ParsedRequest(NamedTuple):
     """A complete request that waits for those before it."""
 
     method: bytes
@@ -123,7 +104,7 @@ class _Request(NamedTuple):
     version: str
 
 
-def _size(request: _Request | bytes) -> int:
+def _size(request: ParsedRequest | bytes) -> int:
     """The rough cost of a waiting request: a head of its own size is rare."""
     if isinstance(request, bytes):
         return 0
@@ -134,10 +115,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
     """The protocol of one accepted connection."""
 
     __slots__ = (
-        "_access",
         "_active",
         "_arriving",
-        "_auth",
         "_body_bytes",
         "_body_rest",
         "_charged",
@@ -145,7 +124,6 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_input_pending",
         "_expects",
         "_fields",
-        "_forward",
         "_framing_bytes",
         "_head_done",
         "_partial_start",
@@ -153,7 +131,6 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_in_body",
         "_in_type",
         "_keep",
-        "_keys",
         "_known_hosts",
         "_last_s",
         "_method_of",
@@ -172,27 +149,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_budget",
         "_unparsed",
         "_unsent",
-        "_header_cache",
         "_waiting",
         "_waiting_bytes",
     )
 
-    # Only set where a member answers.
-    _keys: Keys
-    _auth: AuthStore
-    _access: AccessControl
-
-    def __init__(self, port: Port, member: ClientPort | None = None) -> None:
-        """`member` is the port if a member answers there."""
-        super().__init__(port, member)
+    def __init__(self, port: Port) -> None:
+        super().__init__(port)
         self._budget = port.budget
         self._known_hosts = port.guards.known_hosts
-        self._forward = port.forward
-        self._header_cache = port.header_cache
-        if member is not None:
-            self._keys = member.keys
-            self._auth = member.auth
-            self._access = member.access
         self._take_parser(HttpRequestParser(self))
         # The request that arrives.
         self._open = False  # a request has begun and is not complete
@@ -221,7 +185,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._deferred = False  # it is parsed in a later turn of the loop
         # The requests that are answered, or wait.
         self._active = False  # one is being answered
-        self._waiting: deque[_Request | bytes] = deque()
+        self._waiting: deque[ParsedRequest | bytes] = deque()
         self._waiting_bytes = 0  # of their bodies and heads, roughly
         self._serving_queued = False  # `_serve_queued` is at work
         self._reading_paused = False
@@ -382,45 +346,6 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._unparsed.append(data)
             self._feed_slices()
 
-    def _serve_repeated(self, data: bytes) -> bool:
-        """Serve a plain request with a head as an earlier one had, without the parser.
-
-        Only what it is about may differ: the target, and the value of a write.
-        """
-        method = data[:4]
-        if len(data) > SMALL_INPUT_BYTES:
-            return False
-        if method == _READ:
-            body_at = len(data)
-        elif method == _WRITE:
-            body_at = data.find(b"\r\n\r\n") + 4
-        else:
-            return False
-        target_end = data.find(b" ", 4)
-        size = self._header_cache.get(data[target_end:body_at], -1)
-        if (
-            size != len(data) - body_at
-            or (not size and method == _WRITE)  # as a read had it
-            or self._open
-            or self._partial_start
-            or self._unparsed
-            or self._active
-            or self._waiting
-            or self.paused
-            or self._budget.full
-        ):
-            return False
-        target = data[4:target_end]
-        self._in_type, self._in_body, self._body_bytes = FORM, data[body_at:], size
-        try:
-            return not target.translate(None, _TARGET_BYTES) and self._try_plain(method[:3], target)
-        except Exception:
-            log.exception("a request could not be served")
-            self.abort()
-            return True
-        finally:
-            self._in_type, self._in_body = None, b""
-
     def _feed(self, data: bytes) -> None:
         size = len(data)
         while data:
@@ -580,8 +505,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             if self._in_type is None:
                 self._in_type = value
         elif kind == _CREDENTIALS:
-            # Proxies need all headers; so does a request with two Authorization headers.
-            self._needs_general_path |= self._credentials is not None or self._forward is not None
+            # The fast path keeps only one Authorization header.
+            self._needs_general_path |= self._credentials is not None
             self._credentials = value.strip(b" \t")
         elif kind == _UNUSUAL:
             self._needs_general_path = True
@@ -651,115 +576,26 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return
         method = self._method_of()
         if self._try_plain(method, self._target):
-            if not self._credentials and bool(self._body_bytes) == (method == b"PUT"):
-                self.port.cache_headers(self._fields, self._body_bytes)
+            self._cache_headers(method)
             self._forget_received()
         else:
             self._complete(True)
 
+    # --- hooks for a fast path ---------------------------------------------------------
+
+    def _serve_repeated(self, data: bytes) -> bool:
+        """Serve raw input without the parser; False if it has to be parsed."""
+        return False
+
     def _try_plain(self, method: bytes, target: bytes) -> bool:
-        """Start a request if it is a plain one on keys; False if it needs the long way."""
-        path, _, query = target.partition(b"?")
-        return not (
-            path[:9] != b"/v2/keys/"
-            or PERCENT in path
-            or not looks_clean(path)
-            or path[-1] == _SLASH
-            or len(path) > _PLAIN_PATH_BYTES
-        ) and self._start_plain(method, path, query)
+        """Start the parsed request without the router; False if it needs the general path.
 
-    def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
-        """Start the operation of a plain request; False if it needs the long way."""
-        if self._forward is not None and not (method == b"GET" and self.port.serves_reads):
-            return self._forward_plain(method, self._forward)
-        guarded = self._auth.guarded
-        if self._credentials:
-            self.fields = [(b"Authorization", self._credentials)]  # for a later judgement
-        if method == b"GET":
-            if not query:
-                if guarded and not self._is_allowed(path[8:]):
-                    return False
-                self._active = self._plain = True
-                self.path = path
-                self._kind = GET
-                self._received[GET] += 1
-                self._began_s = now()
-                self._keys.get_plain(path[8:], self)
-                return True
-            params = known_get_params(query)
-            if params is None or params.stream:  # whose answer depends on the headers
-                return False
-            if params.quorum and self._forward is not None:
-                return False
-            if guarded and not self._is_allowed(path[8:], recursive=params.recursive):
-                return False
-            self._active = self._plain = True
-            self.path = path
-            self._began_s = now()
-            self.counts_as(kind_of_get(params))
-            self._keys.get(path[8:], params, self)
-            return True
-        body = self._in_body
-        if method != b"PUT" or self._in_type != FORM or len(body) != self._body_bytes:
-            return False
-        self.auth_records = GUEST_BITS if guarded else SWITCH_BIT
-        if not query and body[:6] == b"value=" and is_plain(body):
-            if guarded and not self._is_allowed(path[8:], write=True):
-                return False
-            self._active = self._plain = True
-            self.path = path
-            self._kind = PUT
-            self._received[PUT] += 1
-            self._began_s = now()
-            self._keys.set_plain(path[8:], body[6:], self)
-            return True
-        try:
-            params = parse_params(query, body, method)
-        except BadParameters:
-            return False
-        if guarded:
-            request = put_request(path[8:], params)
-            if not self._is_write_allowed(request, params.recursive):
-                return False
-        self._active = self._plain = True
-        self.path = path
-        self._began_s = now()
-        self.counts_as(PUT)
-        self._keys.put(path[8:], params, self)
-        return True
+        Called only on an idle connection, for a keep-alive request to a known host.
+        """
+        return False
 
-    def _is_allowed(self, path: bytes, write: bool = False, recursive: bool = False) -> bool:
-        """Whether the client may do that, if it can be decided at once."""
-        if self._credentials:
-            return self._is_user_allowed(NeededPermission(path, write, recursive))
-        return self._access.allows_guest(path, write)
-
-    def _is_write_allowed(self, request: Request, recursive: bool) -> bool:
-        if self._credentials:
-            return self._is_user_allowed(self._access.permission_for(request, recursive))
-        return self._access.allows_guest_write(request)
-
-    def _is_user_allowed(self, needed: NeededPermission) -> bool:
-        self.auth_records = self._access.authorize_cached_user(self._credentials or b"", needed)
-        return self.auth_records != 0
-
-    def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
-        """Forward a request to a member; False if it needs the long way."""
-        if (
-            method not in _FORWARDED
-            or self._body_bytes > self.port.max_body_bytes
-            or not self._fields  # it was not parsed
-        ):
-            return False
-        rest = self._body_rest
-        self._active = self._plain = True
-        self.method = method
-        self.target = self._target
-        self.fields = self._fields
-        self.body = self._in_body if rest is None else bytes(rest)
-        self.body_too_large = False
-        forward(self)
-        return True
+    def _cache_headers(self, method: bytes) -> None:
+        """Called after `_try_plain` has accepted a request, while its headers are available."""
 
     # --- requests in order -------------------------------------------------------------
 
@@ -768,7 +604,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._release()
         size = self._body_bytes
         rest = self._body_rest
-        request = _Request(
+        request = ParsedRequest(
             self._method_of(),
             self._target,
             self._in_type,
@@ -787,7 +623,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._stage = Stage.DRAINING
         self._enqueue(request)
 
-    def _enqueue(self, request: _Request | bytes) -> None:
+    def _enqueue(self, request: ParsedRequest | bytes) -> None:
         if self._active or self._waiting or self.paused:
             self._waiting.append(request)
             self._count_waiting(_size(request))
@@ -848,7 +684,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._reading_paused = True
             self.transport.pause_reading()
 
-    def _serve(self, request: _Request | bytes) -> None:
+    def _serve(self, request: ParsedRequest | bytes) -> None:
         """Look at one request whose turn has come."""
         if isinstance(request, bytes):
             self._write(request)
@@ -880,12 +716,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self.fields = request.fields
         self.body = request.body
         self.body_too_large = request.body_too_large
-        self._kind = OTHER
-        self._began_s = now()
+        self._dispatch(request)
+
+    def _dispatch(self, request: ParsedRequest) -> None:
+        """Hand a well-formed request to the port's handler."""
         if self._passes_guards(request):
             self.port.serve(self)
 
-    def _protocol_error(self, request: _Request) -> bytes | None:
+    def _protocol_error(self, request: ParsedRequest) -> bytes | None:
         """The reason why Go would not serve a request."""
         if request.version[:2] != "1.":
             # The parser takes a line without a version for HTTP/0.9.
@@ -899,7 +737,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return BAD_REQUEST
         return None
 
-    def _passes_guards(self, request: _Request) -> bool:
+    def _passes_guards(self, request: ParsedRequest) -> bool:
         """Check where a request comes from; False if it has been refused."""
         guards = self.port.guards
         host = request.host or b""

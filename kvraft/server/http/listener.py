@@ -33,8 +33,21 @@ from typing import Any, Final, Protocol
 from kvraft.lib.http.slots import accept_slack, usual_backlog
 from kvraft.lib.http.user_gate import ProtocolFactory, gated
 from kvraft.lib.net.urls import join_host_port
-from kvraft.server.api import limits
+from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
 from kvraft.server.transport.tls import ContextSource, handshaking
+
+TLS_WAITING: Final = 1024  # connections that have said nothing yet; beyond it the oldest goes
+TLS_QUEUE: Final = 256  # complete hellos waiting their turn: half a second of work
+TLS_HANDSHAKES: Final = 128  # in progress: each holds 30 KB, and may cost 1 ms of signing at once
+TLS_STARTS_PER_TURN: Final = 4  # handshakes begun in one turn of the loop: 1 ms each with RSA 2048
+TLS_ACCEPTS_PER_TURN: Final = 64  # connections taken in one turn of the loop: about 1 ms
+TLS_HELLO_TIMEOUT_S: Final = 10  # from the connection to a complete first message
+TLS_HANDSHAKE_TIMEOUT_S: Final = 10  # and from there to the end of the handshake
+TLS_SLOW_HANDSHAKE_S: Final = 1  # a handshake this old is given up when others wait for its place
+TLS_CLOSE_TIMEOUT_S: Final = 2  # how long the other side may take to say that it closes, too
+MAX_HELLO_BYTES: Final = 16384 + 5  # the first message: one record of TLS, with its header
+ACCEPT_RETRY_S: Final = 1  # pause after an accept for which there was no descriptor or memory
+HANDSHAKE_LOG_S: Final = 1  # failed handshakes within it share one line
 
 _log = logging.getLogger("kvraft.tls")
 _HANDSHAKE: Final = 22  # content type of a TLS record
@@ -184,7 +197,7 @@ class TlsListener:
         self._factory = factory
         self._context = context
         self._failures = _FailureLog(loop)
-        self._max_waiting = max(1, min(limits.TLS_WAITING, accept_slack() // 3))
+        self._max_waiting = max(1, min(TLS_WAITING, accept_slack() // 3))
         self._waiting: dict[_PendingConnection, None] = {}  # in order of arrival
         self._ready: deque[_PendingConnection] = deque()
         self._handshakes: dict[asyncio.Task[None], float] = {}  # since when, oldest first
@@ -224,7 +237,7 @@ class TlsListener:
     # --- 1: waiting for the first message --------------------------------------------------
 
     def _accept(self, sock: socket.socket) -> None:
-        for _ in range(limits.TLS_ACCEPTS_PER_TURN):
+        for _ in range(TLS_ACCEPTS_PER_TURN):
             try:
                 accepted, address = sock.accept()
             except BlockingIOError:
@@ -235,12 +248,10 @@ class TlsListener:
                 # Trying again at once would fail again, and keep the loop busy.
                 self._failures.accept_failed(error)
                 self._loop.remove_reader(sock)
-                self._loop.call_later(limits.ACCEPT_RETRY_S, self._accept_again, sock)
+                self._loop.call_later(ACCEPT_RETRY_S, self._accept_again, sock)
                 return
             accepted.setblocking(False)
-            pending = _PendingConnection(
-                accepted, address, self._loop.time() + limits.TLS_HELLO_TIMEOUT_S
-            )
+            pending = _PendingConnection(accepted, address, self._loop.time() + TLS_HELLO_TIMEOUT_S)
             self._waiting[pending] = None
             if len(self._waiting) > self._max_waiting:
                 oldest = next(iter(self._waiting))
@@ -257,7 +268,7 @@ class TlsListener:
         """See whether the first message is complete, and leave it where it is."""
         pending.timer = None
         try:
-            data = pending.sock.recv(limits.MAX_HELLO_BYTES, socket.MSG_PEEK)
+            data = pending.sock.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
         except (BlockingIOError, InterruptedError):
             if not pending.watched:
                 pending.watched = True
@@ -280,7 +291,7 @@ class TlsListener:
         else:
             del self._waiting[pending]
             self._ready.append(pending)
-            if len(self._ready) > limits.TLS_QUEUE:
+            if len(self._ready) > TLS_QUEUE:
                 oldest = self._ready.popleft()
                 self._failures.add(oldest.address, "too many handshakes are waiting")
                 self._drop(oldest)
@@ -296,13 +307,13 @@ class TlsListener:
             return
         # Closed with the request unread, the system would throw the answer away.
         pending.deadline_s = math.inf
-        pending.timer = self._loop.call_later(limits.LINGER_TIMEOUT_S, self._drop, pending)
+        pending.timer = self._loop.call_later(LINGER_TIMEOUT_S, self._drop, pending)
         pending.watched = True
         self._loop.add_reader(pending.sock, self._discard, pending)
 
     def _discard(self, pending: _PendingConnection) -> None:
         try:
-            data = pending.sock.recv(limits.PARSE_SLICE_BYTES)
+            data = pending.sock.recv(PARSE_SLICE_BYTES)
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
@@ -346,12 +357,12 @@ class TlsListener:
 
     def _pump(self) -> None:
         self._pumping = False
-        for _ in range(limits.TLS_STARTS_PER_TURN):
+        for _ in range(TLS_STARTS_PER_TURN):
             if not self._ready or self._closed:
                 return
-            crowded = len(self._handshakes) >= limits.TLS_HANDSHAKES
+            crowded = len(self._handshakes) >= TLS_HANDSHAKES
             if crowded and not self._cancel_slow_handshake():
-                self._loop.call_later(limits.TLS_SLOW_HANDSHAKE_S / 4, self._pump_soon)
+                self._loop.call_later(TLS_SLOW_HANDSHAKE_S / 4, self._pump_soon)
                 return
             # Places that only time sets free go to the newest: most of the older ones are not
             # waited for any more, or belong to the crowd.
@@ -364,7 +375,7 @@ class TlsListener:
     def _cancel_slow_handshake(self) -> bool:
         """Make place by giving up the oldest handshake, if it had its time."""
         oldest, since_s = next(iter(self._handshakes.items()))
-        if self._loop.time() - since_s < limits.TLS_SLOW_HANDSHAKE_S:
+        if self._loop.time() - since_s < TLS_SLOW_HANDSHAKE_S:
             return False
         del self._handshakes[oldest]
         oldest.cancel()
@@ -386,8 +397,8 @@ class TlsListener:
                 self._factory,
                 pending.sock,
                 ssl=self._context(),
-                ssl_handshake_timeout=limits.TLS_HANDSHAKE_TIMEOUT_S,
-                ssl_shutdown_timeout=limits.TLS_CLOSE_TIMEOUT_S,
+                ssl_handshake_timeout=TLS_HANDSHAKE_TIMEOUT_S,
+                ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S,
             )
         except asyncio.CancelledError:
             if self._closed:
@@ -402,7 +413,7 @@ def _is_whole(data: bytes) -> bool:
     if data[0] != _HANDSHAKE:
         return True
     return len(data) >= _HEADER_BYTES + int.from_bytes(data[3:_HEADER_BYTES], "big") or (
-        len(data) >= limits.MAX_HELLO_BYTES
+        len(data) >= MAX_HELLO_BYTES
     )
 
 
@@ -423,7 +434,7 @@ class _FailureLog:
             self._last = (client, reason)
             return
         _log.warning("rejected connection from %s: %s", client, reason)
-        self._timer = self._loop.call_later(limits.HANDSHAKE_LOG_S, self._flush)
+        self._timer = self._loop.call_later(HANDSHAKE_LOG_S, self._flush)
 
     def accept_failed(self, error: OSError) -> None:
         """There is no descriptor or no memory for another connection; tried once a second."""
@@ -441,7 +452,7 @@ class _FailureLog:
             count, self._more = self._more, 0
             text = "rejected %d more connections, the last from %s: %s"
             _log.warning(text, count, *self._last)
-            self._timer = self._loop.call_later(limits.HANDSHAKE_LOG_S, self._flush)
+            self._timer = self._loop.call_later(HANDSHAKE_LOG_S, self._flush)
 
 
 def _reason(error: OSError) -> str:

@@ -6,11 +6,10 @@ guessed from the body, Connection and Transfer-Encoding. Knows nothing of reques
 
 from __future__ import annotations
 
-import json
 from http import HTTPStatus
 from typing import Final
 
-from kvraft.core.store.jsontext import escape
+from kvraft.lib.go.json_encoding import escape
 
 JSON: Final = b"Content-Type: application/json\r\n"
 TEXT: Final = b"text/plain; charset=utf-8"
@@ -49,28 +48,3 @@ OVERLOADED: Final = raw_error(503, b"too many connections or unfinished requests
 def message(text: str) -> bytes:
     """The error document of all routes but the keys."""
     return b'{"message":"%b"}' % escape(text.encode("utf-8", "surrogateescape"))
-
-
-def go_json(value: object) -> bytes:
-    """A JSON document as Go would write it, without a newline."""
-    if isinstance(value, str):
-        return b'"%b"' % escape(value.encode("utf-8", "surrogateescape"))
-    if isinstance(value, dict):
-        return b"{%b}" % b",".join(
-            b"%b:%b" % (go_json(str(name)), go_json(item)) for name, item in value.items()
-        )
-    if isinstance(value, (list, tuple)):
-        return b"[%b]" % b",".join(go_json(item) for item in value)
-    if isinstance(value, float):
-        return _go_float(value)
-    return json.dumps(value).encode()
-
-
-def _go_float(number: float) -> bytes:
-    """The shortest digits that mean this number; an exponent only for the very large or small."""
-    digits = repr(number)
-    if "e" in digits and 1e-6 <= abs(number) < 1e21:
-        from decimal import Decimal  # for this rare case alone
-
-        digits = format(Decimal(digits), "f")
-    return digits.removesuffix(".0").replace("e-0", "e-").encode()

@@ -7,7 +7,7 @@ the exchange and answer through it, at once or later. (etcd-2.3.8.md, sections 1
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import PLAIN_ERROR, TEXT
@@ -18,17 +18,17 @@ TOO_LONG: Final = b"The path has empty or relative parts, and is too long to be 
 METHOD_NOT_ALLOWED: Final = b"Method Not Allowed\n"
 HTML: Final = b"Content-Type: text/html; charset=utf-8\r\n"
 
-Handler = Callable[[Exchange], None]
+E = TypeVar("E", bound=Exchange)
 
 
 class Route(NamedTuple):
     """A handler, and the methods it knows; none named: all."""
 
-    handler: Handler
+    handler: Callable[[Any], None]
     methods: tuple[bytes, ...]
 
 
-class Router:
+class Router(Generic[E]):
     """The table of routes of one port."""
 
     __slots__ = ("_exact", "_prefixes")
@@ -37,7 +37,7 @@ class Router:
         self._exact: dict[bytes, Route] = {}
         self._prefixes: list[tuple[bytes, Route]] = []
 
-    def add(self, path: bytes, methods: tuple[bytes, ...], handler: Handler) -> None:
+    def add(self, path: bytes, methods: tuple[bytes, ...], handler: Callable[[E], None]) -> None:
         """Serve a path; one that ends in a slash serves everything below it, too."""
         route = Route(handler, methods)
         if path.endswith(b"/"):
@@ -55,7 +55,7 @@ class Router:
                 return route
         return None
 
-    def serve(self, exchange: Exchange) -> None:
+    def serve(self, exchange: E) -> None:
         """Answer a request whose path is decoded but not yet cleaned."""
         path = exchange.path
         method = exchange.method

@@ -15,12 +15,13 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
-
-from kvraft.server.api.limits import MAX_OUTBOX, TURN_BYTES
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
+
+TURN_BYTES: Final = 2 << 20  # handled in one turn of the loop: about 10 ms of large values
+MAX_OUTBOX: Final = 64  # answers that leave together: a millisecond of requests
 
 
 class LoopBudget:

@@ -12,8 +12,10 @@ from binascii import a2b_qp
 from collections.abc import Callable
 from typing import Final
 
-from kvraft.core.store.path import clean, looks_clean
-from kvraft.server.api.limits import MAX_PATH_SEGMENTS, MAX_REDIRECT_BYTES
+from kvraft.lib.go.paths import clean, looks_clean
+
+MAX_PATH_SEGMENTS: Final = 4096  # slashes of a path, before it is known how deep its key lies
+MAX_REDIRECT_BYTES: Final = 64 << 10  # a path and query that are sent back in a cleaner form: 2 ms
 
 PERCENT: Final = ord("%")  # to look for: with bytes as long as one, Python raises an error inside
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"

@@ -43,7 +43,7 @@ class ProxyContext(NamedTuple):
 
 
 class ForwardedRequest:
-    """One request. Hears of its client (`api.exchange.Stream`) and of its answer (`ResponseHandler`)."""
+    """One request: the `Stream` of its client, and the `ResponseHandler` of its endpoint."""
 
     __slots__ = (
         "_begun",

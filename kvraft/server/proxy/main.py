@@ -20,8 +20,7 @@ from kvraft.lib.clock import Clock, SystemClock
 from kvraft.lib.files import PosixFiles
 from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.pool import Pool
-from kvraft.lib.http.pool import Response
+from kvraft.lib.http.pool import Pool, Response
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
@@ -31,15 +30,14 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
 from kvraft.lib.program.process import refused
 from kvraft.lib.quoting import quote
-from kvraft.server.api.client_port import Port
-from kvraft.server.bootstrap import addresses
-from kvraft.server.bootstrap import process_kind as datadirkind
-from kvraft.server.bootstrap import proxy_state as proxystate
+from kvraft.server.api.member_connection import ForwardingConnection
+from kvraft.server.bootstrap import addresses, process_kind, proxy_state
 from kvraft.server.bootstrap.addresses import Bound, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_port
 from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
+from kvraft.server.http.port import Port
 from kvraft.server.proxy.director import Director, own_addresses
 from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.health import HealthChecker
@@ -153,8 +151,8 @@ class ProxyServer(Server):
 
     async def _open_directory(self) -> None:
         """Make the data directory that of a proxy, and read which members were found last."""
-        await asyncio.to_thread(proxystate.prepare, self._settings.data_dir)
-        self._saved = await asyncio.to_thread(proxystate.load, self._settings.data_dir)
+        await asyncio.to_thread(proxy_state.prepare, self._settings.data_dir)
+        self._saved = await asyncio.to_thread(proxy_state.load, self._settings.data_dir)
 
     async def stop(self) -> None:
         """Let requests finish for a moment, cut the rest, close everything."""
@@ -213,7 +211,7 @@ class ProxyServer(Server):
             asyncio.get_running_loop(),
             guards_of(self._settings),
             proxy.serve,
-            forward=proxy.forward,
+            new_connection=partial(ForwardingConnection, forward=proxy.forward),
             max_connections=max(1, connection_cap() // 2),  # each may need one to a member
             max_body_bytes=MAX_BODY_BYTES,
         )
@@ -290,7 +288,7 @@ class ProxyServer(Server):
         if found.peer_urls == self._saved:
             return
         try:
-            await asyncio.to_thread(proxystate.save, self._settings.data_dir, found.peer_urls)
+            await asyncio.to_thread(proxy_state.save, self._settings.data_dir, found.peer_urls)
         except StorageError as error:
             # The file serves the next start only: this one goes on with what it knows.
             _main_log.warning("proxy: %s", error)
@@ -364,12 +362,14 @@ def urls_of(members: Collection[MemberInfo]) -> MemberUrls:
 # --- the start -------------------------------------------------------------------------
 
 
-async def start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
+async def start_proxy(
+    settings: ServerSettings, shutdown: Shutdown, server_class: type[ProxyServer] = ProxyServer
+) -> Server:
     """Begin to serve as the settings say, or as the last run left it. Raises StartRefused."""
-    datadirkind.make_data_dir(PosixFiles(), settings.data_dir)
+    process_kind.make_data_dir(PosixFiles(), settings.data_dir)
     try:
-        saved = proxystate.load(settings.data_dir)
-        path = proxystate.cluster_file(settings.data_dir)
+        saved = proxy_state.load(settings.data_dir)
+        path = proxy_state.cluster_file(settings.data_dir)
         if saved is not None:
             urls = saved
             _warn_of_ignored_sources(settings, path)
@@ -378,23 +378,13 @@ async def start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
         else:
             urls = await initial_peer_urls(settings)
             _main_log.info("proxy: using peer urls [%s]", " ".join(urls))
-        server = _server(settings)(settings, urls, shutdown.fatal)
+        server = server_class(settings, urls, shutdown.fatal)
         await server.start()
     except (StorageError, TlsError) as error:
         raise refused(str(error)) from error
     except OSError as error:
         raise refused(str(error.strerror or error)) from error
     return server
-
-
-def _server(settings: ServerSettings) -> type[ProxyServer]:
-    if settings.proxy != "observe":
-        return ProxyServer
-    from kvraft.server.observer.server import (
-        ObserverServer,  # with all that a copy of the keys needs
-    )
-
-    return ObserverServer
 
 
 def _warn_of_ignored_sources(settings: ServerSettings, path: str) -> None:

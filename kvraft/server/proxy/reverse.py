@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
-from kvraft.server.http.response import go_json
 from kvraft.server.http.router import Router, plain_text
 from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext
 from kvraft.server.proxy.headers import has_passed
@@ -39,7 +39,7 @@ class ReverseProxy:
         self._parts = parts
         self._forwarding = forwarding
         self._readonly = readonly
-        self._router = Router()
+        self._router: Router[Exchange] = Router()
         self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
         self._router.add(METRICS_PATH, (), self._show_metrics)
         self._router.add(b"/", (), self.forward)

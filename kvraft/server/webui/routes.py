@@ -13,13 +13,13 @@ from typing import Final
 from kvraft.core.auth.model import User
 from kvraft.core.auth.permission import below
 from kvraft.core.store.errors import StoreError
-from kvraft.core.store.view import NameQuery
 from kvraft.core.store.path import clean
+from kvraft.core.store.view import NameQuery
 from kvraft.lib.http.guards import WEB_UI_PATH
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
-from kvraft.server.http.exchange import Exchange
+from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.response import JSON, PLAIN_ERROR
 from kvraft.server.http.router import HTML, NOT_FOUND
 from kvraft.server.webui.modes import OFF, READ
@@ -69,7 +69,7 @@ class WebUiRoutes:
         self._port = port
         self._mode = mode.encode()
 
-    def root(self, exchange: Exchange) -> None:
+    def root(self, exchange: MemberConnection) -> None:
         """Show browsers the page, and answer for all unknown paths."""
         is_entrance = exchange.path in _ENTRANCES and exchange.method == b"GET"
         if is_entrance and b"text/html" in (exchange.field(b"accept") or b""):
@@ -77,10 +77,10 @@ class WebUiRoutes:
         else:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
 
-    def file(self, exchange: Exchange) -> None:
+    def file(self, exchange: MemberConnection) -> None:
         self._send(exchange, exchange.path[len(WEB_UI_PATH) :].decode("latin-1") or _INDEX)
 
-    def _send(self, exchange: Exchange, name: str) -> None:
+    def _send(self, exchange: MemberConnection, name: str) -> None:
         content = _files().get(name)
         if content is None:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
@@ -89,7 +89,7 @@ class WebUiRoutes:
             content = content.replace(b'data-mode=""', b'data-mode="%b"' % self._mode)
         exchange.respond(200, _HEADERS % _TYPES[name.rpartition(".")[2]], content)
 
-    def login(self, exchange: Exchange) -> None:
+    def login(self, exchange: MemberConnection) -> None:
         """Tell whether name and password are those of a user: other refusals do not say."""
         access = self._port.access
 
@@ -98,7 +98,7 @@ class WebUiRoutes:
 
         access.when_ready(exchange, lambda: access.identify(exchange, callback))
 
-    def names(self, exchange: Exchange) -> None:
+    def names(self, exchange: MemberConnection) -> None:
         """Serve `/ui/names/`, a directory and a slash: see `NameQuery` for the query."""
         path = clean(exchange.path[len(NAMES) - 1 :])
         try:
@@ -109,7 +109,7 @@ class WebUiRoutes:
         needed = NeededPermission(below(path), write=False, recursive=True)
         self._port.access.admit(exchange, needed, lambda: self._list(exchange, path, wanted))
 
-    def _list(self, exchange: Exchange, path: bytes, wanted: NameQuery) -> None:
+    def _list(self, exchange: MemberConnection, path: bytes, wanted: NameQuery) -> None:
         service = self._port.service
         store = service.store
         try:

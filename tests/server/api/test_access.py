@@ -16,7 +16,8 @@ from kvraft.core.store.node import File
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api import password as passwords_module
 from kvraft.server.api.access import Credentials, parse_basic
-from kvraft.server.api.limits import SHOWN_TEXT_BYTES, START_WAIT_S
+from kvraft.server.api.keys import START_WAIT_S
+from kvraft.server.api.request_metrics import SHOWN_TEXT_BYTES
 from tests.server.api.fakes import FakeService
 from tests.server.api.protected import (
     INSUFFICIENT,

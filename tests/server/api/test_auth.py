@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api import password as passwords_module
-from kvraft.server.api.limits import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
+from kvraft.server.api.auth import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
 from tests.server.api.protected import INSUFFICIENT, ROOT, ask, basic, protect, put_role, put_user
 from tests.server.api.wire import Answer, Wire
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.request import Op, Request
-from kvraft.server.api.limits import MAX_BACKUPS
+from kvraft.server.api.backup import MAX_BACKUPS
 from tests.server.api.wire import answer, answers, get, request
 
 PATH = b"/v2/admin/backup"

@@ -7,7 +7,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.lib import limits as shared_limits
 from kvraft.lib.http import limits as http_limits
 from kvraft.lib.http.slots import connection_cap
-from kvraft.server.api import limits as api_limits
+from kvraft.server.http.connection import MAX_HEAD_BYTES
 from tests.server.api.serving import closed, serving
 from tests.server.api.wire import answer, answers, get, put
 from tests.support.loops import each_loop, until
@@ -76,7 +76,7 @@ async def test_a_listing_waits_for_its_reader(monkeypatch):
 async def test_refusals_reach_clients_that_are_still_sending():
     async with serving() as it:
         reader, writer = await it.connect()
-        writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * (api_limits.MAX_HEAD_BYTES + 300_000))
+        writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * (MAX_HEAD_BYTES + 300_000))
         assert (await reader.read(-1)).startswith(b"HTTP/1.1 431 ")
 
 

@@ -5,15 +5,15 @@ from urllib.parse import quote_from_bytes
 
 import pytest
 
-from kvraft.server.api.limits import (
-    MAX_CHANGE_BYTES,
+from kvraft.server.api.limits import MAX_CHANGE_BYTES
+from kvraft.server.api.params import (
     MAX_CONTENT_TYPE_BYTES,
     MAX_PARAMETERS,
-    MAX_PATH_SEGMENTS,
-    MAX_REDIRECT_BYTES,
-    PARSE_SLICE_BYTES,
+    BadParameters,
+    parse_params,
 )
-from kvraft.server.api.params import BadParameters, parse_params
+from kvraft.server.http.limits import PARSE_SLICE_BYTES
+from kvraft.server.http.target import MAX_PATH_SEGMENTS, MAX_REDIRECT_BYTES
 from tests.server.api.wire import answer, get, put, request
 
 MEGABYTE = 1 << 20

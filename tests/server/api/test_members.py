@@ -12,7 +12,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.server.api import limits
+from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.members import BadBody, parse_member_id, peer_urls_of
 from tests.server.api.wire import answer, request
 
@@ -126,7 +126,7 @@ def test_blanks_behind_a_content_type_do_not_count(wire, client):
         b'{"more":-Infinity,' + URLS[1:],
         b"[" * 60_000,
         b'{"peerURLs":[%b]}' % (b"1" * 5000),
-        b" " * (limits.MAX_CHANGE_BYTES + 1),
+        b" " * (MAX_CHANGE_BYTES + 1),
     ],
 )
 def test_bad_documents(wire, client, body):

@@ -7,8 +7,14 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from kvraft.server.api.limits import MAX_SHARED_QUERIES
-from kvraft.server.api.params import NO_PARAMS, BadParameters, Params, get_params, parse_params
+from kvraft.server.api.params import (
+    MAX_SHARED_QUERIES,
+    NO_PARAMS,
+    BadParameters,
+    Params,
+    get_params,
+    parse_params,
+)
 
 
 def failure(query, form=b"", method=b"PUT"):

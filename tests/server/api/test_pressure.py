@@ -2,7 +2,7 @@
 
 from kvraft.lib.http import limits as http_limits
 from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS
-from kvraft.server.api import limits
+from kvraft.server.http.limits import LINGER_TIMEOUT_S
 from tests.server.api.wire import FORM_TYPE, answer, answers, get, put, request
 
 KEY = b"/v2/keys/a"
@@ -40,7 +40,7 @@ def test_a_refused_client_may_read_its_answer_with_tls_too(wire):
     while not client.transport.closed:
         wire.loop.advance(0.5)
     assert not client.transport.aborted, "the end is said, not just there"
-    wire.loop.advance(limits.LINGER_TIMEOUT_S + 2)
+    wire.loop.advance(LINGER_TIMEOUT_S + 2)
     assert client.transport.aborted, "if the client does not answer to that"
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from kvraft.core.store.limits import GET_INLINE_NODES
 from kvraft.server.api import streams as longanswers
-from kvraft.server.api.limits import SHOWN_TEXT_BYTES, SLOW_LINES_PER_SECOND
 from kvraft.server.api.request_metrics import (
     BOUNDS_S,
     DELETE,
@@ -16,6 +15,8 @@ from kvraft.server.api.request_metrics import (
     POST,
     PUT,
     QGET,
+    SHOWN_TEXT_BYTES,
+    SLOW_LINES_PER_SECOND,
     WATCH,
 )
 from kvraft.server.http import connection, exchange

@@ -10,7 +10,14 @@ import pytest
 from kvraft.core.store.request import Op, Request
 from kvraft.lib.http import limits as http_limits
 from kvraft.lib.http.guards import Guards
-from kvraft.server.api import limits
+from kvraft.server.api.client_port import MAX_FORM_BYTES
+from kvraft.server.http.connection import (
+    MAX_DISCARD_BYTES,
+    MAX_HEAD_BYTES,
+    MAX_PIPELINED,
+    MAX_SILENT_FRAMING_BYTES,
+)
+from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES, SMALL_RESPONSE_BYTES
 from tests.server.api.wire import (
     FORM_TYPE,
     HOST,
@@ -83,8 +90,8 @@ def test_reading_stops_when_too_many_requests_wait(wire, client):
     for start in range(0, len(data), 200_000):
         client.send(data[start : start + 200_000])
     assert not client.transport.reading
-    per_slice = limits.PARSE_SLICE_BYTES // len(get(KEY)) + 1
-    assert len(client.connection._waiting) <= limits.MAX_PIPELINED + per_slice
+    per_slice = PARSE_SLICE_BYTES // len(get(KEY)) + 1
+    assert len(client.connection._waiting) <= MAX_PIPELINED + per_slice
     wire.service.release()
     assert wire.loop.run() > 5, "a flood takes many turns of the loop, so that others have theirs"
     assert client.transport.reading
@@ -160,7 +167,7 @@ def test_versions_and_keeping_alive(wire):
 
 
 def test_no_request_shows_in_the_answer_to_the_next(wire):
-    wire.client().ask(put(b"/v2/keys/large", b"value=" + b"v" * 2 * limits.SMALL_RESPONSE_BYTES))
+    wire.client().ask(put(b"/v2/keys/large", b"value=" + b"v" * 2 * SMALL_RESPONSE_BYTES))
     wire.client().ask(put(KEY, b"value=1"))
     requests = [
         request(b"HEAD", KEY),
@@ -190,7 +197,7 @@ def test_no_request_shows_in_the_answer_to_the_next(wire):
 
 
 def test_large_answers_are_chunked_for_http_1_1(wire, client):
-    for size in (limits.SMALL_RESPONSE_BYTES, 200_000):
+    for size in (SMALL_RESPONSE_BYTES, 200_000):
         client.ask(put(KEY, b"value=" + b"v" * size))
         chunked = answer(client.ask(get(KEY)))
         assert chunked.headers[b"Transfer-Encoding"] == b"chunked"
@@ -316,8 +323,8 @@ def test_offers_of_other_protocols_are_not_taken_up(client):
     )
     assert [each.status for each in series] == [200, 201, 200]
     assert values(series)[1:] == [b"1", b"1"]
-    many = get(b"/version", *offer) * (limits.PARSE_SLICE_BYTES // 50)
-    assert len(answers(client.ask(many))) == limits.PARSE_SLICE_BYTES // 50
+    many = get(b"/version", *offer) * (PARSE_SLICE_BYTES // 50)
+    assert len(answers(client.ask(many))) == PARSE_SLICE_BYTES // 50
 
 
 @pytest.mark.parametrize("target", [b"/version", KEY + b"?wait=true"])
@@ -343,8 +350,8 @@ def test_too_large_a_head(wire, client, line):
             return get(b"/version?" + b"x" * size)
         return get(b"/version", b"X: " + b"x" * size)
 
-    accepted = head(limits.MAX_HEAD_BYTES - 200)
-    refused = head(limits.MAX_HEAD_BYTES + 200)
+    accepted = head(MAX_HEAD_BYTES - 200)
+    refused = head(MAX_HEAD_BYTES + 200)
     for start in range(0, len(accepted), 100_000):
         client.send(accepted[start : start + 100_000])
     assert answer(client.take()).status == 200
@@ -365,13 +372,13 @@ def test_the_largest_form(client):
             client.send(data[start : start + (1 << 20)])
         return answer(client.take())
 
-    assert send(limits.MAX_FORM_BYTES).status == 201
+    assert send(MAX_FORM_BYTES).status == 201
     for excess in (1, 100):
-        refused = send(limits.MAX_FORM_BYTES + excess)
+        refused = send(MAX_FORM_BYTES + excess)
         assert (refused.status, refused.headers[b"X-Etcd-Index"]) == (400, b"0")
         assert b'"cause":"http: POST too large"' in refused.body
         assert not client.over
-    assert send(limits.MAX_FORM_BYTES + 2 * limits.MAX_DISCARD_BYTES).status == 400
+    assert send(MAX_FORM_BYTES + 2 * MAX_DISCARD_BYTES).status == 400
     assert client.over, "the rest of the body is not waited for"
 
 
@@ -401,7 +408,7 @@ def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
 
 def test_framing_without_data_is_bounded(client):
     client.send(request(b"PUT", KEY, None, b"Transfer-Encoding: chunked") + b"1\r\nx\r\n0\r\n")
-    for _ in range(limits.MAX_SILENT_FRAMING_BYTES // 1000 + 100):
+    for _ in range(MAX_SILENT_FRAMING_BYTES // 1000 + 100):
         client.send(b"X: %b\r\n" % (b"y" * 995))
     assert client.take() == BAD_REQUEST
 
@@ -456,7 +463,7 @@ def test_a_refused_client_may_read_its_answer(wire, client):
     assert client.transport.eof_sent
     assert not client.transport.closed
     client.send(b"more of the same")
-    wire.loop.advance(limits.LINGER_TIMEOUT_S + 2)
+    wire.loop.advance(LINGER_TIMEOUT_S + 2)
     assert client.transport.aborted
 
 

@@ -9,7 +9,7 @@ import ssl
 
 import pytest
 
-from kvraft.server.api import limits
+from kvraft.server.http import listener as listener_module
 from kvraft.server.http.listener import TlsListener, close_between_calls, listen
 from kvraft.server.transport.tls import Tls
 from tests.server.transport.authority import Authority
@@ -200,7 +200,7 @@ async def test_a_hello_in_pieces(authority, monkeypatch):
 
 
 async def test_silence_is_cut_off(authority, monkeypatch, caplog):
-    monkeypatch.setattr(limits, "TLS_HELLO_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(listener_module, "TLS_HELLO_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:
         silent = await open_port.silent()
         begun = await open_port.silent(b"\x16\x03\x01\x02\x00\x01")
@@ -222,7 +222,7 @@ async def test_clients_that_hang_up_early_are_not_logged(authority, caplog):
 
 
 async def test_beyond_the_bound_the_longest_silence_ends(authority, monkeypatch):
-    monkeypatch.setattr(limits, "TLS_WAITING", 3)
+    monkeypatch.setattr(listener_module, "TLS_WAITING", 3)
     async with port(tls(authority)) as open_port:
         silent = [await open_port.silent() for _ in range(3)]
         await until(lambda: len(open_port.listener._waiting) == 3)
@@ -233,7 +233,9 @@ async def test_beyond_the_bound_the_longest_silence_ends(authority, monkeypatch)
 
 
 async def test_a_refused_client_learns_why(authority, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr(limits, "HANDSHAKE_LOG_S", 3600)  # one line for the others, at the end
+    monkeypatch.setattr(
+        listener_module, "HANDSHAKE_LOG_S", 3600
+    )  # one line for the others, at the end
     stranger = Authority(tmp_path, "stranger")
 
     async def refused(open_port, context):
@@ -262,8 +264,8 @@ async def test_a_refused_client_learns_why(authority, tmp_path, caplog, monkeypa
 
 
 async def test_a_handshake_that_stops_gives_way(authority, monkeypatch):
-    monkeypatch.setattr(limits, "TLS_HANDSHAKES", 2)
-    monkeypatch.setattr(limits, "TLS_SLOW_HANDSHAKE_S", 0.05)
+    monkeypatch.setattr(listener_module, "TLS_HANDSHAKES", 2)
+    monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 0.05)
     async with port(tls(authority)) as open_port:
         stuck = [await open_port.silent(hello(authority)) for _ in range(2)]
         for other in stuck:
@@ -275,7 +277,7 @@ async def test_a_handshake_that_stops_gives_way(authority, monkeypatch):
 
 
 async def test_a_handshake_has_a_deadline(authority, monkeypatch):
-    monkeypatch.setattr(limits, "TLS_HANDSHAKE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(listener_module, "TLS_HANDSHAKE_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:
         stuck = await open_port.silent(hello(authority))
         await stuck.rest()
@@ -283,8 +285,8 @@ async def test_a_handshake_has_a_deadline(authority, monkeypatch):
 
 
 async def test_the_queue_is_bounded(authority, monkeypatch):
-    monkeypatch.setattr(limits, "TLS_QUEUE", 2)
-    monkeypatch.setattr(limits, "TLS_HANDSHAKES", 1)
+    monkeypatch.setattr(listener_module, "TLS_QUEUE", 2)
+    monkeypatch.setattr(listener_module, "TLS_HANDSHAKES", 1)
     async with port(tls(authority)) as open_port:
         listener = open_port.listener
         data = hello(authority)
@@ -306,7 +308,7 @@ async def test_each_connection_gets_the_context_of_its_time(tmp_path):
 
 
 async def test_without_descriptors_it_waits(authority, monkeypatch, caplog):
-    monkeypatch.setattr(limits, "ACCEPT_RETRY_S", 0.05)
+    monkeypatch.setattr(listener_module, "ACCEPT_RETRY_S", 0.05)
     accept = socket.socket.accept
     attempts = []
 
@@ -325,7 +327,7 @@ async def test_without_descriptors_it_waits(authority, monkeypatch, caplog):
 
 
 async def test_a_failed_accept_does_not_delay_the_next_connection(authority, monkeypatch, caplog):
-    monkeypatch.setattr(limits, "ACCEPT_RETRY_S", 3600)
+    monkeypatch.setattr(listener_module, "ACCEPT_RETRY_S", 3600)
     errors = [errno.ECONNABORTED, errno.EPROTO, errno.ENETDOWN, errno.EHOSTUNREACH, errno.EPERM]
     accept = socket.socket.accept
 
@@ -344,7 +346,7 @@ async def test_a_failed_accept_does_not_delay_the_next_connection(authority, mon
 
 
 async def test_closing_ends_unfinished_handshakes(authority, monkeypatch):
-    monkeypatch.setattr(limits, "TLS_HANDSHAKES", 1)
+    monkeypatch.setattr(listener_module, "TLS_HANDSHAKES", 1)
     async with port(tls(authority)) as open_port:
         served = await open_port.connect(authority.context())
         data = hello(authority)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvraft.server.http.response import go_json, message
+from kvraft.lib.go.json_encoding import go_json
+from kvraft.server.http.response import message
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait_until
-from kvraft.server.api import limits
+from kvraft.server.http.listener import HANDSHAKE_LOG_S
 from tests.server.transport.authority import Authority
 from tests.system.integration.test_tls import flags
 
@@ -243,4 +243,4 @@ def test_floods_of_handshakes(tmp_path: Path, record_property: Record) -> None:
         assert term(leader) == before_term, "no election"
         rejections = leader.log_file.read_text().count("rejected")
         assert 0 < rejections < 60, "a flood does not fill the disk with log lines"
-    assert limits.HANDSHAKE_LOG_S >= 1
+    assert HANDSHAKE_LOG_S >= 1

@@ -73,9 +73,7 @@ def test_no_attribute_is_taken_for_what_it_was_before_a_call(
         if isinstance(function, ast.FunctionDef)
         for attribute in read_after_call(function) & varying(made)
     }
-    assert found == {"kvraft/server/api/client_port.py: Port.pause: _held"}, (
-        "this one stays what it is"
-    )
+    assert found == {"kvraft/server/http/port.py: Port.pause: _held"}, "this one stays what it is"
 
 
 def varying(made: ast.ClassDef) -> set[str]:

@@ -1,0 +1,464 @@
+"""The connections that know the v2 API: the fast path, and responses about keys.
+
+A plain request (HTTP/1.1, kept alive, a clean path below `/v2/keys/`, no unusual headers) skips the
+router and reaches its operation without allocating a request object. If its headers are byte for
+byte those of an earlier plain request, it skips the parser too. Everything else takes the general
+path of `HttpConnection`.
+
+Invariant: both paths give the same response. The fast path sends and counts nothing until it has
+accepted a request, so it can always fall back.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_left
+from collections.abc import Callable
+from time import monotonic as now
+from typing import TYPE_CHECKING, Final
+
+from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.event import Event
+from kvraft.core.store.path import looks_clean
+from kvraft.core.store.view import DirectoryView, NameListing
+from kvraft.server.api.access import NeededPermission
+from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
+from kvraft.server.api.keys import put_request
+from kvraft.server.api.params import FORM, BadParameters, is_plain, known_get_params, parse_params
+from kvraft.server.api.request_metrics import (
+    BOUNDS_S,
+    COUNTED,
+    GET,
+    HEAD,
+    OTHER,
+    PUT,
+    QUICK_S,
+    WATCH,
+    kind_of_get,
+)
+from kvraft.server.api.streams import Listing, WatchResponse
+from kvraft.server.http.connection import HttpConnection, ParsedRequest
+from kvraft.server.http.exchange import GONE, Exchange, Stream
+from kvraft.server.http.limits import SMALL_INPUT_BYTES, SMALL_RESPONSE_BYTES
+from kvraft.server.http.response import status_line
+from kvraft.server.http.target import PERCENT
+
+if TYPE_CHECKING:
+    from kvraft.core.store.request import Request
+    from kvraft.core.store.watch import Watcher
+    from kvraft.server.api.client_port import ClientPort
+    from kvraft.server.api.params import Params
+    from kvraft.server.http.port import Port
+
+MAX_CACHED_HEADERS: Final = 256  # heads that are read once for all; programs have a few each
+MAX_CACHED_HEADER_BYTES: Final = 1024  # each of them: what clients send is shorter
+
+log = logging.getLogger("kvraft.etcdhttp")
+
+_ABOUT_BODY: Final = frozenset((b"expect", b"transfer-encoding"))  # which may follow later
+_FORWARDED: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the short way
+_SLASH: Final = ord("/")
+_READ: Final = b"GET "
+_WRITE: Final = b"PUT "
+_TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # what a target may consist of
+_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep and takes the long way
+HEALTH: Final = b"/health"  # beside the keys, the only read that asks other members
+# Sent to clients that ask for it: unlike one of etcd's, a stream of ours has all events from
+# waitIndex on, and ends when it cannot go on (etcd-2.3.8.md, section 15).
+COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
+
+
+def wants_complete_stream(fields: list[tuple[bytes, bytes]]) -> bool:
+    """Whether a client asks for that header; not through a proxy, which may hold events back."""
+    names = {name.lower() for name, _ in fields}
+    return b"x-kvraft-stream" in names and b"x-forwarded-for" not in names
+
+
+class ForwardingConnection(HttpConnection):
+    """Recognizes plain requests on keys and hands them to `forward`; a proxy's connection."""
+
+    __slots__ = ("_forward",)
+
+    def __init__(self, port: Port, forward: Callable[[Exchange], None] | None) -> None:
+        super().__init__(port)
+        self._forward = forward
+
+    def _try_plain(self, method: bytes, target: bytes) -> bool:
+        """Start a request if it is a plain one on keys; False if it needs the long way."""
+        path, _, query = target.partition(b"?")
+        return not (
+            path[:9] != b"/v2/keys/"
+            or PERCENT in path
+            or not looks_clean(path)
+            or path[-1] == _SLASH
+            or len(path) > _PLAIN_PATH_BYTES
+        ) and self._start_plain(method, path, query)
+
+    def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
+        """Forward a request to a member; False if it needs the long way."""
+        if (
+            method not in _FORWARDED
+            or self._body_bytes > self.port.max_body_bytes
+            or self._credentials is not None
+            or not self._fields  # it was not parsed
+        ):
+            return False
+        rest = self._body_rest
+        self._active = self._plain = True
+        self.method = method
+        self.target = self._target
+        self.fields = self._fields
+        self.body = self._in_body if rest is None else bytes(rest)
+        self.body_too_large = False
+        forward(self)
+        return True
+
+    def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
+        """Start a plain request; False if it needs the general path."""
+        return self._forward is not None and self._forward_plain(method, self._forward)
+
+
+class MemberConnection(ForwardingConnection):
+    """A client connection of a member or observer; the exchange that the v2 routes receive.
+
+    It is also the `ResultHandler` and the authorizer of its current request.
+    """
+
+    __slots__ = (
+        "_access",
+        "_auth",
+        "_began_s",
+        "_durations",
+        "_header_cache",
+        "_keys",
+        "_kind",
+        "_received",
+        "_service",
+        "auth_records",
+        "member",
+    )
+
+    def __init__(self, member: ClientPort, forward: Callable[[Exchange], None] | None) -> None:
+        super().__init__(member, forward)
+        self.member = member
+        self._service = member.service
+        self._keys = member.keys
+        self._auth = member.auth
+        self._access = member.access
+        self._header_cache = member.header_cache
+        self._received = member.metrics.received
+        self._durations = member.metrics.durations
+        # The current request.
+        self.auth_records = SWITCH_BIT  # the auth records that allowed it
+        self._kind = OTHER  # its label in the metrics
+        self._began_s = 0.0  # when it was complete
+
+    def _dispatch(self, request: ParsedRequest) -> None:
+        self._kind = OTHER
+        self._began_s = now()
+        if self._passes_guards(request):
+            self.port.serve(self)
+
+    # --- the fast path -----------------------------------------------------------------
+
+    def _serve_repeated(self, data: bytes) -> bool:
+        """Serve a plain request with a head as an earlier one had, without the parser.
+
+        Only what it is about may differ: the target, and the value of a write.
+        """
+        method = data[:4]
+        if len(data) > SMALL_INPUT_BYTES:
+            return False
+        if method == _READ:
+            body_at = len(data)
+        elif method == _WRITE:
+            body_at = data.find(b"\r\n\r\n") + 4
+        else:
+            return False
+        target_end = data.find(b" ", 4)
+        size = self._header_cache.get(data[target_end:body_at], -1)
+        if (
+            size != len(data) - body_at
+            or (not size and method == _WRITE)  # as a read had it
+            or self._open
+            or self._partial_start
+            or self._unparsed
+            or self._active
+            or self._waiting
+            or self.paused
+            or self._budget.full
+        ):
+            return False
+        target = data[4:target_end]
+        self._in_type, self._in_body, self._body_bytes = FORM, data[body_at:], size
+        try:
+            return not target.translate(None, _TARGET_BYTES) and self._try_plain(method[:3], target)
+        except Exception:
+            log.exception("a request could not be served")
+            self.abort()
+            return True
+        finally:
+            self._in_type, self._in_body = None, b""
+
+    def _cache_headers(self, method: bytes) -> None:
+        """Let later requests with exactly these headers skip the parser."""
+        body_bytes = self._body_bytes
+        if self._credentials or bool(body_bytes) != (method == b"PUT"):
+            return
+        if self._forward is not None and (body_bytes or not self.member.serves_reads):
+            return
+        if any(name.lower() in _ABOUT_BODY for name, _ in self._fields):
+            return
+        lines = [b"%b: %b\r\n" % field for field in self._fields]
+        head = b" HTTP/1.1\r\n%b\r\n" % b"".join(lines)
+        if len(head) <= MAX_CACHED_HEADER_BYTES:
+            if len(self._header_cache) >= MAX_CACHED_HEADERS:
+                self._header_cache.clear()
+            self._header_cache[head] = body_bytes
+
+    def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
+        """Start the operation of a plain request; False if it needs the long way."""
+        if self._forward is not None and (
+            self._credentials is not None or method != b"GET" or not self.member.serves_reads
+        ):
+            return self._forward_plain(method, self._forward)
+        guarded = self._auth.guarded
+        if self._credentials:
+            self.fields = [(b"Authorization", self._credentials)]  # for a later judgement
+        if method == b"GET":
+            if not query:
+                if guarded and not self._is_allowed(path[8:]):
+                    return False
+                self._active = self._plain = True
+                self.path = path
+                self._kind = GET
+                self._received[GET] += 1
+                self._began_s = now()
+                self._keys.get_plain(path[8:], self)
+                return True
+            params = known_get_params(query)
+            if params is None or params.stream:  # whose answer depends on the headers
+                return False
+            if params.quorum and self._forward is not None:
+                return False
+            if guarded and not self._is_allowed(path[8:], recursive=params.recursive):
+                return False
+            self._active = self._plain = True
+            self.path = path
+            self._began_s = now()
+            self.counts_as(kind_of_get(params))
+            self._keys.get(path[8:], params, self)
+            return True
+        body = self._in_body
+        if method != b"PUT" or self._in_type != FORM or len(body) != self._body_bytes:
+            return False
+        self.auth_records = GUEST_BITS if guarded else SWITCH_BIT
+        if not query and body[:6] == b"value=" and is_plain(body):
+            if guarded and not self._is_allowed(path[8:], write=True):
+                return False
+            self._active = self._plain = True
+            self.path = path
+            self._kind = PUT
+            self._received[PUT] += 1
+            self._began_s = now()
+            self._keys.set_plain(path[8:], body[6:], self)
+            return True
+        try:
+            params = parse_params(query, body, method)
+        except BadParameters:
+            return False
+        if guarded:
+            request = put_request(path[8:], params)
+            if not self._is_write_allowed(request, params.recursive):
+                return False
+        self._active = self._plain = True
+        self.path = path
+        self._began_s = now()
+        self.counts_as(PUT)
+        self._keys.put(path[8:], params, self)
+        return True
+
+    def _is_allowed(self, path: bytes, write: bool = False, recursive: bool = False) -> bool:
+        """Whether the client may do that, if it can be decided at once."""
+        if self._credentials:
+            return self._is_user_allowed(NeededPermission(path, write, recursive))
+        return self._access.allows_guest(path, write)
+
+    def _is_write_allowed(self, request: Request, recursive: bool) -> bool:
+        if self._credentials:
+            return self._is_user_allowed(self._access.permission_for(request, recursive))
+        return self._access.allows_guest_write(request)
+
+    def _is_user_allowed(self, needed: NeededPermission) -> bool:
+        self.auth_records = self._access.authorize_cached_user(self._credentials or b"", needed)
+        return self.auth_records != 0
+
+    # --- authorization -----------------------------------------------------------------
+
+    @property
+    def judge(self) -> MemberConnection:
+        return self
+
+    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
+        self.member.access.reauthorize(self, request, go_on)
+
+    def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
+        if self.member.auth.guarded:
+            self.member.access.admit_read(self, path, params, go_on)
+        else:
+            go_on()
+
+    # --- results of operations on keys -------------------------------------------------
+
+    def on_read(self, index: int, body: bytes) -> None:
+        """Answer a read."""
+        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
+            service = self._service
+            self._outbox.put(
+                self,
+                self.member.ok_template
+                % (index, service.applied_index, service.applied_term, len(body), body),
+            )
+            took_s = now() - self._began_s
+            if took_s <= QUICK_S:
+                histogram = self._durations[self._kind]
+                histogram.counts[0] += 1
+                histogram.total += took_s
+            else:
+                self._count_duration(took_s)
+            self._finish()
+        else:
+            self.respond(200, self.member.success_headers(index), body)
+
+    def on_write(self, result: Event | StoreError | Unavailable) -> None:
+        """Answer a write."""
+        if type(result) is Event:
+            self._changed(result, result.body())
+        else:
+            self._failed(result)
+
+    def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
+        """Answer a write whose client asked not to be told the value."""
+        if type(result) is Event:
+            self._changed(result, result.no_value_body())
+        else:
+            self._failed(result)
+
+    def _changed(self, event: Event, body: bytes) -> None:
+        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
+            service = self._service
+            port = self.member
+            self._write(
+                (port.created_template if event.created else port.ok_template)
+                % (event.index, service.applied_index, service.applied_term, len(body), body)
+            )
+            # As `_count_duration`, without its calls.
+            took_s = now() - self._began_s
+            histogram = self._durations[self._kind]
+            histogram.counts[bisect_left(BOUNDS_S, took_s)] += 1
+            histogram.total += took_s
+            if took_s > port.slow.limit_s:
+                self._note_slow(took_s, 0.0)
+            self._finish()
+        else:
+            status = 201 if event.created else 200
+            self.respond(status, self.member.success_headers(event.index), body)
+
+    def _failed(self, result: object) -> None:
+        if isinstance(result, StoreError):
+            self.on_error(STORE_ERRORS[result.kind], result.cause, result.index)
+        else:
+            assert isinstance(result, Unavailable)
+            self.on_error(RAFT_INTERNAL, result.cause.encode(), 0)
+
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
+        """Answer with a numbered error."""
+        body = error_body(code, cause, index)
+        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
+            port = self.member
+            self._write(
+                b"%b%b%d\r\n%bContent-Length: %d\r\n\r\n%b"
+                % (
+                    status_line(code.status, False),
+                    port.error_start,
+                    index,
+                    port.date_line,
+                    len(body),
+                    body,
+                )
+            )
+            self._count_response(code.status)
+            self._finish()
+        else:
+            self.respond(code.status, b"%b%d\r\n" % (self.member.error_start, index), body)
+
+    def on_listing(
+        self, index: int, view: DirectoryView | NameListing, more_headers: bytes = b""
+    ) -> None:
+        """Answer a read with a document that is too long to be made at once."""
+        headers = more_headers + self.member.success_headers(index)
+        if self._stage is GONE or self._head_only:
+            view.close()
+            self._begin(200, headers)
+            self._count_response(200)
+            self._finish()
+            return
+        self._begin(200, headers)
+        self._stream = stream = Listing(self, view, self.port.loop)
+        stream.resume()
+
+    def on_watch(self, index: int, watcher: Watcher) -> None:
+        """Answer with the events of a watcher as they come."""
+        stream = WatchResponse(self, self._service, watcher)
+        watcher.owner = stream
+        if self._stage is GONE:
+            stream.abandon()
+            return
+        headers = self.member.success_headers(index)
+        if watcher.stream and wants_complete_stream(self.fields):
+            headers += COMPLETE_STREAM
+        self._forget_request()  # it may take days until there is an event
+        self._begin(200, headers)
+        self._stream = stream
+        stream.resume()
+        if (self._input_ended or self.port.draining) and self._is_streaming(stream):
+            stream.shut_down()  # it was asked for before, and had to wait until now
+
+    def _is_streaming(self, stream: Stream) -> bool:
+        """By itself, since compiled code believes that no call has changed the attribute."""
+        return self._stream is stream
+
+    # --- metrics -----------------------------------------------------------------------
+
+    def counts_as(self, kind: int) -> None:
+        """Count the request as one of this kind (see `requestmetrics`)."""
+        self._kind = kind
+        self._received[kind] += 1
+
+    def _count_response(self, status: int, client_s: float = 0.0) -> None:
+        kind = self._kind
+        if status < 400 or kind >= OTHER:
+            self._count_duration(now() - self._began_s, client_s)
+        else:
+            self.member.metrics.fail(kind, status)
+            if now() - self._began_s > self.member.slow.limit_s:
+                self._note_slow(now() - self._began_s, client_s)
+
+    def _count_duration(self, took_s: float, client_s: float = 0.0) -> None:
+        """Count an answer that went well by how long it took."""
+        histogram = self._durations[self._kind]
+        histogram.counts[bisect_left(BOUNDS_S, took_s)] += 1
+        histogram.total += took_s
+        if took_s > self.member.slow.limit_s:
+            self._note_slow(took_s, client_s)
+
+    def _note_slow(self, took_s: float, client_s: float) -> None:
+        kind = self._kind
+        if kind != WATCH:
+            method = self.method.decode() if kind == OTHER else COUNTED[kind]
+            reads = kind == OTHER and self.method == b"GET" and self.path != HEALTH
+            local = reads or kind in (GET, HEAD)
+            self.member.metrics.slow += 1
+            self.member.slow.note(method, self.path, self._began_s, took_s, client_s, local)

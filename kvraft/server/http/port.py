@@ -1,0 +1,155 @@
+"""The state that the connections of a port share, and the limits that apply to all of them.
+
+One timer per second refreshes the Date header and looks for connections past a deadline, so that a
+request needs no timer of its own. To serve:
+
+    port = Port(loop, guards, router.serve, max_connections=..., max_body_bytes=...)
+    listener = await listen(loop, port.connection, sockets, tls_context)
+    port.start()
+    ...
+    listener.close()
+    await port.drain(seconds)
+
+Invariant: `connections` are exactly those not yet lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from asyncio import AbstractEventLoop
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from kvraft.lib.clock import http_date
+from kvraft.lib.http.guards import Guards
+from kvraft.lib.http.limits import PRESSURE_THRESHOLD
+from kvraft.lib.http.slots import ConnectionSlots
+from kvraft.server.http.connection import HttpConnection
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.paused import PausedConnection
+from kvraft.server.http.scheduling import LoopBudget, Outbox
+
+LAST_REQUEST_S: Final = 0.05  # a member that stops takes further requests: busy clients send one
+
+log = logging.getLogger("kvraft.etcdhttp")
+
+
+class Port(ConnectionSlots[HttpConnection]):
+    """The shared side of the connections of one or more listeners.
+
+    `serve` receives the connection of each request that has passed the guards, and responds through
+    it. `new_connection` creates the connections, which may be of a subclass.
+    """
+
+    def __init__(
+        self,
+        loop: AbstractEventLoop,
+        guards: Guards,
+        serve: Callable[[Any], None],
+        *,
+        new_connection: Callable[[Port], HttpConnection] = HttpConnection,
+        max_connections: int,
+        max_body_bytes: int,
+    ) -> None:
+        super().__init__(loop, max_connections, log)
+        self.guards = guards
+        self.serve = serve
+        self._new_connection = new_connection
+        self.max_body_bytes = max_body_bytes
+        self.budget = LoopBudget(loop)
+        self.outbox = Outbox(loop)
+        self.buffered_bytes = 0  # of requests that are still incomplete, or wait
+        self.unsent_bytes = 0  # of answers to clients that do not keep up
+        self.draining = False
+        self._last_gone = asyncio.Event()  # set when a draining port has lost its last connection
+        self._held: list[PausedConnection] | None = None  # while paused
+        self._refresh()
+
+    def connection(self) -> HttpConnection | PausedConnection:
+        """Make the protocol of a new connection: the factory for `loop.create_server`."""
+        connection = self._new_connection(self)
+        if self._held is None:
+            return connection
+        held = PausedConnection(connection)
+        self._held.append(held)
+        return held
+
+    def gone(self, connection: HttpConnection) -> None:
+        self.connections.discard(connection)
+        if self.draining and not self.connections:
+            self._last_gone.set()
+
+    # --- time --------------------------------------------------------------------------
+
+    def _refresh(self) -> None:
+        super()._refresh()
+        self.date_line = b"Date: %b\r\n" % http_date().encode()
+
+    def _is_under_pressure(self) -> bool:
+        return (
+            super()._is_under_pressure()
+            or self.buffered_bytes > PRESSURE_THRESHOLD * MAX_BUFFERED_BODY_BYTES
+            or self.unsent_bytes > PRESSURE_THRESHOLD * MAX_UNSENT_BYTES
+        )
+
+    def _load(self) -> str:
+        requests, responses = self.buffered_bytes >> 20, self.unsent_bytes >> 20
+        return (
+            f"{super()._load()}, {requests} MiB of unfinished requests and {responses} MiB of "
+            "answers that nobody takes"
+        )
+
+    # --- paused ------------------------------------------------------------------------
+
+    def pause(self) -> None:
+        """Neither read nor answer anything until `resume`; the listeners are the caller's."""
+        if self._held is None:
+            self._held = []
+            for connection in self.connections:
+                held = PausedConnection(connection)
+                held.take(connection.transport)
+                self._held.append(held)
+            if self._timer is not None:
+                self._timer.cancel()
+
+    def resume(self) -> None:
+        """Go on with what clients have sent meanwhile."""
+        self._release_held()
+        if self._timer is not None:
+            self._tick()
+
+    def _release_held(self) -> None:
+        held, self._held = self._held, None
+        for each in held or ():
+            each.release()
+
+    # --- the end -----------------------------------------------------------------------
+
+    async def drain(self, timeout_s: float) -> None:
+        """Let running requests finish, end watches, then close all connections that are left.
+
+        A client may just have sent a request on an idle connection, and would not know whether that
+        was done. So busy clients are told first.
+        """
+        self.draining = True
+        self._release_held()
+        self._stop_fast_path()
+        await self._all_gone(LAST_REQUEST_S)
+        for connection in list(self.connections):
+            connection.drain()
+        await self._all_gone(timeout_s)
+        for connection in list(self.connections):
+            connection.abort()
+        self.stop()
+
+    def _stop_fast_path(self) -> None:
+        """Make all requests take the general path, whose responses can announce the close."""
+        for connection in self.connections:
+            connection.announce_close()
+
+    async def _all_gone(self, timeout_s: float) -> None:
+        if self.connections:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._last_gone.wait(), timeout_s)
