@@ -3,10 +3,178 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TextIO
 
-from kvraft.tools.dev.editor import window
+HISTORY_LINES: Final = 500
+# A key is a character, or a sequence that begins with Escape; one that breaks off is awaited.
+_KEY: Final = re.compile(r"\x1b(?:\[[0-9;]*[^0-9;]|O.|[^\[O])|[^\x1b]", re.DOTALL)
+_LAST_WORD: Final = re.compile(r"\S*\s*$")
+
+
+class Editor:
+    """`text` and `cursor` are the line as it is; `feed` changes them."""
+
+    def __init__(
+        self,
+        *,
+        complete: Callable[[str], Sequence[str]],
+        on_line: Callable[[str], None],
+        on_choices: Callable[[Sequence[str]], None],
+        on_end: Callable[[], None],
+    ) -> None:
+        """`complete` returns the completions of a text, and `on_choices` shows several."""
+        self.text = ""
+        self.cursor = 0
+        self._complete = complete
+        self._on_line = on_line
+        self._on_choices = on_choices
+        self._on_end = on_end
+        self._unread = ""
+        self._history: list[str] = []
+        self._history_index = 0  # its length for the new line
+        self._draft = ""
+
+    def feed(self, typed: str) -> None:
+        self._unread += typed
+        while key := _KEY.match(self._unread):
+            self._unread = self._unread[key.end() :]
+            self._press(key[0])
+
+    def _press(self, key: str) -> None:
+        action = _ACTIONS.get(key)
+        if action is not None:
+            action(self)
+        elif key.isprintable():
+            self._insert(key)
+
+    def _insert(self, text: str) -> None:
+        self.text = self.text[: self.cursor] + text + self.text[self.cursor :]
+        self.cursor += len(text)
+
+    def _cut(self, start: int, end: int) -> None:
+        self.text = self.text[:start] + self.text[end:]
+        self.cursor = start
+
+    def _show(self, text: str) -> None:
+        self.text = text
+        self.cursor = len(text)
+
+    # --- what keys do ---------------------------------------------------------------------
+
+    def _enter(self) -> None:
+        line = self.text
+        if line.strip() and self._history[-1:] != [line]:
+            self._history = [*self._history[1 - HISTORY_LINES :], line]
+        self._history_index = len(self._history)
+        self._show("")
+        self._on_line(line)
+
+    def _end_or_delete(self) -> None:
+        if self.text:
+            self._delete()
+        else:
+            self._on_end()
+
+    def _delete(self) -> None:
+        self._cut(self.cursor, self.cursor + 1)
+
+    def _backspace(self) -> None:
+        if self.cursor:
+            self._cut(self.cursor - 1, self.cursor)
+
+    def _cut_word(self) -> None:
+        word = _LAST_WORD.search(self.text[: self.cursor])
+        assert word is not None, "it may be empty"
+        self._cut(word.start(), self.cursor)
+
+    def _cut_before(self) -> None:
+        self._cut(0, self.cursor)
+
+    def _cut_after(self) -> None:
+        self._cut(self.cursor, len(self.text))
+
+    def _left(self) -> None:
+        self.cursor = max(0, self.cursor - 1)
+
+    def _right(self) -> None:
+        self.cursor = min(len(self.text), self.cursor + 1)
+
+    def _home(self) -> None:
+        self.cursor = 0
+
+    def _end(self) -> None:
+        self.cursor = len(self.text)
+
+    def _older(self) -> None:
+        if self._history_index == len(self._history):
+            self._draft = self.text
+        if self._history_index:
+            self._history_index -= 1
+            self._show(self._history[self._history_index])
+
+    def _newer(self) -> None:
+        if self._history_index < len(self._history):
+            self._history_index += 1
+            self._show([*self._history, self._draft][self._history_index])
+
+    def _tab(self) -> None:
+        before = self.text[: self.cursor]
+        choices = self._complete(before)
+        if not choices:
+            return
+        word = re.split(r"[\s,]", before)[-1]
+        common = os.path.commonprefix(list(choices))
+        self._insert(common[len(word) :])
+        if len(choices) == 1:
+            self._insert(" ")
+        elif common == word:
+            self._on_choices(choices)
+
+
+# \x01 is Ctrl-A, \x02 Ctrl-B, and so on.
+_ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
+    "\r": Editor._enter,
+    "\n": Editor._enter,
+    "\t": Editor._tab,
+    "\x01": Editor._home,
+    "\x02": Editor._left,
+    "\x04": Editor._end_or_delete,
+    "\x05": Editor._end,
+    "\x06": Editor._right,
+    "\x08": Editor._backspace,
+    "\x0b": Editor._cut_after,
+    "\x0e": Editor._newer,
+    "\x10": Editor._older,
+    "\x15": Editor._cut_before,
+    "\x17": Editor._cut_word,
+    "\x7f": Editor._backspace,
+    "\x1b[3~": Editor._delete,
+    "\x1b[1~": Editor._home,
+    "\x1b[4~": Editor._end,
+    **{
+        f"\x1b{kind}{letter}": action
+        for kind in "[O"
+        for letter, action in (
+            ("A", Editor._older),
+            ("B", Editor._newer),
+            ("C", Editor._right),
+            ("D", Editor._left),
+            ("F", Editor._end),
+            ("H", Editor._home),
+        )
+    },
+}
+
+
+def window(text: str, cursor: int, width: int) -> tuple[str, int]:
+    """The part of a line that fits, with the cursor in it; and how far that is from its end."""
+    room = max(0, width - 1)  # the cursor may stand after the text
+    start = max(0, cursor - room)
+    shown = text[start : start + room]
+    return shown, len(shown) - (cursor - start)
+
 
 _CLEAR_LINE: Final = "\r\x1b[K"
 _PROMPT: Final = "> "

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
 from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.observer.peer_port import ObserverConnection, ObserverPeers
 from kvraft.server.observer.replica import MAX_DISTANCE, ClusterReplaced
 from tests.server.observer.sources import (
     Member,
@@ -121,3 +123,12 @@ def test_an_observer_ends_when_its_cluster_was_set_back() -> None:
     older = Member(turns, term=5)
     with pytest.raises(ClusterReplaced, match="was set back to index"):
         follow(older, state)
+
+
+@pytest.mark.asyncio
+async def test_an_observer_feeds_others_only_while_it_follows_a_source():
+    follower = SimpleNamespace(search=SimpleNamespace(url=""))
+    peers = ObserverPeers(observed(), follower, 1)
+    assert peers.feed(0, 0, []) == ()
+    follower.search.url = "http://a:1"
+    assert isinstance(peers.feed(0, 0, []), ObserverConnection)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Sequence
 
 import pytest
 
-from kvraft.tools.dev.screen import Screen
+from kvraft.tools.dev.screen import HISTORY_LINES, Editor, Screen, window
 
 
 class Terminal(io.StringIO):
@@ -76,3 +77,99 @@ def test_a_closed_screen_is_silent(calls: int) -> None:
     for _ in range(calls):
         screen.line("x")
     assert out.writes == 1
+
+
+UP, DOWN, RIGHT, LEFT = (f"\x1b[{letter}" for letter in "ABCD")
+HOME, END, DELETE, TAB = "\x1b[H", "\x1bOF", "\x1b[3~", "\t"
+
+
+class Typed:
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+        self.choices: list[Sequence[str]] = []
+        self.ended = 0
+        self.editor = Editor(
+            complete=self._complete,
+            on_line=self.lines.append,
+            on_choices=self.choices.append,
+            on_end=self._end,
+        )
+
+    def _complete(self, text: str) -> Sequence[str]:
+        words = ("status", "stop", "start", "heal", "m1", "m2")
+        return [word for word in words if word.startswith(text.split(" ")[-1].split(",")[-1])]
+
+    def _end(self) -> None:
+        self.ended += 1
+
+
+@pytest.mark.parametrize(
+    ("keys", "text", "cursor"),
+    [
+        ("heal", "heal", 4),
+        ("hxeal" + LEFT * 3 + "\x7f", "heal", 1),
+        ("eal" + HOME + "h" + END + "!", "heal!", 5),
+        ("heal" + "\x01" + DELETE + "\x05" + "\x08", "ea", 2),
+        ("ab" + LEFT * 5 + RIGHT * 9, "ab", 2),
+        ("set /a 1  \x17", "set /a ", 7),
+        ("\x17\x7f", "", 0),
+        ("kill m1\x1bb\x02\x15", "1", 0),  # Alt-b does nothing
+        ("kill m1" + LEFT * 3 + "\x0b", "kill", 4),
+        ("heal" + LEFT + "\x04", "hea", 3),
+        ("größe\x7f", "größ", 4),
+        ("a\x00\x1b[15~b", "ab", 2),
+        ("hea" + TAB, "heal ", 5),
+        ("st" + TAB, "st", 2),
+        ("sta" + TAB + "t" + TAB, "status ", 7),
+        ("partition m1,m2" + TAB, "partition m1,m2 ", 16),
+        ("x" + TAB, "x", 1),
+    ],
+)
+def test_keys(keys: str, text: str, cursor: int) -> None:
+    typed = Typed()
+    typed.editor.feed(keys)
+    assert (typed.editor.text, typed.editor.cursor) == (text, cursor)
+    assert not typed.lines
+
+
+def test_a_key_may_arrive_in_pieces() -> None:
+    typed = Typed()
+    for piece in ("b", "\x1b", "[", "D", "a\r"):
+        typed.editor.feed(piece)
+    assert typed.lines == ["ab"]
+
+
+def test_history() -> None:
+    typed = Typed()
+    editor = typed.editor
+    editor.feed(f"one\ntwo\rtwo\r\r{UP}{UP}")
+    assert typed.lines == ["one", "two", "two", ""]
+    assert editor.text == "one"
+    editor.feed(f"{UP}{DOWN}{DOWN}{DOWN}dra{UP}{DOWN}ft")
+    assert editor.text == "draft"
+    editor.feed(f"{UP}!\r")
+    assert typed.lines[-1] == "two!"
+    for number in range(HISTORY_LINES + 5):
+        editor.feed(f"{number}\r")
+    editor.feed(UP * 2 * HISTORY_LINES)
+    assert editor.text == "5"
+
+
+def test_several_choices_are_shown_and_an_empty_line_ends() -> None:
+    typed = Typed()
+    typed.editor.feed("st\t\x04")
+    assert typed.choices == [["status", "stop", "start"]]
+    assert not typed.ended
+    typed.editor.feed("\x15\x04")
+    assert typed.ended == 1
+
+
+@pytest.mark.parametrize(
+    ("cursor", "width", "seen"),
+    [(0, 20, ("0123456789", 10)), (10, 20, ("0123456789", 0)), (10, 5, ("6789", 0))]
+    + [(2, 5, ("0123", 2)), (6, 5, ("2345", 0)), (3, 0, ("", 0))],
+)
+def test_long_lines_are_shown_around_the_cursor(
+    cursor: int, width: int, seen: tuple[str, int]
+) -> None:
+    assert window("0123456789", cursor, width) == seen

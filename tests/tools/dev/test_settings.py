@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import socket
+from contextlib import closing
+
 import pytest
 
-from kvraft.tools.dev.settings import DevSettings, parse
+from kvraft.errors import KvraftError
+from kvraft.tools.dev import main
+from kvraft.tools.dev.settings import DevSettings, default_ports, listener_at, parse, port_is_free
 
 
 def test_nothing_and_everything() -> None:
@@ -53,3 +59,35 @@ def test_help_has_examples(
     assert "kvraft dev --nodes 1" in shown
     assert "Not for production" in shown
     assert all(len(line) <= 80 for line in shown.splitlines())
+
+
+def test_the_usual_ports() -> None:
+    assert default_ports(2379, 1) == [2379]
+    assert default_ports(2379, 4) == [2379, 22379, 32379, 42379]
+    assert default_ports(40000, 4) == [40000, 60000, 0, 0]
+    assert default_ports(0, 3) == [0, 0, 0]
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "", "::1"])
+def test_a_port_in_use_is_not_free(host: str) -> None:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with closing(socket.create_server((host, 0), family=family)) as taken:
+        port = taken.getsockname()[1]
+        assert not port_is_free(port)
+        assert listener_at(port).endswith(f" (process {os.getpid()})")
+    assert port_is_free(port)
+    assert listener_at(port) == "another program"
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("taken", [0, 1, 2, 3])
+async def test_any_port_that_is_taken_is_in_the_way(
+    monkeypatch: pytest.MonkeyPatch, taken: int
+) -> None:
+    with closing(socket.create_server(("127.0.0.1", 0))) as other:
+        port = other.getsockname()[1]
+        ports = [0, 0, 0, 0]  # the last one is for the observer
+        ports[taken] = port
+        monkeypatch.setattr(main, "default_ports", lambda first, count: ports)
+        with pytest.raises(KvraftError, match=rf"port {port} .*process {os.getpid()}.*-port 0"):
+            await main.start_cluster(parse(["--observers", "1"]))
