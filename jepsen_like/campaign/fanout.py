@@ -1,4 +1,4 @@
-"""`python -m jepsen_like observing`: watchers by the ten thousand, on observers that are struck.
+"""`python -m jepsen_like fanout`: watchers by the ten thousand, on observers that are struck.
 
 Three members and twelve observers in a tree are killed, frozen and cut off at random, while some
 changes a second go on. The watchers hold on to the observers only. One whose connection ends, or
@@ -83,7 +83,7 @@ class Run(Trial):
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    examples = {"observing --minutes 1 --watchers 2000 --observers 4": "a short one, to try it out"}
+    examples = {"fanout --minutes 1 --watchers 2000 --observers 4": "a short one, to try it out"}
     set_help(parser, __doc__ or "", examples)
     add = parser.add_argument
     add("--minutes", type=positive, default=MINUTES, help="of faults (10)")
