@@ -1,4 +1,4 @@
-"""`python -m jepsen_like rest`: what the daemons of large fleets and networks cost at rest.
+"""`python -m jepsen_like idle-cost`: what idle daemons of large fleets and networks cost.
 
 Machines with units and hosts of a container network work on three members, each daemon a process as
 in the fault matrix. Once everything runs, no more orders are given. What a daemon takes then must
@@ -148,8 +148,8 @@ class IdleDaemons:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     examples = {
-        "rest --machines 50 --units 1000 --hosts 0": "a large fleet",
-        "rest --machines 0 --hosts 250": "a large network",
+        "idle-cost --machines 50 --units 1000 --hosts 0": "a large fleet",
+        "idle-cost --machines 0 --hosts 250": "a large network",
     }
     set_help(parser, (__doc__ or "").partition("\n\n")[2], examples)
     add = parser.add_argument
