@@ -1,17 +1,13 @@
-"""``make capacity``: how far one member goes with connections, watchers and keys.
+"""How many connections, watchers and keys one member holds.
 
-    python -m benchmarks.capacity [--server etcd] [--json FILE]
-
-Idle connections, watchers and keys are added in steps, each kind to a new lone member. Shown is its
-memory at each step, what each of them costs, and for watchers the changes a second that reach all.
-A kind ends early where the member takes no more of it, or the system opens no more files.
+Idle connections, watchers and keys are added in steps, each kind to a new single member. The table
+shows its memory at each step, the cost per item, and for watchers the changes per second that reach
+all. A kind ends early when the member accepts no more, or file descriptors run out.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
-import sys
 import time
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -20,28 +16,30 @@ import uvloop
 
 from benchmarks.connections import ConnectionGroup, Writer, get, watch
 from benchmarks.load import KEYS, load_keys
-from benchmarks.report import aligned, describe_machine
 from benchmarks.runner import (
     FLAGS_MANY_KEYS,
-    MISSING,
     SETTLE_S,
+    Option,
+    Report,
     Servers,
-    add_scale_options,
-    add_server_options,
-    lacks_programs,
+    describe_machine,
     machine,
     progress,
-    servers_of,
+    require,
+    table,
 )
 from benchmarks.watchers import KEY, changes_per_s
 from jepsen_like.cluster.members import Member, raise_file_limit
 
-# kvraft takes 16 384 clients, and closes idle connections early from four fifths of that on.
-CONNECTIONS: Final = (1_000, 4_000, 13_000)
-WATCHERS: Final = (100, 1_000, 4_000, 16_000)
-KEYS_HELD: Final = (100_000, 300_000, 1_000_000)
-SECONDS: Final = 2.0  # of changes at each number of watchers
 MIB: Final = 1 << 20
+OPTIONS: Final = {
+    "server": Option("kvraft", "server to measure", ("kvraft", "etcd")),
+    # kvraft accepts 16,384 clients, and closes idle connections early above 80% of that.
+    "connections": Option((1_000, 4_000, 13_000), "steps of idle connections; none skips them"),
+    "watchers": Option((100, 1_000, 4_000, 16_000), "steps of watchers; none skips them"),
+    "keys": Option((100_000, 300_000, 1_000_000), "steps of keys; none skips them"),
+    "seconds": Option(2.0, "duration of the changes at each step of watchers"),
+}
 
 
 class Step(NamedTuple):
@@ -50,12 +48,6 @@ class Step(NamedTuple):
     member_bytes: int
     bytes_each: float
     changes_per_s: float | None = None
-
-
-class Scales(NamedTuple):
-    connections: Sequence[int] = CONNECTIONS
-    watchers: Sequence[int] = WATCHERS
-    keys: Sequence[int] = KEYS_HELD
 
 
 def with_memory(what: str, held: int, member: Member, before: int, already: int = 0) -> Step:
@@ -87,9 +79,8 @@ async def add_watchers(
         for count in counts:
             await group.grow(count)
             group.expect(1)
-            async with Writer(
-                *address
-            ) as writer:  # a new one: a full member closes idle connections
+            # a new writer each time: a full member closes idle connections
+            async with Writer(*address) as writer:
                 await writer.change(KEY)
             await group.arrived()
             step = with_memory("watchers", count, member, before)
@@ -107,73 +98,40 @@ def add_keys(member: Member, counts: Sequence[int], steps: list[Step]) -> None:
         steps.append(with_memory("keys", count, member, before, KEYS))
 
 
-def add(what: str, member: Member, scales: Scales, seconds: float, steps: list[Step]) -> None:
-    """Go through all steps of one kind. Raises OSError where the member takes no more."""
-    if what == "connections":
-        uvloop.run(add_connections(member, scales.connections, steps))
-    elif what == "watchers":
-        uvloop.run(add_watchers(member, scales.watchers, seconds, steps))
-    else:
-        add_keys(member, scales.keys, steps)
-
-
-def measure(servers: Servers, server: str, scales: Scales, seconds: float) -> list[Step]:
-    """All kinds, each on a member of its own."""
+def measure(options: argparse.Namespace, servers: Servers) -> list[Step]:
+    """Run the steps of all kinds, each kind on its own member."""
     steps: list[Step] = []
-    for what, counts in scales._asdict().items():
+    for what in ("connections", "watchers", "keys"):
+        counts = vars(options)[what]
         if not counts:
             continue
-        progress(f"{server}: {what}")
-        with servers._replace(flags=FLAGS_MANY_KEYS).cluster(server, 1) as cluster:
+        progress(f"{options.server}: {what}")
+        with servers._replace(flags=FLAGS_MANY_KEYS).cluster(options.server, 1) as cluster:
+            (member,) = cluster.members
             time.sleep(SETTLE_S)
             try:
-                add(what, cluster.members[0], scales, seconds, steps)
-            except OSError as error:  # the end of what it carries is a result, too
+                if what == "connections":
+                    uvloop.run(add_connections(member, counts, steps))
+                elif what == "watchers":
+                    uvloop.run(add_watchers(member, counts, options.seconds, steps))
+                else:
+                    add_keys(member, counts, steps)
+            except OSError as error:  # reaching the member's limit is a result, too
                 progress(f"no more {what}: {error}")
     return steps
 
 
-def table(steps: Sequence[Step]) -> str:
-    rows = [
-        (
-            step.what,
-            str(step.held),
-            f"{step.member_bytes / MIB:.0f}",
-            f"{step.bytes_each:.0f}",
-            "" if step.changes_per_s is None else f"{step.changes_per_s:.1f}",
-        )
-        for step in steps
-    ]
-    head = ("one member with", "held", "MiB", "bytes each", "changes/s to all")
-    return "\n".join(aligned([head, *rows], left=1))
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.capacity",
-        description="How far one member goes with connections, watchers and keys.",
-    )
-    parser.add_argument("--server", choices=("kvraft", "etcd"), default="kvraft")
-    add_scale_options(parser, Scales()._asdict())
-    parser.add_argument(
-        "--seconds", type=float, default=SECONDS, help="of changes at each step (default: 2)"
-    )
-    add_server_options(parser)
-    options = parser.parse_args(arguments)
-    servers = servers_of(options)
-    if options.server == "etcd" and lacks_programs(servers):
-        return MISSING
+def run(options: argparse.Namespace, servers: Servers) -> Report:
+    if options.server == "etcd":
+        require(servers, "etcd")
     raise_file_limit()
-    scales = Scales(options.connections, options.watchers, options.keys)
-    steps = measure(servers, options.server, scales, options.seconds)
-    where = machine(servers)
-    if options.json:
-        record = {"machine": where, "server": options.server}
-        text = json.dumps({**record, "steps": [step._asdict() for step in steps]}, indent=1)
-        options.json.write_text(f"{text}\n")
-    print(f"{describe_machine(where)}.\n\nOne member of {options.server}:\n\n{table(steps)}")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    steps, facts = measure(options, servers), machine(servers)
+    rows = [
+        (what, str(held), f"{size / MIB:.0f}", f"{each:.0f}", f"{rate:.1f}" if rate else "")
+        for what, held, size, each, rate in steps
+    ]
+    shown = table(("one member with", "held", "MiB", "bytes each", "changes/s to all"), rows, 1)
+    return Report(
+        f"{describe_machine(facts)}.\n\nOne member of {options.server}:\n\n{shown}",
+        {"machine": facts, "server": options.server, "steps": [step._asdict() for step in steps]},
+    )

@@ -1,42 +1,76 @@
-"""``make bench``: kvraft and a real etcd under the same load, in turn, with ratios.
+"""Throughput, latency and memory of kvraft and a real etcd under the same load, with ratios.
 
-Fair on a machine that others use as well: each round runs both servers, in the order A B, then
-B A, and so on; what is printed is the median over the rounds. Both start on empty directories on
-the same disk, with the same flags, and serve the same 1000 keys of 100 bytes to the same wrk.
-
-Knows the servers by their command line and their HTTP API only.
+The servers alternate in each round, so the comparison is fair on a shared machine; the table shows
+medians. Both start on empty directories on the same disk, with the same flags, and serve the same
+1000 keys of 100 bytes to the same wrk.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
-import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
-from benchmarks.load import KEYS, Measured, load_keys, run_wrk
-from benchmarks.report import as_table, missed_bars, missed_goals
+from benchmarks.load import KEYS, load_keys, run_wrk
 from benchmarks.runner import (
-    MISSING,
     SETTLE_S,
+    Option,
+    Report,
     Servers,
-    add_server_options,
-    in_turn,
-    lacks_programs,
+    describe_machine,
+    in_rounds,
     machine,
-    middles,
+    medians,
     progress,
-    servers_of,
+    require,
+    table,
 )
 from jepsen_like.cluster.members import Cluster
 
 CONNECTIONS: Final = (1, 32, 256)
 KINDS: Final = ("get", "quorum", "put")
-# Together with the starts this is some 8 minutes on two cores.
-SECONDS: Final = 1
-ROUNDS: Final = 5
+
+
+KIND_NAMES: Final = {"get": "GET", "quorum": "quorum GET", "put": "PUT"}
+HEADER: Final = (
+    *("members", "request", "conns", "kvraft/s", "etcd/s", "ratio", "goal"),
+    *("p50 ms", "etcd", "p99 ms", "etcd", "ratio", "goal", "CPU s/1000", "etcd"),
+)
+# A bar is what must hold today; a goal is what the work on speed aims at.
+# (kind, smallest ratio to etcd, cluster sizes); with one connection the disk decides, so no bar
+BARS: Final = (("get", 1.0, (1, 3)), ("quorum", 1.0, (3,)), ("put", 0.8, (1, 3)))
+BAR_CONNECTIONS: Final = (32, 256)
+# By the name of the case: how many times etcd's requests a second.
+GOALS: Final = {
+    "get:1:32": 2.5,
+    "get:1:256": 2.0,
+    "quorum:1:32": 4.0,
+    "quorum:3/leader:32": 5.0,
+    "quorum:3/follower:32": 5.0,
+    "put:1:1": 1.2,
+    "put:1:32": 1.6,
+    "put:1:256": 1.8,
+    "put:3/leader:1": 1.2,
+    "put:3/leader:32": 1.8,
+    "put:3/leader:256": 2.2,
+    "put:3/follower:32": 1.8,
+    "put:3/follower:256": 2.2,
+}
+P99_GOAL: Final = 0.6  # of etcd's p99 at most, in each of these cases
+
+OPTIONS: Final = {
+    # Together with the starts, the defaults take about 8 minutes on two cores.
+    "seconds": Option(1, "length of one run"),
+    "rounds": Option(5, "runs of each case"),
+    "quick": Option(False, "one round of one-second runs"),
+    "only": Option("", "cases whose name has all these comma-separated parts: put,3/leader,32"),
+    "connections": Option(CONNECTIONS, "numbers of connections"),
+    "sizes": Option((1, 3), "numbers of members"),
+    "keys": Option(200_000, "keys for measuring memory per key; 0 skips that"),
+    "check": Option(False, "fail if a bar is missed"),
+}
 
 
 class Case(NamedTuple):
@@ -48,14 +82,6 @@ class Case(NamedTuple):
     def name(self) -> str:
         where = f"{self.members}" if self.members == 1 else f"{self.members}/{self.at}"
         return f"{self.kind}:{where}:{self.connections}"
-
-
-class Sample(NamedTuple):
-    requests_per_s: float
-    p50_ms: float
-    p99_ms: float
-    cpu_s_per_1000: float  # over all members
-    failed: int
 
 
 def all_cases(sizes: Sequence[int], connections: Sequence[int], only: str) -> list[Case]:
@@ -70,128 +96,140 @@ def all_cases(sizes: Sequence[int], connections: Sequence[int], only: str) -> li
     return [case for case in cases if all(word in case.name().split(":") for word in words if word)]
 
 
-def measure(cluster: Cluster, case: Case, seconds: int, among: int = KEYS) -> Sample:
-    """One run; what is read and written lies spread among so many keys."""
+def measure(cluster: Cluster, case: Case, seconds: int, among: int = KEYS) -> dict[str, float]:
+    """One run; the keys that are read and written are spread among so many keys."""
     member = cluster.leader() if case.at == "leader" else cluster.followers()[0]
     cpu_before = cluster.cpu_seconds()
-    seen: Measured = run_wrk(member.client_url, case.kind, case.connections, seconds, among)
-    cpu = cluster.cpu_seconds() - cpu_before
-    return Sample(
-        requests_per_s=(seen.requests - seen.failed) / seen.seconds,
-        p50_ms=seen.p50_ms,
-        p99_ms=seen.p99_ms,
-        cpu_s_per_1000=1000 * cpu / max(1, seen.requests),
-        failed=seen.failed,
-    )
+    seen = run_wrk(member.client_url, case.kind, case.connections, seconds, among)
+    cpu_s = cluster.cpu_seconds() - cpu_before  # of all members
+    return {
+        "requests_per_s": seen.per_s,
+        "p50_ms": seen.p50_ms,
+        "p99_ms": seen.p99_ms,
+        "cpu_s_per_1000": 1000 * cpu_s / max(1, seen.requests),
+        "failed": seen.failed,
+    }
 
 
-def run_round(
-    servers: Servers, server: str, cases: Sequence[Case], seconds: int
-) -> Iterator[tuple[Case, Sample]]:
-    """All cases once, on one server."""
+def sample(
+    servers: Servers, cases: Sequence[Case], seconds: int, server: str
+) -> Iterator[tuple[Case, dict[str, float]]]:
+    """Measure all cases once on one server."""
     for size in sorted({case.members for case in cases}):
-        with servers.cluster(server, size) as cluster:
-            load_keys(cluster.leader().client_url, KEYS)
-            time.sleep(SETTLE_S)
+        with servers.loaded(server, size) as cluster:
             for case in cases:
                 if case.members == size:
                     yield case, measure(cluster, case, seconds)
 
 
 def memory_per_key(servers: Servers, server: str, keys: int) -> float:
-    """Growth of the resident memory of a lone member, by loading so many keys."""
-    with servers.cluster(server, 1) as cluster:
-        member = cluster.members[0]
-        load_keys(member.client_url, KEYS)  # buffers and pools are there from now on
-        time.sleep(SETTLE_S)
+    """Growth of a single member's resident memory per key, when so many keys are loaded."""
+    progress(f"memory: {server}, {keys} keys")
+    with servers.loaded(server, 1) as cluster:  # buffers and pools are allocated by now
+        (member,) = cluster.members
         before = member.resident_bytes()
         load_keys(member.client_url, keys)
         time.sleep(SETTLE_S)
         return (member.resident_bytes() - before) / (keys - KEYS)
 
 
-def medians(samples: Sequence[Sample]) -> Sample:
-    return Sample._make(middles(samples))
-
-
-def compare(servers: Servers, cases: Sequence[Case], options: argparse.Namespace) -> dict[str, Any]:
-    samples: dict[tuple[str, Case], list[Sample]] = {}
+def run(options: argparse.Namespace, servers: Servers) -> Report:
+    if options.quick:
+        options.seconds, options.rounds, options.keys = 1, 1, min(options.keys, 50_000)
+    require(servers, "etcd", "wrk")
+    cases = all_cases(options.sizes, options.connections, options.only)
+    if not cases:
+        raise argparse.ArgumentTypeError(f"no case has all the parts of {options.only!r}")
     names = list(servers.commands)
-    for number in range(options.rounds):
-        for server in in_turn(names, number):
-            progress(f"round {number + 1} of {options.rounds}: {server}")
-            for case, sample in run_round(servers, server, cases, options.seconds):
-                samples.setdefault((server, case), []).append(sample)
-    memory = {}
-    if options.keys:
-        for server in names:
-            progress(f"memory: {server}, {options.keys} keys")
-            memory[server] = memory_per_key(servers, server, options.keys)
+    samples = in_rounds(names, options.rounds, partial(sample, servers, cases, options.seconds))
+    memory = {name: memory_per_key(servers, name, options.keys) for name in names if options.keys}
     lines = []
     for case in cases:
-        line: dict[str, Any] = {"name": case.name(), **case._asdict()}
-        for server in names:
-            line[server] = medians(samples[server, case])._asdict()
-        line["ratio"] = line["kvraft"]["requests_per_s"] / line["etcd"]["requests_per_s"]
-        lines.append(line)
-    return {
+        figures = {name: medians(samples[case][name]) for name in names}
+        ratio = figures["kvraft"]["requests_per_s"] / figures["etcd"]["requests_per_s"]
+        lines.append({"name": case.name(), **case._asdict(), **figures, "ratio": ratio})
+    result = {
         "machine": machine(servers),
         "rounds": options.rounds,
         "seconds": options.seconds,
         "cases": lines,
         "memory_bytes_per_key": memory,
     }
+    text, missed = [as_table(result), *missed_goals(result)], missed_bars(result)
+    if missed and not options.check:
+        text += ["", *missed]
+    return Report("\n".join(text), result, missed if options.check else ())
 
 
-def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.compare",
-        description="kvraft against a real etcd, under the same load. Prints a Markdown table.",
+def as_table(result: Mapping[str, Any]) -> str:
+    how = (
+        f"{describe_machine(result['machine'])}, median of {result['rounds']} runs of "
+        f"{result['seconds']} s. CPU is that of all members."
     )
-    parser.add_argument(
-        "--seconds", type=int, default=SECONDS, help="length of one run (default: 1)"
-    )
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="runs of each case (default: 5)")
-    parser.add_argument("--quick", action="store_true", help="one round of runs of one second")
-    parser.add_argument(
-        "--only",
-        default="",
-        metavar="WORDS",
-        help="cases whose name has all of these comma separated parts, as in put:3/leader:32",
-    )
-    parser.add_argument(
-        "--connections", type=int, nargs="+", default=CONNECTIONS, help="default: 1 32 256"
-    )
-    parser.add_argument("--sizes", type=int, nargs="+", default=(1, 3), help="default: 1 3")
-    parser.add_argument(
-        "--keys", type=int, default=200_000, help="keys for memory per key; 0 leaves it out"
-    )
-    add_server_options(parser)
-    parser.add_argument("--check", action="store_true", help="fail if a bar is missed")
-    options = parser.parse_args(arguments)
-    if options.quick:
-        options.seconds, options.rounds, options.keys = 1, 1, min(options.keys, 50_000)
-    return options
+    lines = [how, "", table(HEADER, map(row, result["cases"]))]
+    memory = result["memory_bytes_per_key"]
+    if memory:
+        figures = ", ".join(f"{server} {value:.0f} bytes" for server, value in memory.items())
+        lines += ["", f"Memory per key (100-byte values, one member): {figures}."]
+    failed = [
+        f"{case['name']}: {case[server]['failed']} failed requests at {server}"
+        for case in result["cases"]
+        for server in ("kvraft", "etcd")
+        if case[server]["failed"]
+    ]
+    if failed:
+        lines += ["", *failed]
+    return "\n".join(lines)
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    options = parse(arguments)
-    servers = servers_of(options)
-    if lacks_programs(servers, wrk=True):
-        return MISSING
-    cases = all_cases(options.sizes, options.connections, options.only)
-    if not cases:
-        print(f"no case has all the parts of {options.only!r}", file=sys.stderr)
-        return 2
-    result = compare(servers, cases, options)
-    if options.json:
-        options.json.write_text(json.dumps(result, indent=1) + "\n")
-    print(as_table(result), *missed_goals(result), sep="\n")
-    missed = missed_bars(result)
-    if missed:
-        print("", *missed, sep="\n")
-    return 1 if options.check and missed else 0
+def row(case: Mapping[str, Any]) -> tuple[str, ...]:
+    ours, theirs = case["kvraft"], case["etcd"]
+    goal = GOALS.get(case["name"])
+    return (
+        "1" if case["members"] == 1 else f"{case['members']}, at {case['at']}",
+        KIND_NAMES[case["kind"]],
+        str(case["connections"]),
+        f"{ours['requests_per_s']:.0f}",
+        f"{theirs['requests_per_s']:.0f}",
+        f"{case['ratio']:.2f}",
+        "" if goal is None else f"{goal:.1f}",
+        f"{ours['p50_ms']:.2f}",
+        f"{theirs['p50_ms']:.2f}",
+        f"{ours['p99_ms']:.2f}",
+        f"{theirs['p99_ms']:.2f}",
+        f"{p99_ratio(case):.2f}",
+        "" if goal is None else f"{P99_GOAL:.1f}",
+        f"{ours['cpu_s_per_1000']:.3f}",
+        f"{theirs['cpu_s_per_1000']:.3f}",
+    )
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def p99_ratio(case: Mapping[str, Any]) -> float:
+    return float(case["kvraft"]["p99_ms"] / case["etcd"]["p99_ms"])
+
+
+def missed_goals(result: Mapping[str, Any]) -> list[str]:
+    """The closing list: every measured case that falls short of its goal, or that none does."""
+    cases = [case for case in result["cases"] if case["name"] in GOALS]
+    short = []
+    for case in cases:
+        name, ratio, p99 = case["name"], case["ratio"], p99_ratio(case)
+        if ratio < GOALS[name]:
+            short.append(f"* {name}: {ratio:.2f} x etcd's requests/s, {GOALS[name]:.1f} wanted")
+        if p99 > P99_GOAL:
+            short.append(f"* {name}: p99 {p99:.2f} x etcd's, {P99_GOAL:.1f} at most wanted")
+    if not short:
+        return ["", "Every case that has a goal reaches it."] if cases else []
+    return ["", f"Short of their goals ({len(short)} of {2 * len(cases)}):", "", *short]
+
+
+def missed_bars(result: Mapping[str, Any]) -> list[str]:
+    return [
+        f"below the bar of {least:.1f} x etcd: {case['name']} ({case['ratio']:.2f})"
+        for case in result["cases"]
+        for kind, least, sizes in BARS
+        if case["kind"] == kind
+        and case["members"] in sizes
+        and case["connections"] in BAR_CONNECTIONS
+        and case["ratio"] < least
+    ]

@@ -31,6 +31,11 @@ class Measured(NamedTuple):
     p99_ms: float
     failed: int
 
+    @property
+    def per_s(self) -> float:
+        """Successful requests per second."""
+        return (self.requests - self.failed) / self.seconds
+
 
 def run_wrk(
     url: str,

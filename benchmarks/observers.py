@@ -1,38 +1,35 @@
-"""``make observers``: what observers cost the members, and how soon they know.
+"""What observers cost the members, and how soon they see a change.
 
-    python -m benchmarks.observers [--counts 0 1 4 16 64] [--watchers 10000] [--keys 1000000]
-
-Three members, and so many observers in a tree: each process feeds four at most. Processor time is
-that of one member for a write, with all its observers up to date. An event is timed at the observer
-that started last, from the moment its change was sent to the leader. Then watchers at four
-observers, and an observer that starts beside many keys.
-
-For quiet moments.
+Three members feed a tree of observers in which each process feeds at most four. CPU time is that of
+one member per write, with all observers up to date. An event is timed at the observer that started
+last, from the moment its change was sent to the leader. Then watchers at four observers are
+measured, and an observer that starts with many keys. Needs a quiet machine.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import shlex
 import statistics
-import sys
-import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import uvloop
 
 from benchmarks.connections import ConnectionGroup, Writer, watch
 from benchmarks.load import KEYS, load_keys, run_wrk
-from benchmarks.report import aligned
-from benchmarks.runner import FLAGS_MANY_KEYS, progress
+from benchmarks.runner import (
+    FLAGS_MANY_KEYS,
+    Option,
+    Report,
+    Servers,
+    progress,
+    table,
+)
 from jepsen_like.cluster.members import (
-    KVRAFT,
     Cluster,
     Member,
     Observer,
@@ -40,15 +37,19 @@ from jepsen_like.cluster.members import (
     raise_file_limit,
 )
 
-COUNTS: Final = (0, 1, 4, 16, 64)
-WATCHERS: Final = 10_000
-MANY_KEYS: Final = 1_000_000
 WRITES: Final = 4000
 CHANGES: Final = 50  # of the key that is watched
 PACE_S: Final = 0.3  # from one to the next; two cores need most of it for ten thousand watchers
 MAX_OBSERVERS: Final = 4  # observers at each process
 EVENTS: Final = 50
 READERS: Final = 32
+
+
+OPTIONS: Final = {
+    "counts": Option((0, 1, 4, 16, 64), "numbers of observers"),
+    "watchers": Option(10_000, "watchers at four observers; 0 skips that"),
+    "keys": Option(1_000_000, "keys that a new observer loads; 0 skips that"),
+}
 
 
 class Sample(NamedTuple):
@@ -60,27 +61,22 @@ class Sample(NamedTuple):
 
 
 @contextmanager
-def started(
-    command: Sequence[str], count: int, *flags: str
-) -> Iterator[tuple[Cluster, list[Observer]]]:
-    """A new cluster with so many observers that are up to date."""
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
-        cluster = stack.enter_context(Cluster(command, 3, directory))
-        for member in cluster.members:
-            member.extra_flags = (f"--max-observers={MAX_OBSERVERS}", *flags)
-        cluster.start()
+def started(servers: Servers, count: int, *flags: str) -> Iterator[tuple[Cluster, list[Observer]]]:
+    """A new cluster with so many observers, all up to date."""
+    servers = servers._replace(flags=(f"--max-observers={MAX_OBSERVERS}", *flags))
+    with servers.cluster("kvraft", 3) as cluster, ExitStack() as stack:
         observers = []
         for number in range(count):
-            observers.append(start_observer(directory, cluster, number))
+            observers.append(start_observer(cluster, number))
             stack.callback(observers[-1].kill)
         yield cluster, observers
 
 
-def start_observer(directory: Path, cluster: Cluster, number: int) -> Observer:
+def start_observer(cluster: Cluster, number: int) -> Observer:
     """One more, which is up to date when this returns."""
     client_port, peer_port = free_ports(2)
     member = cluster.members[0]
+    directory = member.data_dir.parent
     observer = Observer(member.command, f"observer{number}", directory, (client_port, peer_port))
     observer.initial_cluster = member.initial_cluster
     observer.extra_flags = (f"--max-observers={MAX_OBSERVERS}",)
@@ -102,9 +98,9 @@ def event_s(leader: Member, observer: Member) -> float:
     return statistics.median(times)
 
 
-def measure(command: Sequence[str], count: int) -> Sample:
-    """A new cluster with so many observers."""
-    with started(command, count) as (cluster, observers):
+def measure(servers: Servers, count: int) -> Sample:
+    progress(f"{count} observers")
+    with started(servers, count) as (cluster, observers):
         leader = cluster.leader()
         target: Member = observers[-1] if observers else leader
         load_keys(leader.client_url, KEYS)
@@ -113,8 +109,7 @@ def measure(command: Sequence[str], count: int) -> Sample:
         spent = spent_ms(cluster, before, WRITES)
         reads = run_wrk(target.client_url, "get", READERS, 2)
         event_ms = 1000 * event_s(leader, target)
-        per_s = (reads.requests - reads.failed) / reads.seconds
-        return Sample(count, max(spent), min(spent), event_ms, per_s)
+        return Sample(count, max(spent), min(spent), event_ms, reads.per_s)
 
 
 def cpu_s(cluster: Cluster) -> list[float]:
@@ -144,65 +139,40 @@ async def busy_percent(cluster: Cluster, frontends: Sequence[Member], watchers: 
         return max(spent_ms(cluster, before, CHANGES)) / PACE_S / 10
 
 
-def start_s(command: Sequence[str], keys: int) -> float:
+def start_s(servers: Servers, keys: int) -> float:
     """From the start of an observer until it holds so many keys."""
-    with started(command, 0, *FLAGS_MANY_KEYS) as (cluster, _):
+    with started(servers, 0, *FLAGS_MANY_KEYS) as (cluster, _):
         load_keys(cluster.leader().client_url, keys)
         began_s = time.monotonic()
-        observer = start_observer(cluster.members[0].data_dir.parent, cluster, 0)
+        observer = start_observer(cluster, 0)
         taken_s = time.monotonic() - began_s
         observer.kill()
         return taken_s
 
 
-def table(samples: Sequence[Sample]) -> str:
-    rows = [("observers", "busiest member, ms/write", "idlest", "event after ms", "GET/s at one")]
-    for sample in samples:
-        figures = (f"{sample.most_ms:.3f}", f"{sample.least_ms:.3f}", f"{sample.event_ms:.1f}")
-        rows.append((str(sample.observers), *figures, f"{sample.reads_per_s:.0f}"))
-    return "\n".join(aligned(rows))
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.observers", description=(__doc__ or "").split("\n")[0]
-    )
-    shown = " ".join(map(str, COUNTS))
-    parser.add_argument("--counts", type=int, nargs="+", default=COUNTS, help=f"default: {shown}")
-    parser.add_argument(
-        "--watchers", type=int, default=WATCHERS, help="default: 10000; 0: leave this out"
-    )
-    parser.add_argument(
-        "--keys", type=int, default=MANY_KEYS, help="default: 1000000; 0: leave this out"
-    )
-    parser.add_argument("--kvraft", default=shlex.join(KVRAFT), help="how to start kvraft")
-    options = parser.parse_args(arguments)
-    command = shlex.split(options.kvraft)
-    samples = []
-    for count in options.counts:
-        progress(f"{count} observers")
-        samples.append(measure(command, count))
-    print(table(samples))
+def run(options: argparse.Namespace, servers: Servers) -> Report:
+    samples = [measure(servers, count) for count in options.counts]
+    header = ("observers", "busiest member, ms/write", "idlest", "event after ms", "GET/s at one")
+    rows = [
+        (str(count), f"{most_ms:.3f}", f"{least_ms:.3f}", f"{event_ms:.1f}", f"{reads:.0f}")
+        for count, most_ms, least_ms, event_ms, reads in samples
+    ]
+    text = table(header, rows)
+    figures: dict[str, object] = {"samples": [sample._asdict() for sample in samples]}
     if options.watchers:
         progress(f"{options.watchers} watchers")
         raise_file_limit()
-        with started(command, MAX_OBSERVERS) as (cluster, observers):
-            few, many = (
-                uvloop.run(busy_percent(cluster, observers, count))
-                for count in (MAX_OBSERVERS, options.watchers)
-            )
-        print(
-            f"\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} watchers in all, {1 / PACE_S:.1f} changes a second: "
-            f"the busiest member takes {few:.1f} % of a core; "
+        counts = MAX_OBSERVERS, options.watchers
+        with started(servers, MAX_OBSERVERS) as (cluster, observers):
+            few, many = (uvloop.run(busy_percent(cluster, observers, count)) for count in counts)
+        figures["busy_percent"] = few, many
+        text += (
+            f"\n\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} watchers in all, "
+            f"{1 / PACE_S:.1f} changes a second: the busiest member takes {few:.1f} % of a core; "
             f"with {options.watchers} watchers: {many:.1f} %"
         )
     if options.keys:
         progress(f"{options.keys} keys")
-        print(
-            f"\nan observer holds {options.keys} keys after {start_s(command, options.keys):.1f} s"
-        )
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        figures["start_s"] = seconds = start_s(servers, options.keys)
+        text += f"\n\nan observer holds {options.keys} keys after {seconds:.1f} s"
+    return Report(text, figures)

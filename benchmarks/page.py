@@ -1,9 +1,7 @@
-"""How quick the web page is, what it costs other clients, and what a long day does to its tab.
+"""Speed of the web UI, its cost for other clients, and the memory of a tab that stays open.
 
-    python -m benchmarks.page
-
-A member with 100 000 keys in one folder, and Chromium on the same machine. While others change a
-thousand keys a second, one client writes one key after the other: its times are what people notice.
+One member holds 100,000 keys in one directory; Chromium runs on the same machine. While other
+clients change 1000 keys per second, one client measures the latency of sequential writes.
 """
 
 from __future__ import annotations
@@ -16,13 +14,20 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from benchmarks.load import load_keys
-from benchmarks.recovery import percentile
-from jepsen_like.cluster.members import FORM, KVRAFT, LOCALHOST, Cluster, Member
+from benchmarks.runner import (
+    Option,
+    Report,
+    Servers,
+    percentile,
+    require,
+    table,
+)
+from jepsen_like.cluster.members import FORM, LOCALHOST
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -35,6 +40,9 @@ WRITERS: Final = 4
 HOUR_WRITERS: Final = 16
 HOUR: Final = 180_000  # changes of an hour in which fifty come each second
 ROW: Final = "#tree [role=treeitem]"
+
+
+OPTIONS: Final = {"dir": Option(tempfile.gettempdir(), "directory for the member's data")}
 
 
 class Writer:
@@ -111,22 +119,19 @@ def heap_mb(page: Page) -> float:
     return used / 1e6
 
 
-def tell(what: str, *figures: float, unit: str) -> None:
-    print(f"{what:<52}{', '.join(f'{figure:.1f}' for figure in figures)} {unit}", flush=True)
-
-
-def measure(url: str, port: int, browser: Browser) -> None:
+def measure(url: str, port: int, browser: Browser) -> Iterator[tuple[str, str, tuple[float, ...]]]:
+    """Yield what was measured, its unit and the figures."""
     first = statistics.median(first_paint_ms(browser, url) for _ in range(STARTS))
-    tell("from the address to the first keys", first, unit="ms")
+    yield "from the address to the first keys", "ms", (first,)
     alone = write_latency_ms(port)
     page = browser.new_page()
     page.goto(url)
     page.wait_for_selector(ROW)
-    tell("a value of 1 MiB", until_ms(page, "text=large", "#value"), unit="ms")
-    tell(f"a folder of {KEYS} keys", until_ms(page, "text=many/", "text=key000001"), unit="ms")
+    yield "a value of 1 MiB", "ms", (until_ms(page, "text=large", "#value"),)
+    yield f"a folder of {KEYS} keys", "ms", (until_ms(page, "text=many/", "text=key000001"),)
     load = f"beside {CHANGES_PER_S} changes a second"
-    tell(f"a write {load}: median, p99", *alone, unit="ms")
-    tell("the same while this page is open", *write_latency_ms(port), unit="ms")
+    yield f"a write {load}: median, p99", "ms", alone
+    yield "the same while this page is open", "ms", write_latency_ms(port)
     before = heap_mb(page)
     never = threading.Event()
     with ThreadPoolExecutor(HOUR_WRITERS) as pool:
@@ -135,35 +140,20 @@ def measure(url: str, port: int, browser: Browser) -> None:
             written.result()
     Writer(port).write("last", "x")
     page.wait_for_selector("text=last")
-    tell(f"memory of the tab, before and after {HOUR} changes", before, heap_mb(page), unit="MB")
+    yield f"memory of the tab, before and after {HOUR} changes", "MB", (before, heap_mb(page))
 
 
-def run(member: Member, program: str) -> None:
-    """Fill a member, and look at it with this browser."""
+def run(options: argparse.Namespace, servers: Servers) -> Report:
+    require(servers, "chromium")
     from playwright.sync_api import sync_playwright
 
-    port = member.ports[0]
-    load_keys(member.client_url, KEYS, lambda number: f"/v2/keys/many/key{number:06}")
-    Writer(port).write("large", "x" * (1 << 20))
-    with sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=program)
-        measure(member.client_url, port, browser)
+    with servers.cluster("kvraft", 1) as cluster, sync_playwright() as driver:
+        url, port = cluster.members[0].client_url, cluster.members[0].ports[0]
+        load_keys(url, KEYS, lambda number: f"/v2/keys/many/key{number:06}")
+        Writer(port).write("large", "x" * (1 << 20))
+        browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
+        found = list(measure(url, port, browser))
         browser.close()
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.parse_args()
-    program = shutil.which("chromium")
-    if program is None:
-        print("there is no chromium here (Debian: apt-get install chromium)", file=sys.stderr)
-        return 2
-    with tempfile.TemporaryDirectory() as name, Cluster(KVRAFT, 1, Path(name)).start() as cluster:
-        run(cluster.members[0], program)
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    rows = [(what, unit, ", ".join(f"{x:.1f}" for x in values)) for what, unit, values in found]
+    figures = {what: values for what, _, values in found}
+    return Report(table(("measured", "unit", "result"), rows), figures)

@@ -1,14 +1,9 @@
-"""``make plots``: pictures of throughput and p99 by connections, by members and by keys.
+"""Charts of throughput and p99 by connections, by members and by keys.
 
-    python -m benchmarks.plots [--out docs/plots] [--from FILE]
-
-Each picture varies one thing and leaves the others as they are. Both servers are measured in turn,
-and a point is the median over the rounds.
-
-Writes the figures to `figures.json` and one small SVG for each scale. With `--from` the figures are
-read instead, so that pictures can be drawn anew without measuring. They keep a light ground of
-their own, so that they can be read on a dark page, too. Lines differ in colour, mark and dashes;
-text stays text.
+Each chart varies one parameter. The servers alternate, and a point is the median over the rounds.
+Writes the figures to `figures.json` and one small SVG for each scale; `--from` redraws saved
+figures without measuring. The charts have their own light background, so they are readable on a
+dark page. Lines differ in colour, marker and dashes; text stays text.
 """
 
 from __future__ import annotations
@@ -16,9 +11,9 @@ from __future__ import annotations
 import argparse
 import io
 import json
-import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -27,21 +22,21 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
-from benchmarks.compare import Case, Sample, measure, medians
-from benchmarks.load import KEYS, load_keys
-from benchmarks.report import KIND_NAMES, describe_machine
+from benchmarks.compare import KIND_NAMES, Case, measure
+from benchmarks.load import load_keys
 from benchmarks.runner import (
     FLAGS_MANY_KEYS,
-    MISSING,
     SETTLE_S,
+    Option,
+    Report,
     Servers,
-    add_scale_options,
-    add_server_options,
-    in_turn,
-    lacks_programs,
+    describe_machine,
+    in_rounds,
     machine,
+    medians,
     progress,
-    servers_of,
+    require,
+    write_json,
 )
 
 FIGURES: Final = "figures.json"
@@ -69,10 +64,18 @@ SETTINGS: Final = {
     "ytick.color": INK,
 }
 KINDS: Final = ("get", "put")
-CONNECTIONS: Final = (1, 4, 16, 64, 256, 1024)
-MEMBERS: Final = (1, 3, 5)
-KEYS_HELD: Final = (1_000, 10_000, 100_000, 1_000_000)
 USUAL_CONNECTIONS: Final = 32  # along the two other scales
+
+
+OPTIONS: Final = {
+    "from": Option(None, "draw the figures of this file instead of measuring"),
+    "out": Option(Path("docs/plots"), "directory for the charts"),
+    "connections": Option((1, 4, 16, 64, 256, 1024), "numbers of connections; none skips them"),
+    "members": Option((1, 3, 5), "numbers of members; none skips them"),
+    "keys": Option((1_000, 10_000, 100_000, 1_000_000), "numbers of keys; none skips them"),
+    "seconds": Option(1, "length of one run"),
+    "rounds": Option(3, "runs of each point, except for keys, which run once"),
+}
 
 
 class Line(NamedTuple):
@@ -86,88 +89,54 @@ class Line(NamedTuple):
 LINES: Final = {"kvraft": Line("#b3401d", "o", "-"), "etcd": Line("#1f6091", "s", "--")}
 
 
-class Scales(NamedTuple):
-    connections: Sequence[int] = CONNECTIONS
-    members: Sequence[int] = MEMBERS
-    keys: Sequence[int] = KEYS_HELD
-
-
 class Point(NamedTuple):
-    scale: str  # a field of `Scales`
+    scale: str  # a key of `SCALES`
     at: int
     kind: str
 
 
-def by_connections(
-    servers: Servers, server: str, counts: Sequence[int], seconds: int
-) -> Iterator[tuple[Point, Sample]]:
-    """One member, more and more connections."""
-    if not counts:
-        return
-    with servers.cluster(server, 1) as cluster:
-        load_keys(cluster.leader().client_url, KEYS)
-        time.sleep(SETTLE_S)
-        for kind in KINDS:
-            for count in counts:
-                sample = measure(cluster, Case(1, "leader", kind, count), seconds)
-                yield Point("connections", count, kind), sample
+Samples = Iterator[tuple[Point, dict[str, float]]]
 
 
-def by_members(
-    servers: Servers, server: str, sizes: Sequence[int], seconds: int
-) -> Iterator[tuple[Point, Sample]]:
-    """Larger and larger clusters, asked at the leader."""
-    for size in sizes:
-        with servers.cluster(server, size) as cluster:
-            load_keys(cluster.leader().client_url, KEYS)
-            time.sleep(SETTLE_S)
+def by_load(options: argparse.Namespace, servers: Servers, server: str) -> Samples:
+    """One member with more and more connections; then larger clusters, loaded at the leader."""
+    if options.connections:
+        with servers.loaded(server, 1) as cluster:
+            for kind in KINDS:
+                for count in options.connections:
+                    case = Case(1, "leader", kind, count)
+                    yield Point("connections", count, kind), measure(cluster, case, options.seconds)
+    for size in options.members:
+        with servers.loaded(server, size) as cluster:
             for kind in KINDS:
                 case = Case(size, "leader", kind, USUAL_CONNECTIONS)
-                yield Point("members", size, kind), measure(cluster, case, seconds)
+                yield Point("members", size, kind), measure(cluster, case, options.seconds)
 
 
-def by_keys(
-    servers: Servers, server: str, counts: Sequence[int], seconds: int
-) -> Iterator[tuple[Point, Sample]]:
-    """One member that holds more and more keys; some of all of them are read and written."""
-    if not counts:
-        return
+def by_keys(options: argparse.Namespace, servers: Servers, server: str) -> Samples:
+    """One member with more and more keys; the load is spread over all of them."""
     with servers._replace(flags=FLAGS_MANY_KEYS).cluster(server, 1) as cluster:
-        for count in sorted(counts):
+        for count in sorted(options.keys):
             progress(f"{server}: {count} keys")
             load_keys(cluster.leader().client_url, count)
             time.sleep(SETTLE_S)
             for kind in KINDS:
                 case = Case(1, "leader", kind, USUAL_CONNECTIONS)
-                yield Point("keys", count, kind), measure(cluster, case, seconds, count)
+                yield Point("keys", count, kind), measure(cluster, case, options.seconds, count)
 
 
-def run_round(
-    servers: Servers, server: str, scales: Scales, seconds: int
-) -> Iterator[tuple[Point, Sample]]:
-    yield from by_connections(servers, server, scales.connections, seconds)
-    yield from by_members(servers, server, scales.members, seconds)
-    yield from by_keys(servers, server, scales.keys, seconds)
-
-
-def curves(servers: Servers, scales: Scales, seconds: int, rounds: int) -> dict[str, Any]:
+def curves(options: argparse.Namespace, servers: Servers) -> dict[str, Any]:
     """Measure everything; the result can be written as JSON, and drawn."""
-    samples: dict[Point, dict[str, list[Sample]]] = {}
-    names = list(servers.commands)
-    for number in range(rounds):
-        # Loading a million keys takes a minute, after which one more second says little.
-        here = scales if number == 0 else scales._replace(keys=())
-        for server in in_turn(names, number):
-            progress(f"round {number + 1} of {rounds}: {server}")
-            for point, sample in run_round(servers, server, here, seconds):
-                samples.setdefault(point, {}).setdefault(server, []).append(sample)
+    samples = in_rounds(servers.commands, options.rounds, partial(by_load, options, servers))
+    if options.keys:  # one round: loading a million keys takes a minute, a run only a second
+        samples |= in_rounds(servers.commands, 1, partial(by_keys, options, servers))
     return {
         "machine": machine(servers),
-        "rounds": rounds,
-        "seconds": seconds,
+        "rounds": options.rounds,
+        "seconds": options.seconds,
         "points": [
-            {**point._asdict(), **{name: medians(seen[name])._asdict() for name in names}}
-            for point, seen in samples.items()
+            {**point._asdict(), **{name: medians(values) for name, values in by_server.items()}}
+            for point, by_server in samples.items()
         ],
     }
 
@@ -195,7 +164,7 @@ def short(number: float, _position: int | None = None) -> str:
 def caption(result: Mapping[str, Any]) -> str:
     """The command and the machine."""
     return (
-        f"make plots: {describe_machine(result['machine'])};\n"
+        f"make bench ARGS=plots: {describe_machine(result['machine'])};\n"
         f"median of {result['rounds']} runs of {result['seconds']} s"
     )
 
@@ -254,37 +223,15 @@ def draw_all(result: Mapping[str, Any], directory: Path) -> list[Path]:
     return list(files.values())
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.plots",
-        description="Draw kvraft's speed beside a real etcd by connections, members and keys.",
-    )
-    parser.add_argument("--from", type=Path, dest="figures", metavar="FILE", help="do not measure")
-    parser.add_argument(
-        "--out", type=Path, default=Path("docs/plots"), help="where pictures go (docs/plots)"
-    )
-    add_scale_options(parser, Scales()._asdict())
-    parser.add_argument("--seconds", type=int, default=1, help="length of one run (default: 1)")
-    parser.add_argument(
-        "--rounds", type=int, default=3, help="runs of each point; of keys, one (default: 3)"
-    )
-    add_server_options(parser)
-    options = parser.parse_args(arguments)
+def run(options: argparse.Namespace, servers: Servers) -> Report:
     options.out.mkdir(parents=True, exist_ok=True)
-    if options.figures:
-        result = json.loads(options.figures.read_text())
+    files = []
+    if saved := vars(options)["from"]:
+        result = json.loads(saved.read_text())
     else:
-        servers = servers_of(options)
-        if lacks_programs(servers, wrk=True):
-            return MISSING
-        scales = Scales(options.connections, options.members, options.keys)
-        result = curves(servers, scales, options.seconds, options.rounds)
-        file = options.json or options.out / FIGURES
-        file.write_text(json.dumps(result, indent=1) + "\n")
-        print(file)
-    print(*draw_all(result, options.out), sep="\n")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        require(servers, "etcd", "wrk")
+        result = curves(options, servers)
+        files.append(options.json or options.out / FIGURES)
+        write_json(files[0], result)  # before drawing, which could fail
+    files += draw_all(result, options.out)
+    return Report("\n".join(map(str, files)), result)

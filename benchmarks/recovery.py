@@ -1,39 +1,36 @@
-"""How long writes stand still when the leader is killed, beside a real etcd.
+"""How long writes stall when the leader is killed, in kvraft and in a real etcd.
 
-    python -m benchmarks.recovery [--kills 50] [--json FILE]
-
-Two clusters of three run side by side with the same heartbeat and election settings. In turn the
-leader of one and of the other gets SIGKILL; a client writes through the two other members,
-beginning a new attempt every few milliseconds, without waiting for earlier ones. Measured is the
-time from the signal to the first acknowledgement of a write that was sent after it. Then the member
-is started again, and the next kill waits until it follows.
-
-For quiet moments. Exit status 1 if the median or the 99th percentile of kvraft is clearly worse.
+Two clusters of three run side by side with the same heartbeat and election settings, and their
+leaders get SIGKILL in turn. A client writes through the two other members, starting a new attempt
+every few milliseconds without waiting for earlier ones. The time runs from the signal to the first
+acknowledgement of a write sent after it. The member is then restarted, and the next kill waits
+until it follows. Needs a quiet machine. Fails if kvraft's median or p99 is clearly worse.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import itertools
-import json
-import math
 import platform
 import random
-import shutil
 import statistics
-import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from benchmarks.report import aligned
-from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, wait_until
+from benchmarks.runner import (
+    Option,
+    Report,
+    Servers,
+    percentile,
+    progress,
+    require,
+    table,
+)
+from jepsen_like.cluster.members import Cluster, Member, wait_until
 
-KILLS: Final = 50
 SIZE: Final = 3
 FLAGS: Final = ("--heartbeat-interval=100", "--election-timeout=1000")
 ATTEMPT_EVERY_S: Final = 0.005
@@ -41,6 +38,13 @@ ATTEMPT_TIMEOUT_S: Final = 3.0
 GIVE_UP_S: Final = 30.0
 QUIET_S: Final = (0.3, 1.3)  # between a recovery and the next kill: any phase of the heartbeat
 WORSE: Final = 1.1  # beyond this ratio to etcd the difference is no noise
+
+
+OPTIONS: Final = {
+    "kills": Option(50, "leader kills for each server"),
+    "seed": Option(random.SystemRandom().randrange(1 << 32), "seed of the pauses between kills"),
+    "dir": Option(tempfile.gettempdir(), "directory for the servers' data"),
+}
 
 
 async def put(member: Member, number: int) -> bool:
@@ -105,30 +109,17 @@ def kill_leader(cluster: Cluster) -> float:
     return took_s
 
 
-def measure(kills: int, rng: random.Random, directory: Path) -> dict[str, list[float]]:
+def measure(servers: Servers, kills: int, rng: random.Random) -> dict[str, list[float]]:
     """Seconds without a write after each kill, by server."""
     times: dict[str, list[float]] = {"kvraft": [], "etcd": []}
-    commands = {"kvraft": KVRAFT, "etcd": ETCD}
-    clusters = {}
-    with contextlib.ExitStack() as stack:
-        for name, command in commands.items():
-            (directory / name).mkdir()
-            cluster = stack.enter_context(Cluster(command, SIZE, directory / name))
-            for member in cluster.members:
-                member.extra_flags = FLAGS
-            clusters[name] = cluster.start()
+    with servers.cluster("kvraft", SIZE) as ours, servers.cluster("etcd", SIZE) as theirs:
         for number in range(kills):
-            for name, cluster in clusters.items():
+            for name, cluster in (("kvraft", ours), ("etcd", theirs)):
                 time.sleep(rng.uniform(*QUIET_S))
                 times[name].append(kill_leader(cluster))
             shown = ", ".join(f"{name} {taken[-1]:.3f} s" for name, taken in times.items())
-            print(f"kill {number + 1}: {shown}", flush=True)
+            progress(f"kill {number + 1}: {shown}")
     return times
-
-
-def percentile(values: Sequence[float], share: float) -> float:
-    """The smallest value that at least this share of all does not exceed."""
-    return sorted(values)[max(0, math.ceil(share * len(values)) - 1)]
 
 
 def summary(times: dict[str, list[float]]) -> dict[str, dict[str, float]]:
@@ -146,38 +137,19 @@ def summary(times: dict[str, list[float]]) -> dict[str, dict[str, float]]:
     return found
 
 
-def table(found: dict[str, dict[str, float]]) -> str:
-    head = ("from SIGKILL to the next write", *found["etcd"])
+def run(options: argparse.Namespace, servers: Servers) -> Report:
+    require(servers, "etcd")
+    progress(f"seed {options.seed}")
+    times = measure(servers._replace(flags=FLAGS), options.kills, random.Random(options.seed))
+    found = summary(times)
     rows = [
         (name, *(f"{value:.2f}" + (" s" if name != "ratio" else "") for value in figures.values()))
         for name, figures in found.items()
     ]
-    return "\n".join(aligned([head, *rows]))
-
-
-def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="recovery", description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--kills", type=int, default=KILLS, help="of each server")
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    parser.add_argument("--json", type=Path, help="write all times to this file")
-    options = parser.parse_args(arguments)
-    if shutil.which(ETCD[0]) is None:
-        print("there is no etcd here to compare with (Debian: etcd-server)", file=sys.stderr)
-        return 2
-    print(f"seed {options.seed}", flush=True)
-    with tempfile.TemporaryDirectory(prefix="kvraft-recovery-") as directory:
-        times = measure(options.kills, random.Random(options.seed), Path(directory))
-    found = summary(times)
-    print(table(found))
-    if options.json is not None:
-        record: dict[str, Any] = {"seed": options.seed, "seconds": times, "summary": found}
-        record["machine"] = {"python": platform.python_version(), "kernel": platform.release()}
-        options.json.write_text(json.dumps(record, indent=1) + "\n")
+    facts = {"python": platform.python_version(), "kernel": platform.release()}
     worse = [name for name in ("median", "p99") if found["ratio"][name] > WORSE]
-    for name in worse:
-        print(f"the {name} is worse than etcd's", file=sys.stderr)
-    return 1 if worse else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    return Report(
+        table(("from SIGKILL to the next write", *found["etcd"]), rows),
+        {"seed": options.seed, "seconds": times, "summary": found, "machine": facts},
+        [f"the {name} is worse than etcd's" for name in worse],
+    )

@@ -1,45 +1,49 @@
-"""``make replicated``: replicated writes a second, kvraft beside PySyncObj with its journal on.
+"""Replicated writes per second, in kvraft and in PySyncObj with its journal on.
 
-    python -m benchmarks.replicated --pysyncobj PYTHON [--writers 1 32 256] [--value-bytes 100 1000]
-
-Three processes each on this machine, as many writers with values of the same size, all at the
-leader. kvraft's are clients that come over HTTP, and its writes are synced to the disk;
-PySyncObj's live in the leader's own process, and its journal is left to the kernel. It sends
-entries at once or in batches; what counts is the faster of both, case by case.
+Each has three processes on this machine, and the same writers and value sizes, all at the leader.
+kvraft's writers are HTTP clients, and its writes are synced to disk. PySyncObj's writers run in the
+leader's own process, and its journal is not synced. It sends entries at once or in batches; the
+faster of the two counts, case by case.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
-import time
-from collections.abc import Sequence
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from benchmarks.load import KEYS, load_keys, run_wrk
-from benchmarks.report import aligned
+from benchmarks.load import run_wrk
 from benchmarks.runner import (
-    MISSING,
-    SETTLE_S,
-    add_server_options,
+    MissingProgram,
+    Option,
+    Report,
+    Servers,
     first_line,
-    in_turn,
+    in_rounds,
     progress,
-    servers_of,
+    require,
+    table,
 )
-from jepsen_like.cluster.members import LOCALHOST, Cluster, free_ports, release_ports, wait_until
+from jepsen_like.cluster.members import LOCALHOST, free_ports, release_ports, wait_until
 
 SIZE: Final = 3
-WRITERS: Final = (1, 32, 256)
-VALUE_BYTES: Final = (100, 1_000)
 NODE: Final = Path(__file__).with_name("syncobj.py")
 SIDES: Final = ("kvraft", "PySyncObj")
+
+
+OPTIONS: Final = {
+    "pysyncobj": Option("", "Python interpreter that has PySyncObj (required)"),
+    "writers": Option((1, 32, 256), "numbers of writers"),
+    "value-bytes": Option((100, 1_000), "sizes of values"),
+    "seconds": Option(1, "length of one run"),
+    "rounds": Option(3, "runs of each case"),
+}
 
 
 class Case(NamedTuple):
@@ -92,74 +96,35 @@ def better_of_both(python: str, case: Case, seconds: int, directory: str) -> flo
     return max(found)
 
 
-def kvraft_writes_per_s(cluster: Cluster, case: Case, seconds: int) -> float:
-    url = cluster.leader().client_url
-    seen = run_wrk(url, "put", case.writers, seconds, value_bytes=case.value_bytes)
-    return (seen.requests - seen.failed) / seen.seconds
+def sample(
+    options: argparse.Namespace, servers: Servers, side: str
+) -> Iterator[tuple[Case, float]]:
+    """Writes per second of one side, for each case."""
+    cases = [Case(writers, size) for size in options.value_bytes for writers in options.writers]
+    if side == "PySyncObj":
+        for case in cases:
+            yield case, better_of_both(options.pysyncobj, case, options.seconds, options.dir)
+        return
+    with servers.loaded("kvraft", SIZE) as cluster:
+        for case in cases:
+            url = cluster.leader().client_url
+            seen = run_wrk(url, "put", case.writers, options.seconds, value_bytes=case.value_bytes)
+            yield case, seen.per_s
 
 
-def measure(
-    options: argparse.Namespace, cases: Sequence[Case]
-) -> dict[Case, dict[str, list[float]]]:
-    """Writes a second of each case and side, one figure for each round."""
-    servers = servers_of(options)
-    found: dict[Case, dict[str, list[float]]] = {case: {s: [] for s in SIDES} for case in cases}
-    for number in range(options.rounds):
-        for side in in_turn(SIDES, number):
-            progress(f"round {number + 1} of {options.rounds}: {side}")
-            if side == "kvraft":
-                with servers.cluster("kvraft", SIZE) as cluster:
-                    load_keys(cluster.leader().client_url, KEYS)
-                    time.sleep(SETTLE_S)
-                    for case in cases:
-                        rate = kvraft_writes_per_s(cluster, case, options.seconds)
-                        found[case][side].append(rate)
-                continue
-            for case in cases:
-                rate = better_of_both(options.pysyncobj, case, options.seconds, options.dir)
-                found[case][side].append(rate)
-    return found
-
-
-def table(found: dict[Case, dict[str, list[float]]]) -> str:
-    rows = []
-    for case, sides in found.items():
-        ours, theirs = (statistics.median(sides[side]) for side in SIDES)
-        figures = f"{ours:.0f}", f"{theirs:.0f}", f"{ours / theirs:.1f}"
-        rows.append((str(case.writers), str(case.value_bytes), *figures))
-    head = ("writers", "bytes", "kvraft writes/s", "PySyncObj writes/s", "ratio")
-    return "\n".join(aligned([head, *rows], left=0))
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.replicated",
-        description="Replicated writes a second, beside PySyncObj.",
-    )
-    parser.add_argument(
-        "--pysyncobj", required=True, metavar="PYTHON", help="the Python that has PySyncObj"
-    )
-    parser.add_argument("--writers", type=int, nargs="+", default=WRITERS, help="default: 1 32 256")
-    parser.add_argument(
-        "--value-bytes", type=int, nargs="+", default=VALUE_BYTES, help="default: 100 1000"
-    )
-    parser.add_argument("--seconds", type=int, default=1, help="length of one run (default: 1)")
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each case (default: 3)")
-    add_server_options(parser)
-    options = parser.parse_args(arguments)
+def run(options: argparse.Namespace, servers: Servers) -> Report:
     version = first_line(options.pysyncobj, "-c", "import pysyncobj as p; print(p.version.VERSION)")
-    if not version or shutil.which("wrk") is None:
-        print("wrk or PySyncObj is missing; `make replicated` installs the latter", file=sys.stderr)
-        return MISSING
-    cases = [Case(w, size) for size in options.value_bytes for w in options.writers]
-    found = measure(options, cases)
-    if options.json:
-        rates: list[dict[str, Any]] = [{**c._asdict(), **sides} for c, sides in found.items()]
-        record = {"pysyncobj": version, "writes_per_s": rates}
-        options.json.write_text(json.dumps(record, indent=1) + "\n")
-    print(f"Three processes each, PySyncObj {version}.\n\n{table(found)}")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    if not version:
+        raise MissingProgram("PySyncObj is missing; `make bench ARGS=replicated` installs it")
+    require(servers, "wrk")
+    samples = in_rounds(SIDES, options.rounds, partial(sample, options, servers))
+    rows = []
+    for case, sides in samples.items():
+        ours, theirs = (statistics.median(sides[side]) for side in SIDES)
+        rows.append((*map(str, case), f"{ours:.0f}", f"{theirs:.0f}", f"{ours / theirs:.1f}"))
+    shown = table(("writers", "bytes", "kvraft writes/s", "PySyncObj writes/s", "ratio"), rows, 0)
+    rates = [{**case._asdict(), **sides} for case, sides in samples.items()]
+    return Report(
+        f"Three processes each, PySyncObj {version}.\n\n{shown}",
+        {"pysyncobj": version, "writes_per_s": rates},
+    )

@@ -1,26 +1,26 @@
-"""What the comparisons with a real etcd share: both servers on the same disk with the same flags.
+"""What all benchmarks share: servers, rounds, medians, tables and a description of the machine.
 
-Knows the servers by their command line only. Also says on which machine the figures were taken,
-since they mean nothing without it.
+Both servers run on the same disk with the same flags, and are known only by their command lines.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
+import json
+import math
 import os
-import shlex
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
-from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster
+from benchmarks.load import KEYS, load_keys
+from jepsen_like.cluster.members import Cluster
 
 # 2.3's default; later versions keep ten times as many entries in memory, which would be no fair
 # comparison of memory.
@@ -29,8 +29,31 @@ FLAGS: Final = ("--snapshot-count", "10000")
 FLAGS_MANY_KEYS: Final = ("--snapshot-count", "100000")
 SETTLE_S: Final = 1.0  # elections, first snapshots and the loader's last writes are over
 SYNC_SAMPLES: Final = 50
-MISSING: Final = 2
-"""The exit status where a program that is needed is not installed."""
+PACKAGES: Final = {"etcd": "etcd-server", "wrk": "wrk", "chromium": "chromium"}  # of Debian
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+
+class MissingProgram(Exception):
+    """A program that the benchmark needs is not installed."""
+
+
+class Option(NamedTuple):
+    """A command-line option. Its default is False for a switch, None for a file, a tuple for a
+    list of numbers."""
+
+    default: object
+    help: str
+    choices: Sequence[str] | None = None
+
+
+class Report(NamedTuple):
+    """The result of a benchmark: text to print, figures for `--json`, and what has failed."""
+
+    text: str
+    figures: Mapping[str, Any]
+    failures: Sequence[str] = ()
 
 
 class Servers(NamedTuple):
@@ -57,46 +80,57 @@ class Servers(NamedTuple):
         with self.prepared(server, size) as cluster:
             yield cluster.start()
 
-
-def in_turn(servers: Sequence[str], number: int) -> list[str]:
-    """The order within one round: A B, then B A, so that no server is always the first."""
-    return list(servers) if number % 2 == 0 else list(reversed(servers))
-
-
-def middles(samples: Sequence[tuple[float, ...]]) -> tuple[float, ...]:
-    """The median of each figure, but the sum of the failures, which come last."""
-    *figures, failed = zip(*samples, strict=True)
-    return (*map(statistics.median, figures), sum(failed))
+    @contextlib.contextmanager
+    def loaded(self, server: str, size: int) -> Iterator[Cluster]:
+        """A running cluster that holds `KEYS` keys and has settled."""
+        with self.cluster(server, size) as cluster:
+            load_keys(cluster.leader().client_url, KEYS)
+            time.sleep(SETTLE_S)
+            yield cluster
 
 
-def add_server_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kvraft", default=shlex.join(KVRAFT), help="how to start kvraft")
-    parser.add_argument("--etcd", default=shlex.join(ETCD), help="how to start etcd")
-    parser.add_argument("--dir", default="/var/tmp", help="data goes here (default: /var/tmp)")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write all figures there")
+def in_rounds(
+    sides: Iterable[str], rounds: int, sample: Callable[[str], Iterable[tuple[K, T]]]
+) -> dict[K, dict[str, list[T]]]:
+    """Collect samples by case and side; `sample(side)` yields one for each case.
+
+    The order alternates, A B and then B A, so that no side always runs first.
+    """
+    samples: dict[K, dict[str, list[T]]] = {}
+    order = list(sides)
+    for number in range(1, rounds + 1):
+        for side in order:
+            progress(f"round {number} of {rounds}: {side}")
+            for case, value in sample(side):
+                samples.setdefault(case, {}).setdefault(side, []).append(value)
+        order.reverse()
+    return samples
 
 
-def add_scale_options(parser: argparse.ArgumentParser, scales: Mapping[str, Sequence[int]]) -> None:
-    """One option for each scale along which something is measured; no value leaves it out."""
-    for name, usual in scales.items():
-        shown = " ".join(map(str, usual))
-        parser.add_argument(
-            f"--{name}", type=int, nargs="*", default=usual, help=f"default: {shown}"
-        )
+def medians(samples: Sequence[Mapping[str, float]]) -> dict[str, float]:
+    """The median of each figure, except for `failed`, which is summed."""
+    columns = {name: [sample[name] for sample in samples] for name in samples[0]}
+    return {
+        name: sum(values) if name == "failed" else statistics.median(values)
+        for name, values in columns.items()
+    }
 
 
-def servers_of(options: argparse.Namespace) -> Servers:
-    commands = {"kvraft": options.kvraft, "etcd": options.etcd}
-    return Servers({name: tuple(shlex.split(c)) for name, c in commands.items()}, options.dir)
+def percentile(values: Sequence[float], share: float) -> float:
+    """The smallest value that at least this share of all does not exceed."""
+    return sorted(values)[max(0, math.ceil(share * len(values)) - 1)]
 
 
-def lacks_programs(servers: Servers, *, wrk: bool = False) -> bool:
-    """Whether something has to be installed first; says what."""
-    packages = {servers.commands["etcd"][0]: "etcd-server"} | ({"wrk": "wrk"} if wrk else {})
-    missing = {program: name for program, name in packages.items() if not shutil.which(program)}
-    for program, package in missing.items():
-        print(f"{program} is missing; on Debian: apt-get install {package}", file=sys.stderr)
-    return bool(missing)
+def require(servers: Servers, *programs: str) -> None:
+    """Raise MissingProgram unless all these programs are installed."""
+    commands = {name: servers.commands.get(name, (name,))[0] for name in programs}
+    missing = [
+        f"{command} is missing; on Debian: apt-get install {PACKAGES[name]}"
+        for name, command in commands.items()
+        if not shutil.which(command)
+    ]
+    if missing:
+        raise MissingProgram("\n".join(missing))
 
 
 def progress(text: str) -> None:
@@ -118,8 +152,8 @@ def machine(servers: Servers) -> dict[str, str]:
 
 def python_of(kvraft: Sequence[str]) -> str:
     """The version of Python that runs it, with its build."""
-    said = subprocess.run([*kvraft, "--version"], capture_output=True, text=True, check=False)
-    lines = said.stdout.splitlines()
+    done = subprocess.run([*kvraft, "--version"], capture_output=True, text=True, check=False)
+    lines = done.stdout.splitlines()
     python = next((line for line in lines if line.startswith("Python")), "").split()[-1:]
     build = next((line for line in lines if line.endswith(" build)")), "").partition("(")[2][:-1]
     return ", ".join((*python, build))
@@ -144,3 +178,36 @@ def sync_ms(directory: str) -> float:
             os.fdatasync(file.fileno())
             took.append(time.perf_counter() - start)
     return 1000 * statistics.median(took)
+
+
+def describe_machine(facts: Mapping[str, str]) -> str:
+    """Versions and machine in one line, without which figures mean nothing."""
+    return (
+        f"kvraft {facts['kvraft']} (Python {facts['python']}) against etcd {facts['etcd']}, "
+        f"{facts['date']}: {facts['cores']} cores, fdatasync {facts['fdatasync']}"
+    )
+
+
+def aligned(rows: Sequence[Sequence[str]], left: int = 2) -> list[str]:
+    """A Markdown table that also reads well as plain text: text on the left, then numbers."""
+    widths = [max(2, *map(len, column)) for column in zip(*rows, strict=True)]  # 2: a rule
+    rules = [
+        f":{'-' * (width - 1)}" if number < left else f"{'-' * (width - 1)}:"
+        for number, width in enumerate(widths)
+    ]
+    lines = []
+    for cells in (rows[0], rules, *rows[1:]):
+        padded = [
+            cell.ljust(width) if number < left else cell.rjust(width)
+            for number, (cell, width) in enumerate(zip(cells, widths, strict=True))
+        ]
+        lines.append(f"| {' | '.join(padded)} |")
+    return lines
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]], left: int = 2) -> str:
+    return "\n".join(aligned([header, *rows], left))
+
+
+def write_json(file: Path, figures: Mapping[str, Any]) -> None:
+    file.write_text(json.dumps(figures, indent=1, ensure_ascii=False) + "\n", "utf-8")

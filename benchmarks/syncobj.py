@@ -1,7 +1,7 @@
 """One process of a PySyncObj cluster, started by `replicated.py`; the leader writes and is timed.
 
-Runs in an environment of its own (`make replicated`), so it knows nothing of kvraft and of the
-other benchmarks. The writers live in the leader's process and start their next write in the
+Runs in an environment of its own, so it imports nothing of kvraft or of the other
+benchmarks. The writers live in the leader's process and start their next write in the
 callback of the last one: PySyncObj is a library, and this is its fastest way.
 """
 

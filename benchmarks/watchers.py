@@ -1,12 +1,9 @@
-"""``make watchers``: one change to ten thousand watchers, kvraft beside a real etcd.
+"""Delivery of one change to 10,000 watchers, in kvraft and in a real etcd.
 
-    python -m benchmarks.watchers [--watchers 10000] [--json FILE]
-
-All watchers follow one key of a lone member with a streaming request each. Shown is the time from
-sending a change until the first, the median and the last of them has it, how many changes a second
-reach all, and the member's memory. The same with watchers spread over one and two proxies.
-
-The client that holds the watchers runs on the same machine and costs both servers the same.
+All watchers follow one key of a single member, each with a streaming request. The table shows the
+time from sending a change until the first, the median and the last watcher has it, the changes per
+second that reach all, and the member's memory; also with the watchers at one and two proxies. The
+client that holds the watchers runs on the same machine and costs both servers the same.
 """
 
 from __future__ import annotations
@@ -14,31 +11,28 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import json
 import statistics
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import uvloop
 
 from benchmarks.connections import ConnectionGroup, Writer, watch
-from benchmarks.report import aligned, describe_machine
 from benchmarks.runner import (
-    MISSING,
     SETTLE_S,
+    Option,
+    Report,
     Servers,
-    add_server_options,
-    lacks_programs,
+    describe_machine,
     machine,
     progress,
-    servers_of,
+    require,
+    table,
 )
 from jepsen_like.cluster.members import Member, Proxy, raise_file_limit
 
-WATCHERS: Final = 10_000
 PROXY_WATCHERS: Final = 8_000  # a proxy takes 8192 clients, since each needs a connection onwards
 # Thousands come within seconds; a proxy that shares two cores with them may need more than a second
 # for one connection onwards.
@@ -49,8 +43,13 @@ CHANGES: Final = 5  # each on its own, for the times
 # Writes at the same time, for the changes a second; then all have to arrive. Both servers give up
 # on a watcher that is 100 events behind, and etcd on a write that has to wait for seconds.
 WRITERS: Final = 10
-SECONDS: Final = 3.0  # of changes without a pause
 MIB: Final = 1 << 20
+
+
+OPTIONS: Final = {
+    "watchers": Option(10_000, "number of watchers"),
+    "seconds": Option(3.0, "duration of the continuous changes"),
+}
 
 
 class Topology(NamedTuple):
@@ -121,7 +120,7 @@ async def changes_per_s(group: ConnectionGroup, member: Member, seconds: float) 
 
 
 async def measure(
-    member: Member, frontends: Sequence[Member], watchers: int, seconds: float = SECONDS
+    member: Member, frontends: Sequence[Member], watchers: int, seconds: float
 ) -> Delivery:
     """Watchers connect to the `frontends`; changes are written to the member itself."""
     addresses = [(frontend.host, frontend.ports[0]) for frontend in frontends]
@@ -156,60 +155,33 @@ def frontends(member: Member, proxies: int, directory: Path) -> Iterator[list[Me
             proxy.kill()
 
 
-def measure_way(servers: Servers, topology: Topology, watchers: int, seconds: float) -> Delivery:
+def measure_topology(
+    servers: Servers, topology: Topology, watchers: int, seconds: float
+) -> Delivery:
     with servers.cluster(topology.server, 1) as cluster:
         (member,) = cluster.members
-        with frontends(member, topology.proxies, member.data_dir.parent) as servers_asked:
+        with frontends(member, topology.proxies, member.data_dir.parent) as targets:
             time.sleep(SETTLE_S)
-            return uvloop.run(measure(member, servers_asked, watchers, seconds))
+            return uvloop.run(measure(member, targets, watchers, seconds))
 
 
-def table(deliveries: dict[str, Delivery]) -> str:
-    head = ("to all watchers", "watchers", "first ms", "median ms", "last ms", "changes/s")
-    rows = [
-        (
-            name,
-            str(seen.watchers),
-            *(f"{value:.1f}" for value in (seen.first_ms, seen.median_ms, seen.last_ms)),
-            f"{seen.changes_per_s:.1f}",
-            f"{seen.member_bytes / MIB:.0f}",
-            f"{seen.bytes_each / 1024:.1f}",
-        )
-        for name, seen in deliveries.items()
-    ]
-    return "\n".join(aligned([(*head, "member MiB", "KiB each"), *rows], left=1))
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.watchers",
-        description="One change to very many watchers, kvraft beside a real etcd.",
-    )
-    parser.add_argument("--watchers", type=int, default=WATCHERS, help="default: 10000")
-    parser.add_argument(
-        "--seconds", type=float, default=SECONDS, help="of changes without a pause (default: 3)"
-    )
-    add_server_options(parser)
-    options = parser.parse_args(arguments)
-    servers = servers_of(options)
-    if lacks_programs(servers):
-        return MISSING
+def run(options: argparse.Namespace, servers: Servers) -> Report:
+    require(servers, "etcd")
     files = raise_file_limit()
-    deliveries: dict[str, Delivery] = {}
+    rows, failures, figures = [], [], {}
     for topology in TOPOLOGIES:
-        watchers = max_watchers(options.watchers, topology.proxies, files)
-        progress(f"{topology.name()}: {watchers} watchers")
+        name, watchers = topology.name(), max_watchers(options.watchers, topology.proxies, files)
+        progress(f"{name}: {watchers} watchers")
         try:
-            deliveries[topology.name()] = measure_way(servers, topology, watchers, options.seconds)
-        except OSError as error:  # a small machine may not carry so many by every way
-            progress(f"{topology.name()} is left out: {error}")
-    if options.json:
-        result: dict[str, Any] = {"machine": machine(servers)}
-        result["ways"] = {name: seen._asdict() for name, seen in deliveries.items()}
-        options.json.write_text(json.dumps(result, indent=1) + "\n")
-    print(f"{describe_machine(machine(servers))}.\n\n{table(deliveries)}")
-    return int(len(deliveries) < len(TOPOLOGIES))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+            seen = measure_topology(servers, topology, watchers, options.seconds)
+        except OSError as error:  # a small machine may not hold so many in every topology
+            failures.append(f"{name} is left out: {error}")
+            continue
+        figures[name] = seen._asdict()
+        speeds = seen.first_ms, seen.median_ms, seen.last_ms, seen.changes_per_s
+        memory = f"{seen.member_bytes / MIB:.0f}", f"{seen.bytes_each / 1024:.1f}"
+        rows.append((name, str(watchers), *(f"{value:.1f}" for value in speeds), *memory))
+    header = ("to all watchers", "watchers", "first ms", "median ms", "last ms", "changes/s")
+    facts, shown = machine(servers), table((*header, "member MiB", "KiB each"), rows, 1)
+    text = f"{describe_machine(facts)}.\n\n{shown}"
+    return Report(text, {"machine": facts, "ways": figures}, failures)

@@ -15,7 +15,7 @@ def test_each_file_leads_to_its_tests() -> None:
         "kvraft/server/webui/files/any.js": "tests/server/webui",
         "kvraft_cli/commands/keys.py": "tests/cli/test_keys.py",
         "jepsen_like/sim/run.py": "tests/harness/sim/test_run.py",
-        "benchmarks/capacity.py": "tests/benchmarks/test_capacity.py",
+        "benchmarks/plots.py": "tests/benchmarks/test_plots.py",
         "tests/core/raft/test_log.py": "tests/core/raft/test_log.py",
         "tests/server/api/fakes.py": "tests/server/api",
         "docs/client.md": f"{examples}[docs/client.md]",

@@ -1,0 +1,91 @@
+"""`python -m benchmarks [NAME] [options]`: run one benchmark and print its report.
+
+Exit status: 1 if the benchmark reports a failure, 2 for a usage error or a missing program.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import shlex
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.runner import MissingProgram, Option, Report, Servers, write_json
+from jepsen_like.cluster.members import ETCD, KVRAFT
+
+DEFAULT: Final = "compare"
+USAGE_ERROR: Final = 2
+# Modules of this package. Only the chosen one is imported: `plots` needs matplotlib.
+BENCHMARKS: Final = {
+    "compare": "throughput, latency and memory (the default)",
+    "plots": "charts of throughput and p99 by connections, members and keys",
+    "watchers": "delivery of one change to 10,000 watchers",
+    "starting": "time to start, and to restart with a million keys",
+    "replicated": "replicated writes per second, against PySyncObj",
+    "capacity": "connections, watchers and keys that one member holds",
+    "recovery": "time without writes after the leader is killed",
+    "proxy": "throughput through a proxy",
+    "observers": "cost and latency of observers",
+    "auth": "CPU time of authentication",
+    "page": "speed and memory of the web UI",
+    "coldstart": "run time of one kvraftctl command",
+}
+COMMON_OPTIONS: Final = {
+    "kvraft": Option(shlex.join(KVRAFT), "command that starts kvraft"),
+    "etcd": Option(shlex.join(ETCD), "command that starts etcd"),
+    "dir": Option("/var/tmp", "directory for the servers' data"),
+    "json": Option(None, "also write all figures to this file"),
+}
+
+
+def add_option(parser: argparse.ArgumentParser, name: str, option: Option) -> None:
+    """Add `--name`; the type of the default decides how its value is parsed."""
+    default = option.default
+    how: dict[str, Any]
+    if default is False:
+        how = {"action": "store_true"}
+    elif default is None:
+        how = {"type": Path, "metavar": "FILE"}
+    elif isinstance(default, tuple):
+        how = {"type": int, "nargs": "*", "metavar": "N"}
+    else:
+        how = {"type": type(default), "choices": option.choices}
+    shown = " ".join(map(str, default)) if isinstance(default, tuple) else default
+    text = f"{option.help} (default: {shown})" if default else option.help
+    parser.add_argument(f"--{name}", default=default, help=text, **how)
+
+
+def main(arguments: Sequence[str]) -> int:
+    name, *words = arguments if arguments and arguments[0][:1] != "-" else (DEFAULT, *arguments)
+    listing = "\n".join(f"  {each:<12}{summary}" for each, summary in BENCHMARKS.items())
+    parser = argparse.ArgumentParser(
+        prog=f"python -m benchmarks {name if name in BENCHMARKS else 'NAME'}",
+        epilog=f"benchmarks:\n{listing}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    if name not in BENCHMARKS:
+        parser.error(f"unknown benchmark {name!r}; choose one of:\n{listing}")
+    benchmark = importlib.import_module(f"benchmarks.{name}")
+    parser.description = benchmark.__doc__
+    for flag, option in (COMMON_OPTIONS | benchmark.OPTIONS).items():
+        add_option(parser, flag, option)
+    options = parser.parse_args(words)
+    commands = {server: tuple(shlex.split(vars(options)[server])) for server in ("kvraft", "etcd")}
+    try:
+        report: Report = benchmark.run(options, Servers(commands, options.dir))
+    except (MissingProgram, argparse.ArgumentTypeError) as error:
+        print(error, file=sys.stderr)
+        return USAGE_ERROR
+    print(report.text)
+    if options.json:
+        write_json(options.json, report.figures)
+    for failure in report.failures:
+        print(failure, file=sys.stderr)
+    return 1 if report.failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,94 @@
+"""One short run of the benchmarks, and the checks that keep a failure from passing."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from benchmarks.__main__ import BENCHMARKS, main
+from benchmarks.compare import CONNECTIONS, GOALS, Case, all_cases, missed_bars
+from benchmarks.runner import in_rounds, medians, percentile
+
+SHORT_RUNS = (
+    "--quick --only put,1 --sizes 1 --connections 1 --keys 2000",
+    "watchers --watchers 10 --seconds 0.1",
+    "starting --runs 1 --keys 100 --restarts 1",
+    "capacity --connections 10 --watchers 10 --keys 2000 --seconds 0.1",
+    "recovery --kills 1 --seed 1",
+    "proxy --rounds 1 --seconds 1",
+    "observers --counts 1 --watchers 0 --keys 100",
+    "auth --rounds 1",
+    "coldstart --runs 1 --budget-ms 60000",
+)
+
+
+@pytest.mark.slow
+@pytest.mark.realetcd
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
+@pytest.mark.parametrize("words", SHORT_RUNS)
+def test_a_short_run(words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "figures.json"
+    status = main([*words.split(), "--json", str(file)])
+    out, err = capsys.readouterr()
+    assert status == 0 or "than etcd's" in err  # one run proves nothing about speed
+    assert "requests have failed" not in err
+    assert "| :-" in out
+    assert json.loads(file.read_text())
+
+
+@pytest.mark.parametrize("name", [name for name in BENCHMARKS if name != "plots"])
+def test_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="0"):
+        main([name, "--help"])
+    assert "--json FILE" in capsys.readouterr().out
+
+
+def test_a_missing_program_is_named(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("PATH", "/nonexistent")
+    assert main(["--quick"]) == 2
+    assert "wrk is missing; on Debian: apt-get install wrk" in capsys.readouterr().err
+    assert main(["replicated", "--pysyncobj", "/nonexistent/python"]) == 2
+    assert "PySyncObj is missing" in capsys.readouterr().err
+
+
+def test_sides_alternate_and_all_failures_count() -> None:
+    order: list[str] = []
+
+    def sample(side: str) -> list[tuple[str, dict[str, float]]]:
+        order.append(side)
+        return [("case", {"rate": len(order), "failed": 1})]
+
+    samples = in_rounds("ab", 3, sample)
+    assert order == list("abbaab")
+    assert medians(samples["case"]["a"]) == {"rate": 4, "failed": 3}
+
+
+def test_percentiles_are_values_that_were_measured() -> None:
+    assert [percentile(range(1, 51), share) for share in (0.5, 0.99)] == [25, 50]
+
+
+@pytest.mark.parametrize(
+    ("ratio", "case", "missed"),
+    [
+        (0.99, Case(1, "leader", "get", 32), True),
+        (1.0, Case(1, "leader", "get", 32), False),
+        (0.5, Case(1, "leader", "get", 1), False),  # no bar for one connection
+        (0.9, Case(1, "leader", "quorum", 32), False),  # nor for a single member
+        (0.9, Case(3, "follower", "quorum", 32), True),
+        (0.81, Case(3, "leader", "put", 256), False),
+        (0.79, Case(3, "leader", "put", 256), True),
+    ],
+)
+def test_bars(ratio: float, case: Case, missed: bool) -> None:
+    line = {"name": case.name(), **case._asdict(), "ratio": ratio}
+    assert bool(missed_bars({"cases": [line]})) is missed
+
+
+def test_goals_are_of_cases_that_are_measured() -> None:
+    assert set(GOALS) <= {case.name() for case in all_cases((1, 3), CONNECTIONS, "")}
