@@ -26,8 +26,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process.processes import descendants
 from kvraft.lib.http.blocking import get
-from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
-from kvraft.lib.http.message import ConnectError, ConnectionLost
+from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
 from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove

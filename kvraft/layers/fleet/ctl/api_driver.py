@@ -16,12 +16,13 @@ from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Wr
 from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
-from kvraft.lib.cli.http import JSON
 from kvraft.lib.cli.url import Url, encode_form
+from kvraft.lib.http.message import JSON
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.tunnel import Tunnel
-    from kvraft.lib.cli.http import Response, Transport
+    from kvraft.lib.cli.http import Transport
+    from kvraft.lib.http.message import Response
 
 ROOT: Final = "/fleet/v1"
 OUR_ROOT: Final = "/kvraft/v1"  # what the original does not have

@@ -53,7 +53,7 @@ def _findings(path: str) -> list[Finding]:
 
     def text_of(other: str) -> str | None:
         other_path = os.path.join(directory, other)
-        data = submission.load(other_path)
+        data = submission.read_bytes(other_path)
         return None if data is None else submission.decode(data, other_path)
 
     try:
