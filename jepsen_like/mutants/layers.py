@@ -17,28 +17,28 @@ from kvraft.layers.fleet.scheduler import LostMachines
 
 
 def _never_given_up() -> list[Patch]:
-    original = LostMachines.look
+    original = LostMachines.update
 
-    def look(lost: LostMachines, *seen: Any) -> frozenset[str]:
+    def update(lost: LostMachines, *seen: Any) -> frozenset[str]:
         lost._wait_s = math.inf
         return original(lost, *seen)
 
-    return [(LostMachines, "look", look)]
+    return [(LostMachines, "update", update)]
 
 
 def _started_too_early() -> list[Patch]:
-    return [(agent, "obstacle", lambda *_: "")]
+    return [(agent, "start_blocker", lambda *_: "")]
 
 
 def _outage_counts_as_silence() -> list[Patch]:
-    original = LostMachines.look
+    original = LostMachines.update
 
-    def look(
+    def update(
         lost: LostMachines, fleet: Any, departed: Any, now_s: float, _: float
     ) -> frozenset[str]:
         return original(lost, fleet, departed, now_s)
 
-    return [(LostMachines, "look", look)]
+    return [(LostMachines, "update", update)]
 
 
 def _newer_order_overwritten() -> list[Patch]:

@@ -12,7 +12,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.routes import Attachment, Entry, Tunnel
-from kvraft.layers.fleet.agent import Origin
+from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.records import Keys
@@ -244,7 +244,7 @@ class Host:
         options = parse_options(["--public-ip", "10.0.0.1", *words], {}, _no_file)
         assert isinstance(options, FleetSettings)
         self._options = options
-        self._origin = Origin("", Keys().replaces)
+        self._trusted_registry = TrustedRegistry("", Keys().replaces)
         self._work: asyncio.Task[None] | None = None
         self.is_lost = False  # its fleetd was killed, and no other was started
 
@@ -256,7 +256,7 @@ class Host:
                 self.name,
                 self.link,
                 self.backend,
-                origin=self._origin,
+                trusted_registry=self._trusted_registry,
                 clock=now,
             )
             self._work = asyncio.create_task(self.daemon.run())

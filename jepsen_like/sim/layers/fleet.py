@@ -20,8 +20,8 @@ from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from jepsen_like.sim.layers.unit_commands import DONE, UnitCommands
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
-from kvraft.layers.fleet.constraints import DRAIN, Board, objections
-from kvraft.layers.fleet.model import Fleet, Unit, Wanted
+from kvraft.layers.fleet.constraints import DRAIN, Placement, rejection_reasons
+from kvraft.layers.fleet.model import Fleet, Unit, DesiredState
 from kvraft.layers.fleet.records import Keys, read_job
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
@@ -122,7 +122,7 @@ class FleetSim:
 
     def registry_state(self) -> Fleet:
         view = RegistryView(KEYS)
-        view.take(Resync(self.store.tree(KEYS.root), self.store.index, "initial"))
+        view.apply(Resync(self.store.tree(KEYS.root), self.store.index, "initial"))
         return view.fleet()
 
     async def problems(self) -> list[str]:
@@ -238,25 +238,25 @@ async def _command(sim: FleetSim, name: str) -> None:
     outcome = ""
     while outcome != DONE and (not outcome or rng.random() < 0.7):
         what = rng.choice(("submit", "submit", "submit", "want", "destroy"))
-        wanted = rng.choice((Wanted.LAUNCHED, Wanted.LAUNCHED, Wanted.LOADED, Wanted.INACTIVE))
+        desired = rng.choice((DesiredState.LAUNCHED, DesiredState.LAUNCHED, DesiredState.LOADED, DesiredState.INACTIVE))
         if what == "submit":
             needs = _needs(sim)
             what += f" ({' '.join(needs.split())})"
             # No content is like another: an order that has nothing to write replaces nothing.
             seconds = len(sim.store.calls)
             file = parse(f"[Service]\nExecStart=/bin/sleep {seconds}\n[X-Fleet]\n{needs}\n")
-            command = commands.submit(name, file, wanted)
+            command = commands.submit(name, file, desired)
         elif what == "want":
             await asyncio.sleep(max(0.0, sim.unknown_outcome_s.get(name, 0.0) + LATE_S - now()))
-            command = commands.want(name, wanted)
+            command = commands.set_desired_state(name, desired)
         else:
             command = commands.destroy(name)
         if sim.store.faults and rng.random() < 0.3:  # one of the requests that this takes
             late = len(sim.store.calls) + rng.randrange(REQUESTS)
             sim.store.faults[late] = Fault.LATE
-        sim.run.log(f"{name}: {what} {wanted}")
+        sim.run.log(f"{name}: {what} {desired}")
         outcome = await command
-        sim.run.log(f"{name}: {what} {wanted}: {outcome}")
+        sim.run.log(f"{name}: {what} {desired}: {outcome}")
         if outcome != DONE:
             sim.unknown_outcome_s[name] = now()
 
@@ -386,7 +386,7 @@ async def _settled(sim: FleetSim) -> None:
         if number and sim.rng.random() < 0.25:
             leader = sim.names[0]
             file = unit(f"MachineOf={leader}\n[Unit]\nBindsTo={leader}")
-        await sim.commands.submit(name, file, Wanted.LAUNCHED)
+        await sim.commands.submit(name, file, DesiredState.LAUNCHED)
     await sim.converge()
 
 
@@ -396,7 +396,7 @@ def misplaced(fleet: Fleet, hosts: Iterable[Host]) -> list[str]:
     found = [f"the fleet has no machine {name}" for name in running if name not in fleet.machines]
     if found:
         return found
-    board = Board(fleet.units.values(), fleet.machines)
+    board = Placement(fleet.units.values(), fleet.machines)
     for one in fleet.units.values():
         found += _misplaced(fleet, one, board, running)
     found += [
@@ -413,19 +413,19 @@ def misplaced(fleet: Fleet, hosts: Iterable[Host]) -> list[str]:
 
 
 def _misplaced(
-    fleet: Fleet, unit: Unit, board: Board, running: Mapping[str, Set[str]]
+    fleet: Fleet, unit: Unit, board: Placement, running: Mapping[str, Set[str]]
 ) -> list[str]:
     there = [machine for machine in running if unit.name in running[machine]]
-    wanted = []
-    if unit.wanted is Wanted.LAUNCHED:
-        wanted = [machine for machine in running if unit.name in board.units_on[machine]]
+    desired = []
+    if unit.desired is DesiredState.LAUNCHED:
+        desired = [machine for machine in running if unit.name in board.units_on[machine]]
     found = []
     leaders = unit.bound_to()
-    if there != wanted and all(leaders <= running[machine] for machine in wanted):
-        found.append(f"{unit.name}, {unit.wanted}, runs on {there}, not on {wanted}")
-    if unit.needs.everywhere or unit.wanted not in (Wanted.LOADED, Wanted.LAUNCHED):
+    if there != desired and all(leaders <= running[machine] for machine in desired):
+        found.append(f"{unit.name}, {unit.desired}, runs on {there}, not on {desired}")
+    if unit.needs.is_global or unit.desired not in (DesiredState.LOADED, DesiredState.LAUNCHED):
         return found
-    against = objections(fleet, unit)
+    against = rejection_reasons(fleet, unit)
     if unit.target in against:
         found.append(f"{unit.name} is on {unit.target}: {against[unit.target]}")
     if not unit.target and len(against) < len(fleet.machines):

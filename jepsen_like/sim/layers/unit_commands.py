@@ -16,8 +16,8 @@ from itertools import permutations
 from typing import Final, NamedTuple
 
 from kvraft.client.errors import ClientError, DidNotHappen
-from kvraft.layers.fleet.model import Unit, Wanted
-from kvraft.layers.fleet.registry import Overtaken, Registry, UnknownUnit
+from kvraft.layers.fleet.model import DesiredState, Unit
+from kvraft.layers.fleet.registry import Registry, UnknownUnit, WriteConflict
 from kvraft.layers.fleet.unit_file import UnitFile
 
 DONE: Final = "done"
@@ -26,7 +26,7 @@ AT_ONCE: Final = 2  # orders about one unit: more could explain nearly any state
 
 class UnitState(NamedTuple):
     file_hash: str
-    wanted: Wanted | None
+    desired: DesiredState | None
 
 
 Outcomes = Callable[[UnitState | None], set[UnitState | None]]
@@ -47,29 +47,32 @@ class UnitCommands:
         """Whether another order about a unit can be judged."""
         return self._open[name] + len(self._done[name]) < AT_ONCE
 
-    async def submit(self, name: str, file: UnitFile, wanted: Wanted) -> str:
+    async def submit(self, name: str, file: UnitFile, desired: DesiredState) -> str:
         """Give a unit a content; returns how that went."""
-        new = UnitState(file.hash, wanted)
+        new = UnitState(file.hash, desired)
 
         def partly(old: UnitState | None) -> set[UnitState | None]:
             if old is not None:
-                return {old, new, UnitState(file.hash, old.wanted)}
+                return {old, new, UnitState(file.hash, old.desired)}
             if new not in self._late[name]:
                 self._late[name].append(new)
-            return {None, new, new._replace(wanted=Wanted.INACTIVE)}
+            return {None, new, new._replace(desired=DesiredState.INACTIVE)}
 
         return await self._command(
-            name, self._registry.submit(name, file, wanted), lambda _: {new}, partly
+            name, self._registry.submit(name, file, desired), lambda _: {new}, partly
         )
 
-    async def want(self, name: str, wanted: Wanted) -> str:
+    async def set_desired_state(self, name: str, desired: DesiredState) -> str:
         """Change the state that a unit is wanted in."""
 
         def done(old: UnitState | None) -> set[UnitState | None]:
-            return {None if old is None else old._replace(wanted=wanted)}
+            return {None if old is None else old._replace(desired=desired)}
 
         return await self._command(
-            name, self._registry.want(name, wanted), done, lambda old: {old} | done(old)
+            name,
+            self._registry.set_desired_state(name, desired),
+            done,
+            lambda old: {old} | done(old),
         )
 
     async def destroy(self, name: str) -> str:
@@ -88,7 +91,7 @@ class UnitCommands:
             outcomes, outcome = lambda _: {None}, DONE
         except DidNotHappen:
             outcomes, outcome = lambda old: {old}, "did not happen"
-        except (ClientError, Overtaken) as error:
+        except (ClientError, WriteConflict) as error:
             outcomes, outcome = unknown, f"perhaps: {type(error).__name__}"
         self._open[name] -= 1
         self._done[name].append(outcomes)
@@ -102,13 +105,13 @@ class UnitCommands:
             return known
         return (
             known
-            | {one._replace(wanted=Wanted.INACTIVE) for one in late}
-            | {UnitState(one.file_hash, other.wanted) for one, other in permutations(late, 2)}
+            | {one._replace(desired=DesiredState.INACTIVE) for one in late}
+            | {UnitState(one.file_hash, other.desired) for one, other in permutations(late, 2)}
         )
 
     def problems(self, units: Iterable[Unit]) -> list[str]:
         """Units whose state in the registry no order explains."""
-        there = {unit.name: UnitState(unit.file.hash, unit.wanted) for unit in units}
+        there = {unit.name: UnitState(unit.file.hash, unit.desired) for unit in units}
         return [
             f"the registry has {there.get(name)} of {name}, and was told {sorted(map(str, known))}"
             for name in sorted(self._possible)

@@ -27,8 +27,8 @@ from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.bound_units import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
 from kvraft.layers.fleet.live_fleet import SETTLE_S, LiveFleet
-from kvraft.layers.fleet.model import Fleet, Unit, Wanted
-from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, obstacle
+from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
+from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, start_blocker
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
@@ -37,7 +37,7 @@ REGISTRY_ID_FILE = ".registry"
 _log = logger("fleet")
 
 
-class Origin:
+class TrustedRegistry:
     """The registry that this machine trusts; without a path, only as long as the process lives."""
 
     def __init__(self, path: str = "", replaces_key: str = "") -> None:
@@ -92,7 +92,7 @@ class Origin:
 
 def _is_placed(unit: Unit | None) -> bool:
     """Whether a unit has been given to a machine; one that is being submitted has not."""
-    return unit is not None and bool(unit.target or unit.needs.everywhere)
+    return unit is not None and bool(unit.target or unit.needs.is_global)
 
 
 def _read_id(path: str) -> str:
@@ -138,7 +138,7 @@ class Agent:
         backend: UnitBackend,
         launched: Iterable[str] = (),
         *,
-        origin: Origin | None = None,
+        trusted_registry: TrustedRegistry | None = None,
         clock: Clock = boot_time,
     ) -> None:
         self.loaded: dict[str, str] = {}
@@ -156,7 +156,7 @@ class Agent:
         self.acted = asyncio.Event()
         """Set after each step; the reporter clears it."""
         self._machine = machine
-        self._origin = origin or Origin()
+        self._trusted_registry = trusted_registry or TrustedRegistry()
         self._kept: Set[str] = frozenset()  # units that stay though the registry has lost them
         self._clock = clock
         self._backend = backend
@@ -196,7 +196,7 @@ class Agent:
         try:
             await self._look(fleet)
             self.belonging = {unit.name: unit for unit in local_units(fleet, self._machine)}
-            self._kept = self._origin.orphans(fleet, self.loaded) | fleet.damaged
+            self._kept = self._trusted_registry.orphans(fleet, self.loaded) | fleet.damaged
             while tasks := self._due(fleet):
                 await self._carry_out(tasks)
         except (BackendError, OSError) as error:
@@ -300,14 +300,14 @@ class Agent:
             for name, others in self._bound.due().items()
             if name in steady
             and others & self.loaded.keys() <= steady
-            and self.belonging[name].wanted is Wanted.LAUNCHED
+            and self.belonging[name].desired is DesiredState.LAUNCHED
         ]
 
     def _find_obstacles(self, fleet: Fleet, tasks: Iterable[Task]) -> None:
         """Find the units that must not start yet, and log those that wait for others."""
         leaving = self.loaded.keys() - self.belonging.keys()
         units = [self.belonging[task.name] for task in tasks if task.action is Action.START]
-        found = {unit.name: obstacle(fleet, self._machine, unit, leaving) for unit in units}
+        found = {unit.name: start_blocker(fleet, self._machine, unit, leaving) for unit in units}
         if UNSEEN in found.values() and self._loading():
             found = {name: reason or UNSEEN for name, reason in found.items()}
         for unit in units:

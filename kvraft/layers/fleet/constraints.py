@@ -1,6 +1,6 @@
 """The rules for placing units on machines, for engine, agents and `fleetctl why`.
 
-A `Board` has the units on their machines, and gives the reason against a unit on a machine in plain
+A `Placement` has the units on their machines, and gives the reason against a unit on a machine in plain
 words. Units that were given to a machine come first there, global ones after them. Of units that
 conflict the board has the first by name.
 
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from itertools import islice, takewhile
 from typing import Final
 
-from kvraft.layers.fleet.model import Fleet, Machine, Unit, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
 from kvraft.layers.fleet.requirements import Glob, Requirements
 from kvraft.lib.go.globs import literal_start
 
@@ -24,9 +24,9 @@ DRAIN: Final = "drain"  # metadata, with any value: the machine is being emptied
 WEIGHT: Final = "weight"  # metadata: a machine with weight=2 takes twice the units
 
 
-def objections(fleet: Fleet, unit: Unit) -> dict[str, str]:
+def rejection_reasons(fleet: Fleet, unit: Unit) -> dict[str, str]:
     """The first reason against a unit, for each machine that cannot take it."""
-    board = Board({**fleet.units, unit.name: unit}.values(), fleet.machines)
+    board = Placement({**fleet.units, unit.name: unit}.values(), fleet.machines)
     found = ((machine, board.objection(unit, machine)) for machine in sorted(fleet.machines))
     return {machine: reason for machine, reason in found if reason}
 
@@ -41,20 +41,20 @@ def local_units(fleet: Fleet, machine_id: str) -> list[Unit]:
     own = [
         unit
         for _, unit in sorted(fleet.units.items())
-        if unit.needs.everywhere or unit.target == machine_id
+        if unit.needs.is_global or unit.target == machine_id
     ]
-    there = Board(own, {machine_id: machine}).units_on[machine_id]
+    there = Placement(own, {machine_id: machine}).units_on[machine_id]
     return [unit for unit in own if unit.name in there]
 
 
-class Board:
+class Placement:
     """Units on machines, without inactive ones."""
 
     def __init__(
         self, units: Iterable[Unit], machines: Mapping[str, Machine], *, weighted: bool = False
     ) -> None:
         present = sorted(
-            (unit for unit in units if unit.wanted is not Wanted.INACTIVE),
+            (unit for unit in units if unit.desired is not DesiredState.INACTIVE),
             key=lambda unit: unit.name,
         )
         self.units = {unit.name: unit for unit in present}
@@ -74,14 +74,14 @@ class Board:
             for peer in unit.needs.peers:
                 self._followers[peer].append(unit.name)
         for unit in present:
-            if unit.target and not unit.needs.everywhere and not self._rival(unit, unit.target):
+            if unit.target and not unit.needs.is_global and not self._rival(unit, unit.target):
                 self.put(unit.name, unit.target)
         self.fill_up()
 
     def fill_up(self) -> None:
         """Place global units on all machines that can have them by now."""
         for unit in self.units.values():
-            if unit.needs.everywhere:
+            if unit.needs.is_global:
                 for name, machine in self._machines.items():
                     if not _unmet_requirement(unit, machine) and not self._rival(unit, name):
                         self.units_on[name].add(unit.name)
@@ -108,7 +108,7 @@ class Board:
                 return f"{peer}, which it has to be with, is not here"
         if rival := self._rival(unit, machine):
             return f"conflicts with {rival}"
-        if unit.needs.everywhere:  # it is wherever it fits, see `fill_up`
+        if unit.needs.is_global:  # it is wherever it fits, see `fill_up`
             return ""
         if successor := self._successor(unit, machine):
             return f"gives way to {successor}"

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
-from kvraft.layers.fleet.agent import Agent, Origin
+from kvraft.layers.fleet.agent import Agent, TrustedRegistry
 from kvraft.layers.fleet.api.application import application
 from kvraft.layers.fleet.api.sockets import advertised
 from kvraft.layers.fleet.backend import UnitBackend
@@ -49,7 +49,7 @@ class Daemon:
         backend: UnitBackend,
         launched: Iterable[str] = (),
         *,
-        origin: Origin | None = None,
+        trusted_registry: TrustedRegistry | None = None,
         clock: Clock = boot_time,
     ) -> None:
         keys = Keys(settings.etcd_key_prefix)
@@ -62,8 +62,10 @@ class Daemon:
         self._registration = Registration(
             store, keys.machine(machine), settings.ttl, self._described, clock=clock
         )
-        self._origin = origin or Origin()
-        self._agent = Agent(machine, backend, launched, origin=self._origin, clock=clock)
+        self._trusted_registry = trusted_registry or TrustedRegistry()
+        self._agent = Agent(
+            machine, backend, launched, trusted_registry=self._trusted_registry, clock=clock
+        )
         heartbeats = Heartbeats(store, settings.ttl * HEARTBEAT_TTLS, clock=clock)
         self._reporter = StateReporter(
             machine, keys, store, heartbeats, self._agent, backend, self._live, settings.log_tail
@@ -126,7 +128,7 @@ class Daemon:
         reporting.cancel()
         await asyncio.wait((reporting,))
         if all_ended:
-            self._origin.forget()
+            self._trusted_registry.forget()
             await asyncio.gather(self._reporter.leave(), self._registration.leave())
         else:
             self._registration.close()

@@ -129,7 +129,7 @@ class Engine:
     def _silent_machines(self) -> frozenset[str]:
         live = self._live
         steady_s = min(live.steady_s(), self._steady_s())
-        return self._lost.look(live.fleet(), live.view.departed, self._clock(), steady_s)
+        return self._lost.update(live.fleet(), live.view.departed, self._clock(), steady_s)
 
     # --- leading --------------------------------------------------------------------------------
 

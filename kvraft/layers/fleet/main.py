@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from kvraft.client.client import Client
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet import settings
-from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, Origin
+from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, TrustedRegistry
 from kvraft.layers.fleet.api.sockets import serve
 from kvraft.layers.fleet.backend import UnitBackend, open_backend
 from kvraft.layers.fleet.daemon import Daemon
@@ -78,7 +78,7 @@ class FleetServer(Server):
     def __init__(self, words: Sequence[str], parts: Parts, shutdown: Shutdown) -> None:
         self._words = words
         self._parts = parts
-        self._daemon = Daemon(*parts, origin=_origin(parts.given))
+        self._daemon = Daemon(*parts, trusted_registry=_trusted_registry(parts.given))
         self._stop_daemon = asyncio.Event()
         self._leaving = False
         self._work = asyncio.create_task(self._run_daemons(shutdown))
@@ -87,8 +87,10 @@ class FleetServer(Server):
     async def _run_daemons(self, shutdown: Shutdown) -> None:
         try:
             while await self._run_daemon(self._parts):
-                origin = _origin(self._parts.given)
-                self._daemon = Daemon(*self._parts, self._daemon.launched, origin=origin)
+                trusted_registry = _trusted_registry(self._parts.given)
+                self._daemon = Daemon(
+                    *self._parts, self._daemon.launched, trusted_registry=trusted_registry
+                )
         except KvraftError as error:
             _log.critical("%s", error)
             shutdown.begin(1)
@@ -157,8 +159,8 @@ async def start(words: Sequence[str], given: FleetSettings, shutdown: Shutdown) 
         raise refused(str(error), "fleet") from error
 
 
-def _origin(given: FleetSettings) -> Origin:
-    return Origin(
+def _trusted_registry(given: FleetSettings) -> TrustedRegistry:
+    return TrustedRegistry(
         f"{given.units_directory}/{REGISTRY_ID_FILE}", Keys(given.etcd_key_prefix).replaces
     )
 

@@ -22,7 +22,7 @@ LAB_VARIABLE: Final = "KVRAFT_LAB_ROOT"
 """Set for all programs on the hosts of a lab, perhaps to nothing."""
 
 
-class Wanted(StrEnum):
+class DesiredState(StrEnum):
     """The states that people can ask for."""
 
     INACTIVE = "inactive"  # known, on no machine
@@ -30,7 +30,7 @@ class Wanted(StrEnum):
     LAUNCHED = "launched"
 
 
-WANTED: Final = {str(wanted): wanted for wanted in Wanted}
+DESIRED_STATES: Final = {str(desired): desired for desired in DesiredState}
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Machine:
 class Unit:
     """A unit that was submitted.
 
-    `wanted` is None if the registry has an unknown word there: such a unit is left alone. `target`
+    `desired` is None if the registry has an unknown word there: such a unit is left alone. `target`
     is the machine it was given to, `started_by` the one that says it has started it; both "" for
     none. A global unit has no target.
     """
@@ -76,7 +76,7 @@ class Unit:
     name: str
     file: UnitFile
     needs: Requirements
-    wanted: Wanted | None = Wanted.INACTIVE
+    desired: DesiredState | None = DesiredState.INACTIVE
     target: str = ""
     started_by: str = ""
 
@@ -116,10 +116,10 @@ class Fleet:
     replaces: str = ""  # the id of the registry that people say it replaces
     damaged: Set[str] = frozenset()  # units that are known, and cannot be read
 
-    def reached(self, unit: Unit) -> Wanted | None:
+    def reached(self, unit: Unit) -> DesiredState | None:
         """The state that a unit has reached; None for a global one, which has no single answer."""
-        if unit.needs.everywhere:
+        if unit.needs.is_global:
             return None
         if not unit.target or (unit.name, unit.target) not in self.states:
-            return Wanted.INACTIVE
-        return Wanted.LAUNCHED if unit.started_by == unit.target else Wanted.LOADED
+            return DesiredState.INACTIVE
+        return DesiredState.LAUNCHED if unit.started_by == unit.target else DesiredState.LOADED

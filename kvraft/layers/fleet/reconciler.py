@@ -5,7 +5,7 @@ are none. So it does not matter where the agent was when it ended, or whether a 
 
 A unit that was started counts as launched from then on, whatever became of it: systemd, not the
 agent, starts a unit again that has ended or failed. A start may have to wait until a unit has ended
-elsewhere, see `obstacle`. Pure.
+elsewhere, see `start_blocker`. Pure.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from enum import Enum, StrEnum
 from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.backend import RunState
-from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, Wanted
+from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit
 from kvraft.layers.fleet.unit_file import UnitFile
 
 
@@ -49,26 +49,26 @@ class Task(NamedTuple):
 UNSEEN: Final = "the registry does not show yet that it is here"
 """Each unit waits for this, for some milliseconds."""
 
-_NEXT: Final[Mapping[Found, Mapping[Wanted, Action | None]]] = {
+_NEXT: Final[Mapping[Found, Mapping[DesiredState, Action | None]]] = {
     Found.MISSING: {
-        Wanted.INACTIVE: None,
-        Wanted.LOADED: Action.LOAD,
-        Wanted.LAUNCHED: Action.LOAD,
+        DesiredState.INACTIVE: None,
+        DesiredState.LOADED: Action.LOAD,
+        DesiredState.LAUNCHED: Action.LOAD,
     },
     Found.OTHER: {
-        Wanted.INACTIVE: Action.UNLOAD,
-        Wanted.LOADED: Action.UNLOAD,
-        Wanted.LAUNCHED: Action.UNLOAD,
+        DesiredState.INACTIVE: Action.UNLOAD,
+        DesiredState.LOADED: Action.UNLOAD,
+        DesiredState.LAUNCHED: Action.UNLOAD,
     },
     Found.LOADED: {
-        Wanted.INACTIVE: Action.UNLOAD,
-        Wanted.LOADED: None,
-        Wanted.LAUNCHED: Action.START,
+        DesiredState.INACTIVE: Action.UNLOAD,
+        DesiredState.LOADED: None,
+        DesiredState.LAUNCHED: Action.START,
     },
     Found.LAUNCHED: {
-        Wanted.INACTIVE: Action.UNLOAD,
-        Wanted.LOADED: Action.STOP,
-        Wanted.LAUNCHED: None,
+        DesiredState.INACTIVE: Action.UNLOAD,
+        DesiredState.LOADED: Action.STOP,
+        DesiredState.LAUNCHED: None,
     },
 }
 _ORDER: Final = {action: number for number, action in enumerate(Action)}
@@ -82,23 +82,23 @@ def steps(
     """The next step for each unit that is not yet as it should be, in the order to take them.
 
     `units` are those that belong on this machine, `loaded` names what is there with the hash of its
-    content, `launched` which of these have been started. A unit whose `wanted` is None stays as it
+    content, `launched` which of these have been started. A unit whose `desired` is None stays as it
     is.
     """
-    wanted = {unit.name: unit for unit in units}
+    desired = {unit.name: unit for unit in units}
     tasks = [
         Task(Action.UNLOAD, name, "it does not belong here any more")
         for name in loaded
-        if name not in wanted
+        if name not in desired
     ]
-    for name, unit in wanted.items():
-        if unit.wanted is None:
+    for name, unit in desired.items():
+        if unit.desired is None:
             continue
         found = _found(unit, loaded.get(name), name in launched)
-        action = _NEXT[found][unit.wanted]
+        action = _NEXT[found][unit.desired]
         if action is not None:
             file = unit.file if action is Action.LOAD else None
-            tasks.append(Task(action, name, f"{found.value}, wanted {unit.wanted}", file))
+            tasks.append(Task(action, name, f"{found.value}, wanted {unit.desired}", file))
     return sorted(tasks, key=lambda task: (_ORDER[task.action], task.name))
 
 
@@ -110,7 +110,7 @@ def _found(unit: Unit, file_hash: str | None, launched: bool) -> Found:
     return Found.LAUNCHED if launched else Found.LOADED
 
 
-def obstacle(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]) -> str:
+def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]) -> str:
     """The reason why a loaded unit cannot start on a machine yet; "" if it can.
 
     `leaving` are units that are still on the machine, and do not belong there any more. A machine
@@ -120,7 +120,7 @@ def obstacle(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]) -> 
     for other in leaving:
         if _are_rivals(fleet, unit, other):
             return f"{other} has not ended yet"
-    if unit.needs.everywhere:
+    if unit.needs.is_global:
         return ""
     own = fleet.states.get((unit.name, machine))
     if own is None or own.hash != unit.file.hash:

@@ -33,7 +33,7 @@ from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import UnitFile
 
 WRITE_TRIES: Final = 20  # of a unit that others change, too; each lost one means that another won
@@ -44,7 +44,7 @@ class UnknownUnit(CallerError):
     """There is no unit of this name."""
 
 
-class Overtaken(KvraftError):
+class WriteConflict(KvraftError):
     """Others have changed the unit each time; perhaps it has the new content already."""
 
 
@@ -52,7 +52,7 @@ class _Job(NamedTuple):
     """The keys of one unit as they were read together."""
 
     object: KeyNode | None = None
-    wanted: KeyNode | None = None
+    desired: KeyNode | None = None
     target: KeyNode | None = None
 
     @property
@@ -67,16 +67,16 @@ class Registry:
         self._store = store
         self._keys = keys
 
-    async def submit(self, name: str, file: UnitFile, wanted: Wanted) -> int:
+    async def submit(self, name: str, file: UnitFile, desired: DesiredState) -> int:
         """Make a unit known, or give one that is known another content. Raises Overtaken.
 
         Whether the name and the content are fit for a unit has been checked before.
         """
-        return await self._write_unit(name, wanted, file)
+        return await self._write_unit(name, desired, file)
 
-    async def want(self, name: str, wanted: Wanted) -> int:
+    async def set_desired_state(self, name: str, desired: DesiredState) -> int:
         """Change the wanted state of a unit. Raises UnknownUnit, Overtaken."""
-        return await self._write_unit(name, wanted, None)
+        return await self._write_unit(name, desired, None)
 
     async def destroy(self, name: str) -> int:
         """Forget a unit as it is now. Raises UnknownUnit, Overtaken.
@@ -91,7 +91,7 @@ class Registry:
         except KeyNotFound:
             raise UnknownUnit(f"there is no unit {name}") from None
         except CompareFailed:
-            raise Overtaken(f"somebody else has just changed {name}; try again") from None
+            raise WriteConflict(f"somebody else has just changed {name}; try again") from None
         with suppress(ClientError):  # what is left is no unit, see `_remove_leftovers`
             index = max(index, await self._remove_leftovers(job))
             await self._store.delete_dir(self._keys.job(name))
@@ -139,7 +139,7 @@ class Registry:
 
     # --- one unit -------------------------------------------------------------------------------
 
-    async def _write_unit(self, name: str, wanted: Wanted, file: UnitFile | None) -> int:
+    async def _write_unit(self, name: str, desired: DesiredState, file: UnitFile | None) -> int:
         """Write content and object if a file is given, then the wanted state."""
         content = None if file is None else records.write_job(name, file.hash)
         begun = False
@@ -150,7 +150,7 @@ class Registry:
                 if there and file is not None:
                     with suppress(KeyExists):  # somebody may have removed it by hand
                         await self._store.create(*self._content(file))
-                if there and job.wanted is not None and job.wanted.value == wanted:
+                if there and job.desired is not None and job.desired.value == desired:
                     return job.last_index
                 if not there:
                     if file is None or content is None:
@@ -161,14 +161,14 @@ class Registry:
                     await self._store.set(*self._content(file))
                     await self._write(name, "object", content, job.object)
                     begun = True
-                return await self._write(name, "target-state", wanted, job.wanted)
+                return await self._write(name, "target-state", desired, job.desired)
             except (CompareFailed, KeyExists, KeyNotFound):
                 continue  # somebody else has written: both have to be done again
             except (DidNotHappen, ReadFailed) as error:
                 if begun:
                     raise OutcomeUnknown(f"{name} is written only in part: {error}") from error
                 raise
-        raise Overtaken(f"others keep changing {name}; try again")
+        raise WriteConflict(f"others keep changing {name}; try again")
 
     def _content(self, file: UnitFile) -> tuple[str, str]:
         return self._keys.content(file.hash), records.write_content(file)
@@ -183,7 +183,7 @@ class Registry:
 
     async def _remove_leftovers(self, job: _Job) -> int:
         """Remove what is left of a destroyed unit: the next of its name must not inherit it."""
-        leftovers = [node for node in (job.wanted, job.target) if node is not None]
+        leftovers = [node for node in (job.desired, job.target) if node is not None]
         return max([await self._delete(node) for node in leftovers], default=0)
 
     async def _delete(self, node: KeyNode) -> int:

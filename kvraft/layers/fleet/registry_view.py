@@ -20,7 +20,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.tree import REMOVING, Tree, is_within
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import records, requirements
-from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.unit_file import UnitFile
 
 _DELETING: Final = REMOVING - {"expire"}
@@ -185,12 +185,12 @@ class RegistryView:
         file = self._files.get(file_hash)
         if file is None:
             raise records.BadRecord(f"its content, unit/{file_hash}, is missing or damaged")
-        wanted = self._value(self._keys.job(name, "target-state"))
+        desired = self._value(self._keys.job(name, "target-state"))
         self._units[name] = Unit(
             name,
             file,
             requirements.read(file, name),
-            Wanted.INACTIVE if wanted is None else WANTED.get(wanted),
+            DesiredState.INACTIVE if desired is None else DESIRED_STATES.get(desired),
             self._value(self._keys.job(name, "target")) or "",
             self._value(self._keys.job(name, "job-state")) or "",
         )

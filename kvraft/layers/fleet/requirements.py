@@ -65,7 +65,7 @@ class Requirements:
     conflicts: tuple[Glob, ...] = ()
     avoids: tuple[Glob, ...] = ()  # conflicts that yield where there is no other machine; ours
     replaces: tuple[Glob, ...] = ()
-    everywhere: bool = False  # `Global`: a copy on each machine that suits
+    is_global: bool = False  # `Global`: a copy on each machine that suits
 
 
 def read(file: UnitFile, name: str = "") -> Requirements:
@@ -87,7 +87,7 @@ def read(file: UnitFile, name: str = "") -> Requirements:
         conflicts=_globs(found["Conflicts"]),
         avoids=_globs(found["Avoid"]),
         replaces=_globs(found["Replaces"]),
-        everywhere=bool(found["Global"]) and found["Global"][-1].lower() in TRUE,
+        is_global=bool(found["Global"]) and found["Global"][-1].lower() in TRUE,
     )
 
 
@@ -104,7 +104,7 @@ def check(file: UnitFile) -> None:
                     )
     given = {
         "MachineID": bool(needs.machine_id),
-        "Global": needs.everywhere,
+        "Global": needs.is_global,
         "Peers": bool(needs.peers),
         "Conflicts": bool(needs.conflicts),
         "Replaces": bool(needs.replaces),

@@ -23,8 +23,8 @@ from itertools import chain
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
 
-from kvraft.layers.fleet.constraints import DRAIN, Board, reachable
-from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, Wanted
+from kvraft.layers.fleet.constraints import DRAIN, Placement, reachable
+from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit
 
 H = TypeVar("H", bound=Hashable)
 
@@ -111,10 +111,10 @@ def _is_starting(fleet: Fleet, unit: Unit) -> bool:
     machine = fleet.machines.get(unit.target)
     if machine is None or machine.is_leaving or DRAIN in machine.metadata:
         return False
-    if unit.wanted in (None, Wanted.INACTIVE):
+    if unit.desired in (None, DesiredState.INACTIVE):
         return False
     state = fleet.states.get((unit.name, unit.target))
-    if state is None or fleet.reached(unit) not in (None, unit.wanted):
+    if state is None or fleet.reached(unit) not in (None, unit.desired):
         return True
     return state.active == "activating" and state.sub != "auto-restart"
 
@@ -142,11 +142,12 @@ class _Planner:
             for name, machine in fleet.machines.items()
             if name not in absent and not machine.is_leaving
         }
-        self._board = Board(fleet.units.values(), self._machines, weighted=weighted)
+        self._board = Placement(fleet.units.values(), self._machines, weighted=weighted)
         self._units = {
             name: unit
             for name, unit in sorted(fleet.units.items())
-            if unit.wanted in (Wanted.LOADED, Wanted.LAUNCHED) and not unit.needs.everywhere
+            if unit.desired in (DesiredState.LOADED, DesiredState.LAUNCHED)
+            and not unit.needs.is_global
         }
         self._waiting: dict[str, Unit] = {}  # those that have no place on the board
         self._reasons: dict[str, str] = {}
@@ -165,7 +166,7 @@ class _Planner:
         found: list[Schedule | Unschedule] = [
             Unschedule(name, unit.target, "is to be inactive")
             for name, unit in self._fleet.units.items()
-            if unit.wanted is Wanted.INACTIVE and unit.target
+            if unit.desired is DesiredState.INACTIVE and unit.target
         ]
         for name, unit in self._units.items():
             place = self._board.machine_of.get(name, "")
@@ -202,7 +203,7 @@ class _Planner:
 
     def _reason_to_leave(self, unit: Unit, place: str) -> str:
         if not place:
-            return f"is to be {unit.wanted}"
+            return f"is to be {unit.desired}"
         if place in self._absent or self._is_ending(unit, place):
             return ""
         if place not in self._machines:
@@ -322,7 +323,7 @@ class LostMachines:
         self._earliest_s = 0.0  # until then all machines are waited for
         self._given_up: set[str] = set()
 
-    def look(
+    def update(
         self, fleet: Fleet, departed: Set[str], now_s: float, steady_s: float = math.inf
     ) -> frozenset[str]:
         """The machines that are away, and keep their units for now.

@@ -22,7 +22,7 @@ from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.backend import BAD, SAMPLE_INTERVAL_S, BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
 from kvraft.layers.fleet.live_fleet import LiveFleet
-from kvraft.layers.fleet.model import UnitState, Wanted
+from kvraft.layers.fleet.model import DesiredState, UnitState
 from kvraft.layers.fleet.records import Keys
 from kvraft.lib.program.logs import DedupLogger, logger
 
@@ -47,8 +47,10 @@ def heartbeats_of(
         heartbeats[keys.state(name, machine)] = Heartbeat(value)
         heartbeats[keys.last_state(name)] = Heartbeat(value, shared=True)
         unit = agent.belonging.get(name)
-        if unit is not None and not unit.needs.everywhere:
-            if name in agent.launched or (states[name] == BAD and unit.wanted is Wanted.LAUNCHED):
+        if unit is not None and not unit.needs.is_global:
+            if name in agent.launched or (
+                states[name] == BAD and unit.desired is DesiredState.LAUNCHED
+            ):
                 heartbeats[keys.job(name, "job-state")] = Heartbeat(machine, shared=True)
     return heartbeats
 

@@ -10,12 +10,12 @@ d.service inactive on m1         is to be nowhere; `loaded` and `unknown` are ot
 from dataclasses import replace
 
 from kvraft.layers.fleet import requirements
-from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.scheduler import Schedule
 from kvraft.layers.fleet.unit_file import parse
 
 NOTHING = parse("[Service]\nExecStart=/bin/true\n")
-WANTED = {"inactive": Wanted.INACTIVE, "loaded": Wanted.LOADED, "unknown": None}
+WANTED = {"inactive": DesiredState.INACTIVE, "loaded": DesiredState.LOADED, "unknown": None}
 
 
 def read_fleet(text):
@@ -39,13 +39,13 @@ def make_machine(name, *metadata):
 
 def make_unit(name, *words):
     file = parse("\n".join(["[X-Fleet]", *(word for word in words if "=" in word)]))
-    wanted = next((WANTED[word] for word in words if word in WANTED), Wanted.LAUNCHED)
+    desired = next((WANTED[word] for word in words if word in WANTED), DesiredState.LAUNCHED)
     target = words[words.index("on") + 1] if "on" in words else ""
-    return a_unit(name, file, wanted, target)
+    return a_unit(name, file, desired, target)
 
 
-def a_unit(name, file=NOTHING, wanted=Wanted.LAUNCHED, target="", started_by=""):
-    return Unit(name, file, requirements.read(file, name), wanted, target, started_by)
+def a_unit(name, file=NOTHING, desired=DesiredState.LAUNCHED, target="", started_by=""):
+    return Unit(name, file, requirements.read(file, name), desired, target, started_by)
 
 
 def a_state(unit, machine, file=NOTHING):
@@ -67,7 +67,7 @@ def bring_up(fleet, names):
     states = dict(fleet.states)
     for unit in (units[name] for name in names):
         if unit.target in fleet.machines:
-            started_by = unit.target if unit.wanted is Wanted.LAUNCHED else ""
+            started_by = unit.target if unit.desired is DesiredState.LAUNCHED else ""
             units[unit.name] = replace(unit, started_by=started_by)
             states[unit.name, unit.target] = a_state(unit.name, unit.target, unit.file)
     return replace(fleet, units=units, states=states)

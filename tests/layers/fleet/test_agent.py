@@ -8,8 +8,8 @@ import pytest_asyncio
 from jepsen_like.sim.layers.fakes import Host, unit, until
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.agent import Origin
-from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.agent import TrustedRegistry
+from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
 from tests.layers.fleet.fleets import read_fleet
@@ -26,17 +26,21 @@ def fleet(registry, *units, replaces=""):
 def test_only_the_registry_that_gave_the_units_takes_them_away(tmp_path):
     path = f"{tmp_path}/units/.registry"
     there = ("a.service", "b.service")
-    assert not Origin(path).orphans(fleet(""), there), "no registry has an id yet"
-    assert not Origin(path).orphans(fleet("one", A), there)
+    assert not TrustedRegistry(path).orphans(fleet(""), there), "no registry has an id yet"
+    assert not TrustedRegistry(path).orphans(fleet("one", A), there)
     for other in ("", "two"):
-        assert Origin(path).orphans(fleet(other, A, "b.service"), there) == {"b.service"}
-    assert not Origin(path).orphans(fleet("one"), there), "the old one is back"
-    assert not Origin(path).orphans(fleet("two", A, "b.service on m2"), there), "it knows them all"
-    assert not Origin(path).orphans(fleet("two", A), there)
-    assert not Origin(path).orphans(fleet("three", replaces="two"), there), "people say so"
-    assert not Origin(path).orphans(fleet("three"), there)
-    Origin(path).forget()
-    assert not Origin(path).orphans(fleet("four"), there), "a machine that had no units any more"
+        assert TrustedRegistry(path).orphans(fleet(other, A, "b.service"), there) == {"b.service"}
+    assert not TrustedRegistry(path).orphans(fleet("one"), there), "the old one is back"
+    assert not TrustedRegistry(path).orphans(fleet("two", A, "b.service on m2"), there), (
+        "it knows them all"
+    )
+    assert not TrustedRegistry(path).orphans(fleet("two", A), there)
+    assert not TrustedRegistry(path).orphans(fleet("three", replaces="two"), there), "people say so"
+    assert not TrustedRegistry(path).orphans(fleet("three"), there)
+    TrustedRegistry(path).forget()
+    assert not TrustedRegistry(path).orphans(fleet("four"), there), (
+        "a machine that had no units any more"
+    )
 
 
 def test_an_id_counts_until_the_registry_is_emptied_or_set_back():
@@ -75,7 +79,7 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
     registry = Registry(store, KEYS)
     names = [f"u{number}.service" for number in range(4)]
     for name in names:
-        await registry.submit(name, unit(), Wanted.LAUNCHED)
+        await registry.submit(name, unit(), DesiredState.LAUNCHED)
     await until(lambda: all(len(host.backend.running) == 2 for host in hosts))
     await until(lambda: KEYS.registry in store.nodes)
     for host in hosts:
@@ -90,7 +94,7 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
     assert len(told) == 2
     # Submitted again, they run where they are.
     for name in names[:2]:
-        await registry.submit(name, unit(), Wanted.LAUNCHED)
+        await registry.submit(name, unit(), DesiredState.LAUNCHED)
     await asyncio.sleep(60)
     assert [host.backend.calls for host in hosts] == [[], []]
     _, key, value = told.pop().rsplit(" ", 2)
@@ -101,7 +105,7 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
 @VIRTUAL
 async def test_a_unit_whose_content_is_lost_runs_on(store, hosts):
     registry = Registry(store, KEYS)
-    await registry.submit("a.service", unit(), Wanted.LAUNCHED)
+    await registry.submit("a.service", unit(), DesiredState.LAUNCHED)
     await until(lambda: hosts[0].backend.running)
     await store.delete(KEYS.content(unit().hash))
     await asyncio.sleep(60)

@@ -6,7 +6,7 @@ import pytest
 
 from jepsen_like.sim.layers.fakes import Host, unit
 from kvraft.layers.fleet import engine
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.registry import Registry
 
@@ -24,7 +24,7 @@ async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatc
         host.start()
     registry = Registry(store, Keys())
     for number in range(UNITS):
-        await registry.submit(f"u{number}.service", unit(), Wanted.LAUNCHED)
+        await registry.submit(f"u{number}.service", unit(), DesiredState.LAUNCHED)
     await asyncio.sleep(20)
     assert sum(len(host.backend.running) for host in hosts) == UNITS
     before, events = len(store.calls), len(store.events)

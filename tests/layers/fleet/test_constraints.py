@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.constraints import local_units, objections
+from kvraft.layers.fleet.constraints import local_units, rejection_reasons
 from tests.layers.fleet.fleets import read_fleet
 
 
@@ -102,7 +102,7 @@ from tests.layers.fleet.fleets import read_fleet
 )
 def test_objections(fleet, reasons):
     found = read_fleet(fleet)
-    assert objections(found, found.units["x.service"]) == reasons
+    assert rejection_reasons(found, found.units["x.service"]) == reasons
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from jepsen_like.sim.layers.fakes import RUNNING, Host, unit, until
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.agent import LEAVE_S
 from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import Fault
@@ -35,8 +35,8 @@ class World:
         words = ("--disable-engine", "--log-tail", "2")
         self.hosts = [Host(store, name, *words) for name in ("m1", "m2")]
 
-    async def give(self, host, name, file=None, wanted=Wanted.LAUNCHED):
-        await self.registry.submit(name, file or unit(), wanted)
+    async def give(self, host, name, file=None, desired=DesiredState.LAUNCHED):
+        await self.registry.submit(name, file or unit(), desired)
         if host is not None:
             await self.registry.schedule(name, host.name)
 
@@ -87,10 +87,10 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(world, one):
     await until(lambda: world.active("a.service", one) == "active")
     assert now() - began_s < 1
     assert world.started_by("a.service") == "m1"
-    await world.registry.want("a.service", Wanted.LOADED)
+    await world.registry.set_desired_state("a.service", DesiredState.LOADED)
     await until(lambda: world.active("a.service", one) == "inactive")
     assert world.started_by("a.service") == ""
-    await world.registry.want("a.service", Wanted.INACTIVE)
+    await world.registry.set_desired_state("a.service", DesiredState.INACTIVE)
     await until(lambda: not one.backend.files)
     await until(lambda: not world.store.keys(f"{KEYS.root}/states"))
     assert one.backend.calls == [
@@ -117,7 +117,7 @@ async def test_new_content_replaces_the_old(world, one):
     await world.give(one, "a.service")
     await until(lambda: one.backend.running)
     file = unit("Conflicts=b*")
-    await world.registry.submit("a.service", file, Wanted.LAUNCHED)
+    await world.registry.submit("a.service", file, DesiredState.LAUNCHED)
     await until(lambda: one.backend.files.get("a.service") == file and one.backend.running)
 
 
@@ -190,7 +190,7 @@ async def test_changes_while_a_daemon_was_away_are_made_up_for(world, one, two):
     await one.kill()
     await world.registry.destroy("destroyed.service")
     await world.move("moved.service", one, two)
-    await world.registry.want("stopped.service", Wanted.LOADED)
+    await world.registry.set_desired_state("stopped.service", DesiredState.LOADED)
     await asyncio.sleep(TTL)  # it is no machine any more, and its units are said to be nowhere
     one.start()
     await until(lambda: one.backend.running == ["kept.service"])
@@ -408,13 +408,13 @@ async def test_a_bound_unit_runs_again_after_the_other_one(world, one):
     await asyncio.sleep(2)
     one.backend.slow_s = {"web@1.service": 2, "side@1.service": 3}
     both = ["side@1.service", "web@1.service"]
-    await world.registry.want("web@1.service", Wanted.LOADED)
+    await world.registry.set_desired_state("web@1.service", DesiredState.LOADED)
     await until(lambda: not one.backend.alive)
     await asyncio.sleep(20)
     assert not one.backend.alive, "one that is to be stopped is not started for others"
-    await world.registry.want("web@1.service", Wanted.LAUNCHED)
+    await world.registry.set_desired_state("web@1.service", DesiredState.LAUNCHED)
     await until(lambda: one.backend.running == both)
-    await world.registry.submit("web@1.service", unit("Avoid=x*"), Wanted.LAUNCHED)
+    await world.registry.submit("web@1.service", unit("Avoid=x*"), DesiredState.LAUNCHED)
     await until(lambda: not one.backend.running)
     await until(lambda: one.backend.running == both)
     one.backend.slow_s = {}
@@ -428,9 +428,9 @@ async def test_a_bound_unit_runs_again_after_the_other_one(world, one):
     assert one.backend.running == ["web@1.service"], "it has ended by itself"
     one.backend.fail("web@1.service")
     await asyncio.sleep(20)
-    await world.registry.want("web@1.service", Wanted.LOADED)
+    await world.registry.set_desired_state("web@1.service", DesiredState.LOADED)
     await until(lambda: world.active("web@1.service", one) == "inactive")
-    await world.registry.want("web@1.service", Wanted.LAUNCHED)
+    await world.registry.set_desired_state("web@1.service", DesiredState.LAUNCHED)
     await until(lambda: one.backend.running == both)
 
 

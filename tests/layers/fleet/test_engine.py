@@ -11,7 +11,7 @@ from kvraft.client.errors import Unauthorized
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.live_fleet import LiveFleet
-from kvraft.layers.fleet.model import Machine, Wanted
+from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.unit_file import parse
@@ -40,7 +40,7 @@ class Site:
 
     async def submit(self, *names):
         for name in names:
-            await self.registry.submit(name, FILE, Wanted.LAUNCHED)
+            await self.registry.submit(name, FILE, DesiredState.LAUNCHED)
 
     def start(self, name, lost=None, steady_s=lambda: math.inf):
         link = self.links[name] = Link(self.store)
@@ -204,7 +204,7 @@ async def test_contents_go_when_no_unit_has_them_any_more(site):
     site.start("a")
     await site.submit("1.service", "2.service")
     secret = parse("[Service]\nEnvironment=PASSWORD=x\n")
-    await site.registry.submit("3.service", secret, Wanted.LAUNCHED)
+    await site.registry.submit("3.service", secret, DesiredState.LAUNCHED)
     await site.placed(("1.service", "2.service", "3.service"), "a")
     await site.registry.destroy("1.service")
     await site.registry.destroy("3.service")

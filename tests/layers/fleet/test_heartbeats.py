@@ -17,9 +17,9 @@ def heartbeats(store):
     return Heartbeats(store, TTL, clock=now)
 
 
-async def keep_for(heartbeats, wanted, seconds):
+async def keep_for(heartbeats, desired, seconds):
     for _ in range(seconds):
-        await heartbeats.keep(wanted)
+        await heartbeats.keep(desired)
         await asyncio.sleep(1)
 
 
@@ -49,11 +49,11 @@ async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
 
 @VIRTUAL
 async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
-    wanted = {"/own": Heartbeat("1"), "/shared": Heartbeat("1", shared=True)}
-    await heartbeats.keep(wanted)
-    for key in wanted:
+    desired = {"/own": Heartbeat("1"), "/shared": Heartbeat("1", shared=True)}
+    await heartbeats.keep(desired)
+    for key in desired:
         store.put("set", key, "theirs", None)
-    await keep_for(heartbeats, wanted, 40)
+    await keep_for(heartbeats, desired, 40)
     assert store.nodes["/own"].value == "1"
     assert store.nodes["/shared"].value == "theirs"
     await heartbeats.keep({})
@@ -70,13 +70,13 @@ async def test_a_refresh_whose_answer_was_lost_is_known_again(store, heartbeats)
 @VIRTUAL
 async def test_a_store_that_is_away_is_asked_once_a_round(store, heartbeats):
     store.down = True
-    wanted = {f"/{number}": Heartbeat("1") for number in range(100)}
+    desired = {f"/{number}": Heartbeat("1") for number in range(100)}
     before = now()
-    await heartbeats.keep(wanted)
+    await heartbeats.keep(desired)
     assert now() - before < 2
     assert len(store.calls) <= 16
     store.down = False
-    await heartbeats.keep(wanted)
+    await heartbeats.keep(desired)
     assert len(store.keys()) == 100
 
 

@@ -7,7 +7,7 @@ import pytest_asyncio
 
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.live_fleet import SILENCE_S, LiveFleet
-from kvraft.layers.fleet.model import Machine, Wanted
+from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S
@@ -32,9 +32,9 @@ async def test_a_waiter_sees_the_change(store, live):
     await live.reached(0)
     assert live.connected
     assert not live.fleet().units
-    index = await Registry(store, KEYS).submit("a.service", FILE, Wanted.LOADED)
+    index = await Registry(store, KEYS).submit("a.service", FILE, DesiredState.LOADED)
     await live.reached(index)
-    assert live.fleet().units["a.service"].wanted == Wanted.LOADED
+    assert live.fleet().units["a.service"].desired == DesiredState.LOADED
 
 
 async def test_a_change_during_the_work_is_not_missed(store, live):

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.hosts import Machines
@@ -40,7 +40,7 @@ def test_units_outlive_daemons_and_machines(tmp_path):
         one, two, three = machines.all
         with contextlib.closing(machines.driver()) as driver:
             for name in NAMES:
-                driver.create(name, SLEEPER, Wanted.LAUNCHED)
+                driver.create(name, SLEEPER, DesiredState.LAUNCHED)
         machines.until("all run", all_run)
         spread = running(machines.fleet())
         assert [len(names) for names in spread.values()] == [1, 1, 1]

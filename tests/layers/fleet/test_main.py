@@ -10,7 +10,7 @@ from jepsen_like.sim.layers.fakes import FakeBackend, Link, unit, until
 from kvraft.layers.fleet import main, records
 from kvraft.layers.fleet.backend import NoBackend
 from kvraft.layers.fleet.main import Parts
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
 from kvraft.lib.program.daemon import Shutdown
 from kvraft.lib.program.process import StartRefused
@@ -75,9 +75,9 @@ async def test_new_settings_count_at_once_and_no_unit_notices(world):
     await until(lambda: world.metadata == {"a": "1"})
     registry = Registry(world.keys, KEYS)
     for name in ("a.service", "ended.service"):
-        await registry.submit(name, unit(), Wanted.LAUNCHED)
+        await registry.submit(name, unit(), DesiredState.LAUNCHED)
         await registry.schedule(name, "m1")
-    await registry.submit("everywhere.service", unit("Global=true"), Wanted.LAUNCHED)
+    await registry.submit("everywhere.service", unit("Global=true"), DesiredState.LAUNCHED)
     await until(lambda: len(world.backend.running) == 3)
     for name in ("ended.service", "everywhere.service"):
         await world.backend.stop(name)
@@ -114,7 +114,7 @@ async def test_bad_settings_leave_the_old_ones(world, caplog):
 async def test_a_daemon_that_is_stopped_while_settings_change_leaves_in_order(world):
     """However far the change has come."""
     registry = Registry(world.keys, KEYS)
-    await registry.submit("a.service", unit("Global=true"), Wanted.LAUNCHED)
+    await registry.submit("a.service", unit("Global=true"), DesiredState.LAUNCHED)
     for turns in (*range(12), 20, 50, 100):
         await world.start()
         await until(lambda: KEYS.state("a.service", "m1") in world.keys.nodes)

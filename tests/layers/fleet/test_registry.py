@@ -7,7 +7,7 @@ import pytest
 from kvraft.client.errors import ClientError, CompareFailed, KeyExists, OutcomeUnknown
 from kvraft.client.model import Resync
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import parse
@@ -44,34 +44,34 @@ def unit(store):
 
 
 async def test_a_unit_is_submitted_scheduled_replaced_and_destroyed(store, registry):
-    assert await registry.submit(NAME, content("a"), Wanted.LOADED) == store.index
+    assert await registry.submit(NAME, content("a"), DesiredState.LOADED) == store.index
     assert store.keys() == [
         KEYS.job(NAME, "object"),
         KEYS.job(NAME, "target-state"),
         KEYS.content(content("a").hash),
     ]
-    assert await registry.want(NAME, Wanted.LAUNCHED) == store.index
+    assert await registry.set_desired_state(NAME, DesiredState.LAUNCHED) == store.index
     assert await registry.schedule(NAME, "m1") == store.index
-    assert (unit(store).wanted, unit(store).target) == (Wanted.LAUNCHED, "m1")
+    assert (unit(store).desired, unit(store).target) == (DesiredState.LAUNCHED, "m1")
     with pytest.raises(KeyExists):
         await registry.schedule(NAME, "m2")
     with pytest.raises(CompareFailed):
         await registry.unschedule(NAME, "m2")
     assert await registry.unschedule(NAME, "m1") == store.index
     assert await registry.unschedule(NAME, "m1") == 0
-    await registry.submit(NAME, content("b"), Wanted.INACTIVE)
-    assert (unit(store).file, unit(store).wanted) == (content("b"), Wanted.INACTIVE)
+    await registry.submit(NAME, content("b"), DesiredState.INACTIVE)
+    assert (unit(store).file, unit(store).desired) == (content("b"), DesiredState.INACTIVE)
     assert await registry.destroy(NAME) == store.index
     assert not seen(store).units
-    for change in (registry.destroy(NAME), registry.want(NAME, Wanted.LOADED)):
+    for change in (registry.destroy(NAME), registry.set_desired_state(NAME, DesiredState.LOADED)):
         with pytest.raises(UnknownUnit, match=NAME):
             await change
 
 
 async def test_an_unchanged_unit_is_not_written(store, registry):
-    index = await registry.submit(NAME, content("a"), Wanted.LAUNCHED)
-    assert await registry.submit(NAME, content("a"), Wanted.LAUNCHED) == index
-    assert await registry.want(NAME, Wanted.LAUNCHED) == index
+    index = await registry.submit(NAME, content("a"), DesiredState.LAUNCHED)
+    assert await registry.submit(NAME, content("a"), DesiredState.LAUNCHED) == index
+    assert await registry.set_desired_state(NAME, DesiredState.LAUNCHED) == index
     assert store.index == index
 
 
@@ -81,14 +81,14 @@ async def test_of_two_units_submitted_at_once_all_of_one_stays():
         store = FakeKeys()
         one, other = Registry(store, KEYS), Registry(store, KEYS)
         if step % 2 == 0:
-            await one.submit(NAME, content("c"), Wanted.LOADED)
-        first = asyncio.create_task(one.submit(NAME, content("a"), Wanted.LAUNCHED))
+            await one.submit(NAME, content("c"), DesiredState.LOADED)
+        first = asyncio.create_task(one.submit(NAME, content("a"), DesiredState.LAUNCHED))
         await asyncio.sleep(step * 0.0051)
-        await other.submit(NAME, content("b"), Wanted.INACTIVE)
+        await other.submit(NAME, content("b"), DesiredState.INACTIVE)
         await first
-        assert (unit(store).file, unit(store).wanted) in (
-            (content("a"), Wanted.LAUNCHED),
-            (content("b"), Wanted.INACTIVE),
+        assert (unit(store).file, unit(store).desired) in (
+            (content("a"), DesiredState.LAUNCHED),
+            (content("b"), DesiredState.INACTIVE),
         )
 
 
@@ -96,62 +96,62 @@ async def test_of_two_units_submitted_at_once_all_of_one_stays():
 async def test_a_failure_is_mended_by_another_try(number, fault):
     store = FakeKeys({number: fault})
     registry = Registry(store, KEYS)
-    for wanted in (Wanted.INACTIVE, Wanted.LAUNCHED):
+    for desired in (DesiredState.INACTIVE, DesiredState.LAUNCHED):
         while True:
             try:
-                await registry.submit(NAME, content(wanted), wanted)
+                await registry.submit(NAME, content(desired), desired)
                 break
             except ClientError:
                 await store.settle()
-    assert (unit(store).file, unit(store).wanted) == (content("launched"), Wanted.LAUNCHED)
+    assert (unit(store).file, unit(store).desired) == (content("launched"), DesiredState.LAUNCHED)
 
 
 async def test_leftovers_of_a_destroyed_unit_do_not_count_for_the_next(store, registry):
     store.put("create", KEYS.job(NAME, "target"), "m1", None)
     store.put("create", KEYS.job(NAME, "target-state"), "launched", None)
-    await registry.submit(NAME, content("a"), Wanted.INACTIVE)
-    assert (unit(store).wanted, unit(store).target) == (Wanted.INACTIVE, "")
+    await registry.submit(NAME, content("a"), DesiredState.INACTIVE)
+    assert (unit(store).desired, unit(store).target) == (DesiredState.INACTIVE, "")
 
 
 async def test_a_late_request_to_destroy_a_unit_spares_the_next_one_of_its_name(store, registry):
-    await registry.submit(NAME, content("a"), Wanted.LAUNCHED)
+    await registry.submit(NAME, content("a"), DesiredState.LAUNCHED)
     store.faults = {len(store.calls) + 1: Fault.LATE}
     with pytest.raises(OutcomeUnknown):
         await registry.destroy(NAME)
     await registry.destroy(NAME)
-    await registry.submit(NAME, content("a"), Wanted.LAUNCHED)
+    await registry.submit(NAME, content("a"), DesiredState.LAUNCHED)
     await store.settle()
-    assert unit(store).wanted is Wanted.LAUNCHED
+    assert unit(store).desired is DesiredState.LAUNCHED
 
 
 async def test_a_late_content_does_not_replace_a_newer_one(store, registry):
-    await registry.submit(NAME, content("a"), Wanted.LAUNCHED)
+    await registry.submit(NAME, content("a"), DesiredState.LAUNCHED)
     store.faults = {len(store.calls) + 2: Fault.LATE}
     with pytest.raises(OutcomeUnknown):
-        await registry.submit(NAME, content("b"), Wanted.LAUNCHED)
-    await registry.submit(NAME, content("c"), Wanted.LAUNCHED)
+        await registry.submit(NAME, content("b"), DesiredState.LAUNCHED)
+    await registry.submit(NAME, content("c"), DesiredState.LAUNCHED)
     await store.settle()
     assert unit(store).file == content("c")
 
 
 @pytest.mark.parametrize("fault", [Fault.REFUSED, Fault.LOST])
 async def test_a_change_that_is_done_in_part_does_not_count_as_not_done(store, registry, fault):
-    await registry.submit(NAME, content("a"), Wanted.LOADED)
+    await registry.submit(NAME, content("a"), DesiredState.LOADED)
     store.faults = {len(store.calls) + 3: fault}
     with pytest.raises(OutcomeUnknown):
-        await registry.submit(NAME, content("b"), Wanted.LAUNCHED)
-    assert (unit(store).file, unit(store).wanted) == (content("b"), Wanted.LOADED)
+        await registry.submit(NAME, content("b"), DesiredState.LAUNCHED)
+    assert (unit(store).file, unit(store).desired) == (content("b"), DesiredState.LOADED)
 
 
 async def test_a_content_that_was_written_again_is_not_removed(store, registry):
-    await registry.submit(NAME, content("a"), Wanted.LOADED)
+    await registry.submit(NAME, content("a"), DesiredState.LOADED)
     await registry.destroy(NAME)
     (unused,) = view_of(store).unused()
-    await registry.submit(NAME, content("a"), Wanted.LOADED)
+    await registry.submit(NAME, content("a"), DesiredState.LOADED)
     await registry.remove_content(*unused)
     assert unit(store).file == content("a")
     assert not view_of(store).unused()
-    await registry.submit(NAME, content("b"), Wanted.LOADED)
+    await registry.submit(NAME, content("b"), DesiredState.LOADED)
     (unused,) = view_of(store).unused()
     await registry.remove_content(*unused)
     assert store.keys(f"{KEYS.root}/unit") == [KEYS.content(content("b").hash)]

@@ -2,7 +2,7 @@
 
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.model import Machine, UnitState, Wanted
+from kvraft.layers.fleet.model import DesiredState, Machine, UnitState
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import parse
 
@@ -37,9 +37,9 @@ def test_a_unit_from_its_keys():
     registry = Registry()
     registry.submit("a@2.service")
     (unit,) = registry.view.fleet().units.values()
-    assert (unit.name, unit.file, unit.wanted) == ("a@2.service", SLEEP, Wanted.INACTIVE)
+    assert (unit.name, unit.file, unit.desired) == ("a@2.service", SLEEP, DesiredState.INACTIVE)
     assert unit.needs.peers == ("a@1.service",)
-    assert registry.view.fleet().reached(unit) == Wanted.INACTIVE
+    assert registry.view.fleet().reached(unit) == DesiredState.INACTIVE
 
     for part, value in (("target-state", "launched"), ("target", "m1"), ("job-state", "m1")):
         assert registry.put(KEYS.job(unit.name, part), value) == {"job"}
@@ -48,9 +48,9 @@ def test_a_unit_from_its_keys():
     registry.put(KEYS.machine("m1"), records.write_machine(Machine("m1")))
     fleet = registry.view.fleet()
     unit = fleet.units[unit.name]
-    assert (unit.wanted, unit.target, unit.started_by) == (Wanted.LAUNCHED, "m1", "m1")
+    assert (unit.desired, unit.target, unit.started_by) == (DesiredState.LAUNCHED, "m1", "m1")
     assert fleet.states == {(unit.name, "m1"): STATE}
-    assert fleet.reached(unit) == Wanted.LAUNCHED
+    assert fleet.reached(unit) == DesiredState.LAUNCHED
 
     registry.remove(KEYS.job(unit.name))
     assert not registry.view.fleet().units
@@ -96,7 +96,7 @@ def test_bad_records_are_skipped():
     registry.put(KEYS.job("a.service", "target-state"), "running")
     fleet = registry.view.fleet()
     assert list(fleet.units) == ["a.service"]
-    assert fleet.units["a.service"].wanted is None
+    assert fleet.units["a.service"].desired is None
     assert not fleet.machines
     assert set(registry.view.skipped) == set(list(junk)[:3])
 

@@ -28,7 +28,7 @@ def unit(*lines):
         ),
         (["Avoid=%p@*"], Requirements(avoids=(Glob("a@*"),))),
         (["Replaces=a@%i*"], Requirements(replaces=(Glob("a@1*"),))),
-        (["Global=yes"], Requirements(everywhere=True)),
+        (["Global=yes"], Requirements(is_global=True)),
         (["Global=true", "Global=no"], Requirements()),
         (["MachineMetadata=disk=ssd"], Requirements(metadata={"disk": frozenset({"ssd"})})),
         (

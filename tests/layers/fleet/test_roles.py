@@ -5,7 +5,7 @@ import pytest
 from kvraft.client.errors import Unauthorized
 from kvraft.embedded.node import Node
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unit_file import parse
 
@@ -36,6 +36,6 @@ async def test_each_layer_has_its_keys_to_itself():
             with pytest.raises(Unauthorized):
                 await guest.set(f"{tree}/key", "value")
         async with node.client(username="fleet", password="secret") as store:
-            await Registry(store, records.Keys()).submit("a.service", FILE, Wanted.LAUNCHED)
+            await Registry(store, records.Keys()).submit("a.service", FILE, DesiredState.LAUNCHED)
         with pytest.raises(Unauthorized):
-            await Registry(guest, records.Keys()).submit("b.service", FILE, Wanted.LAUNCHED)
+            await Registry(guest, records.Keys()).submit("b.service", FILE, DesiredState.LAUNCHED)

@@ -8,8 +8,8 @@ from itertools import permutations
 import pytest
 
 from kvraft.layers.fleet import requirements
-from kvraft.layers.fleet.constraints import local_units, objections
-from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.constraints import local_units, rejection_reasons
+from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.scheduler import (
     Move,
     Patience,
@@ -442,10 +442,10 @@ def random_fleet(seed):
     machines = [name for name in ("m1", "m2", "m3") if choose.random() < 0.7]
     lines = [f"machine {name} {choose.choice(['', 'role=a', 'role=b'])}" for name in machines]
     for name in NAMES:
-        wanted = choose.choice(["", "", "", "loaded", "inactive"])
+        desired = choose.choice(["", "", "", "loaded", "inactive"])
         target = choose.choice(["", "on m1", "on m2", "on m3"])
         options = choose.sample(OPTIONS, choose.randrange(4))
-        lines.append(" ".join([name, wanted, target, *options]))
+        lines.append(" ".join([name, desired, target, *options]))
     fleet = read_fleet("\n".join(lines))
     return replace(fleet, units={n: unit for n, unit in fleet.units.items() if is_possible(unit)})
 
@@ -479,9 +479,9 @@ def test_all_run_that_can_and_no_two_conflict():
         fleet = carry_out(before, plan(before))
         there = [unit for unit in fleet.units.values() if unit.target in fleet.machines]
         for unit in fleet.units.values():
-            if unit.wanted is not Wanted.INACTIVE and unit not in there:
-                reasons = objections(fleet, unit)
-                assert unit.needs.everywhere or reasons.keys() == fleet.machines.keys(), seed
+            if unit.desired is not DesiredState.INACTIVE and unit not in there:
+                reasons = rejection_reasons(fleet, unit)
+                assert unit.needs.is_global or reasons.keys() == fleet.machines.keys(), seed
         for one, other in permutations(there, 2):
             if one.target == other.target:
                 assert not any(glob.fits(other.name) for glob in one.needs.conflicts), seed
@@ -497,8 +497,8 @@ def settled(fleet):
 
 def suitable_machines(fleet, unit):
     """The machines where a unit can run. A global one may stay beside a unit that replaces it."""
-    against = objections(fleet, unit)
-    if unit.needs.everywhere:
+    against = rejection_reasons(fleet, unit)
+    if unit.needs.is_global:
         against = {name: why for name, why in against.items() if not why.startswith("gives way")}
     return fleet.machines.keys() - against.keys()
 
@@ -513,9 +513,9 @@ def test_when_an_emptied_machine_is_back_all_run_that_can():
         local = {name: local_units(fleet, name) for name in fleet.machines}
         for unit in fleet.units.values():
             there = {name for name, units in local.items() if unit in units}
-            if unit.wanted is Wanted.INACTIVE:
+            if unit.desired is DesiredState.INACTIVE:
                 assert not there, seed
-            elif unit.needs.everywhere:
+            elif unit.needs.is_global:
                 assert there == suitable_machines(fleet, unit), seed
             else:
                 assert len(there) == min(1, len(suitable_machines(fleet, unit))), seed

@@ -217,7 +217,7 @@ class _Api:
             case Submit():
                 return await self._registry.submit(*change)
             case Want():
-                return await self._registry.want(*change)
+                return await self._registry.set_desired_state(*change)
             case Destroy():
                 return await self._registry.destroy(*change)
         return await self._registry.set_metadata(*change)
@@ -331,7 +331,7 @@ class FleetMetrics(Collector):
             "fleet_units",
             "Units, by how far they are wanted.",
             "desired",
-            (str(unit.wanted or "unknown") for unit in fleet.units.values()),
+            (str(unit.desired or "unknown") for unit in fleet.units.values()),
         )
         yield _numbers(
             "fleet_unit_states",

@@ -8,10 +8,10 @@ from __future__ import annotations
 import json
 from typing import Any, Final, NamedTuple
 
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 
 _TEXT: Final = {"type": "string"}
-_STATE: Final = {"type": "string", "enum": [str(wanted) for wanted in Wanted]}
+_STATE: Final = {"type": "string", "enum": [str(desired) for desired in DesiredState]}
 _MAP: Final = {"type": "object", "properties": {}, "additionalProperties": _TEXT}
 
 

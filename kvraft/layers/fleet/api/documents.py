@@ -52,7 +52,7 @@ def listing(name: str, entries: Iterable[Document], next_token: str = "") -> Doc
 def unit_document(fleet: Fleet, unit: Unit) -> Document:
     fields = {
         "currentState": fleet.reached(unit),
-        "desiredState": unit.wanted,
+        "desiredState": unit.desired,
         "machineID": unit.target,
         "name": unit.name,
         "options": [_without_empty(option._asdict()) for option in unit.file.options],

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, TypeVar
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.api import discovery, documents
-from kvraft.layers.fleet.model import Fleet, Unit, UnitState, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet, Unit, UnitState
 from kvraft.layers.fleet.records import write_json
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.quoting import quote
@@ -48,14 +48,14 @@ class Submit(NamedTuple):
 
     name: str
     file: UnitFile
-    wanted: Wanted
+    desired: DesiredState
 
 
 class Want(NamedTuple):
     """Change the wanted state of a unit."""
 
     name: str
-    wanted: Wanted
+    desired: DesiredState
 
 
 class Destroy(NamedTuple):
@@ -249,14 +249,14 @@ def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> Reply:
     file = UnitFile.of(body.options)
     unit_file.check(file)
     requirements.check(file)
-    if body.desired not in ("", *Wanted):
+    if body.desired not in ("", *DesiredState):
         raise CallerError(f"invalid value {quote(body.desired)} for JobState")
-    wanted = Wanted(body.desired or Wanted.INACTIVE)
+    desired = DesiredState(body.desired or DesiredState.INACTIVE)
     if unit is None or (body.options and file != unit.file):
-        return Reply(HTTPStatus.CREATED, changes=(Submit(name, file, wanted),))
+        return Reply(HTTPStatus.CREATED, changes=(Submit(name, file, desired),))
     if not body.desired:
         message = "must provide DesiredState to update existing unit"
         raise RequestRefused(HTTPStatus.CONFLICT, message)
-    if names.split(name).is_template and wanted is not Wanted.INACTIVE:
+    if names.split(name).is_template and desired is not DesiredState.INACTIVE:
         raise CallerError(f"cannot activate template {quote(name)}")
-    return Reply(HTTPStatus.NO_CONTENT, changes=(Want(name, wanted),))
+    return Reply(HTTPStatus.NO_CONTENT, changes=(Want(name, desired),))

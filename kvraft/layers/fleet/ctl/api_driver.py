@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
-from kvraft.layers.fleet.model import WANTED, Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
 from kvraft.lib.cli.url import Url, encode_form
@@ -71,15 +71,15 @@ class ApiDriver:
             _text(found, "leader"),
         )
 
-    def create(self, name: str, file: UnitFile, wanted: Wanted) -> None:
+    def create(self, name: str, file: UnitFile, desired: DesiredState) -> None:
         options = [
             {"section": option.section, "name": option.name, "value": option.value}
             for option in file.options
         ]
-        self._put(name, {"name": name, "desiredState": wanted, "options": options})
+        self._put(name, {"name": name, "desiredState": desired, "options": options})
 
-    def want(self, name: str, wanted: Wanted) -> None:
-        self._put(name, {"name": name, "desiredState": wanted})
+    def set_desired_state(self, name: str, desired: DesiredState) -> None:
+        self._put(name, {"name": name, "desiredState": desired})
 
     def destroy(self, name: str) -> None:
         self._ask("DELETE", _unit_path(name))
@@ -241,12 +241,12 @@ def _unit(document: Mapping[str, Any]) -> Unit:
     file = UnitFile.of(
         tuple(Option(*(_text(option, field) for field in Option._fields)) for option in options)
     )
-    launched = _text(document, "currentState") == Wanted.LAUNCHED
+    launched = _text(document, "currentState") == DesiredState.LAUNCHED
     return Unit(
         name,
         file,
         requirements.read(file, name),
-        WANTED.get(_text(document, "desiredState")),
+        DESIRED_STATES.get(_text(document, "desiredState")),
         target,
         target if launched else "",
     )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.ctl.table import DEFAULT_ENDPOINT
-from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, ConfigError, Failure
 from kvraft.lib.cli.url import Url, UrlError, parse_url
@@ -57,10 +57,10 @@ class Driver(Protocol):
         without either tells who leads, and where machines answer.
         """
 
-    def create(self, name: str, file: UnitFile, wanted: Wanted) -> None:
+    def create(self, name: str, file: UnitFile, desired: DesiredState) -> None:
         """Submit a unit, or give one another content."""
 
-    def want(self, name: str, wanted: Wanted) -> None:
+    def set_desired_state(self, name: str, desired: DesiredState) -> None:
         """Bring a unit further, or back."""
 
     def destroy(self, name: str) -> None:

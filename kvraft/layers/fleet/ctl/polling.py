@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.columns import label_of, short_id
 from kvraft.layers.fleet.ctl.driver import DriverError
-from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit, UnitState, Wanted
+from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit, UnitState
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, Failure
 from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft.lib.quoting import visible
@@ -74,7 +74,7 @@ def unit_in(fleet: Fleet, name: str) -> Unit:
 
 def states_of(fleet: Fleet, unit: Unit) -> list[UnitState]:
     """The states of a unit on its machines; a global one may have many."""
-    if unit.needs.everywhere:
+    if unit.needs.is_global:
         return [state for (name, _), state in sorted(fleet.states.items()) if name == unit.name]
     state = fleet.states.get((unit.name, unit.target))
     return [state] if state else []
@@ -147,7 +147,7 @@ class Polling:
 
 
 def wait(
-    context: Context, units: Collection[str], goals: Sequence[Wanted], attempts: int = 0
+    context: Context, units: Collection[str], goals: Sequence[DesiredState], attempts: int = 0
 ) -> None:
     """Wait until each unit is at one of its goals, or for so many attempts. Raises Failure.
 
@@ -167,7 +167,7 @@ def wait(
 
 
 def _print_arrived(
-    context: Context, fleet: Fleet, units: Collection[str], goals: Sequence[Wanted]
+    context: Context, fleet: Fleet, units: Collection[str], goals: Sequence[DesiredState]
 ) -> list[str]:
     """Print the units that have come so far; returns the others."""
     others = []
@@ -176,10 +176,14 @@ def _print_arrived(
         if unit is None:
             raise _not_reached([f"unit {name} has been destroyed meanwhile"])
         reached = fleet.reached(unit)
-        if (unit.wanted if reached is None else reached) not in goals:
+        if (unit.desired if reached is None else reached) not in goals:
             others.append(name)
             continue
-        where = "" if reached in (None, Wanted.INACTIVE) else label_of(unit.target, fleet.machines)
+        where = (
+            ""
+            if reached in (None, DesiredState.INACTIVE)
+            else label_of(unit.target, fleet.machines)
+        )
         context.say(f"Unit {name} {reached or ''}" + (f" on {where}" if where else ""))
         for state in states_of(fleet, unit):
             if state.load != "loaded":
@@ -212,7 +216,7 @@ def wait_failed(context: Context, name: str, what: str) -> Failure:
     fleet = read_fleet(context)
     unit = unit_in(fleet, name)
     everywhere = [f"{state.machine[:SHORT_ID]} {state.active}" for state in states_of(fleet, unit)]
-    now = ", ".join(everywhere) if unit.needs.everywhere else describe(fleet, unit)
+    now = ", ".join(everywhere) if unit.needs.is_global else describe(fleet, unit)
     return Failure(f"{name} is {what}: {now}\n", NOT_DONE)
 
 
@@ -286,9 +290,9 @@ def describe(fleet: Fleet, unit: Unit) -> str:
 
 def _reasons(fleet: Fleet, unit: Unit) -> str:
     """The reasons against a unit on all machines, a line for each; "" if one machine suits."""
-    from kvraft.layers.fleet.constraints import objections
+    from kvraft.layers.fleet.constraints import rejection_reasons
 
-    found = objections(fleet, unit)
+    found = rejection_reasons(fleet, unit)
     if len(found) < len(fleet.machines):
         return ""
     machines = defaultdict(list)

@@ -106,7 +106,7 @@ def machine_of_unit(fleet: Fleet, word: str) -> Machine:
     unit = fleet.units.get(names.complete(word))
     if unit is None:
         raise Unreachable("unit does not exist")
-    if unit.needs.everywhere:
+    if unit.needs.is_global:
         raise Unreachable("global units unsupported")
     machine = fleet.machines.get(unit.target)
     if machine is None:

@@ -17,7 +17,7 @@ from kvraft.client.model import Resync
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet import names as unit_names
 from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus, Write
-from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
@@ -57,15 +57,15 @@ class StoreDriver:
             self._warn = None
         return fleet
 
-    def create(self, name: str, file: UnitFile, wanted: Wanted) -> None:
+    def create(self, name: str, file: UnitFile, desired: DesiredState) -> None:
         if not file.options:
             raise DriverError("the unit has no options")
-        _check(name, wanted)
-        self._call(self._registry.submit, name, file, wanted)
+        _check(name, desired)
+        self._call(self._registry.submit, name, file, desired)
 
-    def want(self, name: str, wanted: Wanted) -> None:
-        _check(name, wanted)
-        self._call(self._registry.want, name, wanted)
+    def set_desired_state(self, name: str, desired: DesiredState) -> None:
+        _check(name, desired)
+        self._call(self._registry.set_desired_state, name, desired)
 
     def destroy(self, name: str) -> None:
         self._call(self._registry.destroy, name)
@@ -105,8 +105,8 @@ class StoreDriver:
             raise DriverError(str(error)) from None
 
 
-def _check(name: str, wanted: Wanted) -> None:
-    if wanted is not Wanted.INACTIVE and unit_names.split(name).is_template:
+def _check(name: str, desired: DesiredState) -> None:
+    if desired is not DesiredState.INACTIVE and unit_names.split(name).is_template:
         raise DriverError(f"cannot activate template {quote(name)}")
 
 

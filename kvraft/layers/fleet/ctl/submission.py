@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.ctl.driver import DriverError
-from kvraft.layers.fleet.model import Fleet, Unit, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.unit_file import UnitFile, UnitFileError, parse
 from kvraft.lib.quoting import quote
 
@@ -92,9 +92,9 @@ def decode(data: bytes, path: str) -> str:
 
 # The states from which `--replace` of a command may take a unit, by the state that it orders.
 _REPLACEABLE: Final = {
-    Wanted.INACTIVE: (Wanted.INACTIVE,),
-    Wanted.LOADED: (Wanted.INACTIVE, Wanted.LOADED),
-    Wanted.LAUNCHED: tuple(Wanted),
+    DesiredState.INACTIVE: (DesiredState.INACTIVE,),
+    DesiredState.LOADED: (DesiredState.INACTIVE, DesiredState.LOADED),
+    DesiredState.LAUNCHED: tuple(DesiredState),
 }
 
 
@@ -103,7 +103,7 @@ class SubmissionRefused(CallerError):
 
 
 def new_files(
-    context: Context, arguments: Sequence[str], wanted: Wanted, *, replace: bool
+    context: Context, arguments: Sequence[str], desired: DesiredState, *, replace: bool
 ) -> dict[str, UnitFile]:
     """The files to create, by name, for units that are to get to this state.
 
@@ -118,7 +118,7 @@ def new_files(
         fleet = context.driver.fleet("units", "states", names=asked)
     except DriverError as error:
         raise DriverError(f"error retrieving Unit({asked[0]}) from Registry: {error}") from None
-    submission = Submission(fleet, wanted, replace=replace)
+    submission = Submission(fleet, desired, replace=replace)
     files = {name: submission.choose(argument) for name, argument in given.items()}
     for line in submission.warnings:
         context.warn(line)
@@ -130,9 +130,9 @@ def new_files(
 class Submission:
     """Decides for one command: where it brings units, and whether it may replace some."""
 
-    def __init__(self, fleet: Fleet, wanted: Wanted, *, replace: bool) -> None:
+    def __init__(self, fleet: Fleet, desired: DesiredState, *, replace: bool) -> None:
         self._fleet = fleet
-        self._wanted = wanted
+        self._wanted = desired
         self._replace = replace
         self.notes: list[str] = []
         """What people may want to know, for stdout."""
@@ -190,7 +190,7 @@ class Submission:
         if file.hash == unit.file.hash:
             self.notes.append(f"Found same Unit({name}) in Registry, nothing to do")
             return None
-        state = self._fleet.reached(unit) or unit.wanted
+        state = self._fleet.reached(unit) or unit.desired
         if state not in _REPLACEABLE[self._wanted]:
             self.warnings.append(
                 f"Warning: can not replace Unit({name}) in state '{state}', "
@@ -211,7 +211,7 @@ class Submission:
 
     def _check(self, name: str, file: UnitFile) -> None:
         """Refuse what every fleet would refuse."""
-        if self._wanted is not Wanted.INACTIVE and names.split(name).is_template:
+        if self._wanted is not DesiredState.INACTIVE and names.split(name).is_template:
             raise SubmissionRefused(f"cannot activate template {quote(name)}")
         try:
             requirements.check(file)

@@ -204,7 +204,7 @@ def _run_into(command: Sequence[str], write: Write) -> int:
 def _is_from(status: UnitStatus, unit: Unit) -> bool:
     """Whether the unit's own machine has answered: others have a global unit, too."""
     if not status.machine:
-        return not unit.needs.everywhere
+        return not unit.needs.is_global
     return status.machine == unit.target
 
 

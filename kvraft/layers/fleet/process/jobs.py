@@ -187,4 +187,4 @@ def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
         os.close(os.pidfd_open(main.pid))
     except OSError:  # it has ended, or the kernel is older than 5.3 and would not tell when it does
         return False
-    return main.pid in processes.marked(unit.path)
+    return main.pid in processes.find_marked(unit.path)

@@ -44,7 +44,7 @@ def ended() -> Iterator[tuple[int, Exit]]:
         yield pid, Exit(code) if code >= 0 else Exit(int(os.WCOREDUMP(how)), -code)
 
 
-def marked(mark: str) -> list[int]:
+def find_marked(mark: str) -> list[int]:
     """The processes of a unit, but for this one."""
     return list(_with_environment(_has(mark)))
 
@@ -104,7 +104,7 @@ class Leftovers:
     def find(self) -> None:
         """Look for new ones."""
         known = {*self._pids.values(), *descendants(os.getpid())}
-        for pid in marked(self._mark):
+        for pid in find_marked(self._mark):
             if pid in known:
                 continue
             try:

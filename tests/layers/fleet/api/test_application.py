@@ -158,7 +158,7 @@ async def test_a_change_is_made_to_its_end_for_a_client_that_leaves(world):
         await world.live.changed()
     asking.cancel()
     while "a.service" not in (units := world.live.fleet().units) or (
-        units["a.service"].wanted != "launched"
+        units["a.service"].desired != "launched"
     ):
         await world.live.changed()
 

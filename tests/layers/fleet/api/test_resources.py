@@ -16,7 +16,7 @@ from kvraft.layers.fleet.api.resources import (
     Want,
     answer,
 )
-from kvraft.layers.fleet.model import Fleet, Machine, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet, Machine
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import NOTHING, a_fleet, a_state, a_unit
 
@@ -29,8 +29,8 @@ FLEET = a_fleet(
     Machine(ONE, "192.168.0.10"),
     a_unit("web.service", SLEEPER, target=TWO, started_by=TWO),
     a_unit("all.service", EVERYWHERE),
-    a_unit("idle.service", SLEEPER, wanted=Wanted.INACTIVE),
-    a_unit("tt@.service", SLEEPER, wanted=Wanted.INACTIVE),
+    a_unit("idle.service", SLEEPER, desired=DesiredState.INACTIVE),
+    a_unit("tt@.service", SLEEPER, desired=DesiredState.INACTIVE),
     a_state("web.service", TWO, SLEEPER),
     a_state("all.service", TWO, EVERYWHERE),
     a_state("all.service", ONE, EVERYWHERE),
@@ -158,34 +158,39 @@ def test_refusals(line, status, message):
             "new.service",
             f'{{"desiredState":"launched","options":{SLEEPER_OPTIONS}}}',
             201,
-            Submit("new.service", SLEEPER, Wanted.LAUNCHED),
+            Submit("new.service", SLEEPER, DesiredState.LAUNCHED),
         ),
         (
             "new.service",
             f'{{"name":"new.service","options":{SLEEPER_OPTIONS}}}',
             201,
-            Submit("new.service", SLEEPER, Wanted.INACTIVE),
+            Submit("new.service", SLEEPER, DesiredState.INACTIVE),
         ),
         (
             "web.service",
             '{"options":[{"section":"Service","name":"ExecStart","value":"/bin/true"}]}',
             201,
-            Submit("web.service", NOTHING, Wanted.INACTIVE),
+            Submit("web.service", NOTHING, DesiredState.INACTIVE),
         ),
         (
             "web.service",
             f'{{"desiredState":"loaded","options":{SLEEPER_OPTIONS}}}',
             204,
-            Want("web.service", Wanted.LOADED),
+            Want("web.service", DesiredState.LOADED),
         ),
-        ("web.service", '{"desiredState":"loaded"}', 204, Want("web.service", Wanted.LOADED)),
-        ("web.service", '{"DesiredState":"loaded"}', 204, Want("web.service", Wanted.LOADED)),
-        ("tt@.service", '{"desiredState":"inactive"}', 204, Want("tt@.service", Wanted.INACTIVE)),
+        ("web.service", '{"desiredState":"loaded"}', 204, Want("web.service", DesiredState.LOADED)),
+        ("web.service", '{"DesiredState":"loaded"}', 204, Want("web.service", DesiredState.LOADED)),
+        (
+            "tt@.service",
+            '{"desiredState":"inactive"}',
+            204,
+            Want("tt@.service", DesiredState.INACTIVE),
+        ),
         (
             "t2@.service",
             f'{{"desiredState":"launched","options":{SLEEPER_OPTIONS}}}',
             201,
-            Submit("t2@.service", SLEEPER, Wanted.LAUNCHED),
+            Submit("t2@.service", SLEEPER, DesiredState.LAUNCHED),
         ),
     ],
 )
@@ -302,10 +307,10 @@ def test_a_unit_is_destroyed():
 
 
 def test_a_unit_with_an_unknown_wanted_state_can_be_seen_and_mended():
-    fleet = a_fleet(a_unit("odd.service", wanted=None))
+    fleet = a_fleet(a_unit("odd.service", desired=None))
     assert "desiredState" not in json.loads(ask("GET /units/odd.service", fleet=fleet).body)
     found = ask("PUT /units/odd.service", '{"desiredState":"loaded"}', fleet=fleet)
-    assert found.changes == (Want("odd.service", Wanted.LOADED),)
+    assert found.changes == (Want("odd.service", DesiredState.LOADED),)
 
 
 def test_metadata_is_changed():

@@ -10,7 +10,7 @@ from kvraft.layers.fleet.constraints import local_units
 from kvraft.layers.fleet.ctl import main
 from kvraft.layers.fleet.ctl.context import Clock
 from kvraft.layers.fleet.ctl.driver import DriverError
-from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.scheduler import Schedule, plan
 from kvraft.layers.fleet.unit_file import parse
 from tests.cli.conftest import Ran, Stream
@@ -49,7 +49,7 @@ class FakeFleet:
     def run(self, name, text=""):
         """Have a unit, with lines for [X-Fleet], on a machine and running."""
         file = parse(f"[Service]\nExecStart=/bin/true\n[X-Fleet]\n{text}")
-        self.create(name, file, Wanted.LAUNCHED)
+        self.create(name, file, DesiredState.LAUNCHED)
         self.sleep(2 * REPORT_S)
 
     # --- as a driver --------------------------------------------------------------------
@@ -66,23 +66,23 @@ class FakeFleet:
         }
         return replace(found, **empty)
 
-    def create(self, name, file, wanted):
+    def create(self, name, file, desired):
         self._check()
         if not file.options:
             raise DriverError("googleapi: Error 409: unit does not exist and options field empty")
         before = self.units.get(name)
         needs = requirements.read(file, name)
         self.units[name] = (
-            replace(before, file=file, needs=needs, wanted=wanted)
+            replace(before, file=file, needs=needs, desired=desired)
             if before
-            else Unit(name, file, needs, wanted)
+            else Unit(name, file, needs, desired)
         )
 
-    def want(self, name, wanted):
+    def set_desired_state(self, name, desired):
         self._check()
-        if names.split(name).is_template and wanted is not Wanted.INACTIVE:
+        if names.split(name).is_template and desired is not DesiredState.INACTIVE:
             raise DriverError(f'googleapi: Error 400: cannot activate template "{name}"')
-        self.units[name] = replace(self.units[name], wanted=wanted)
+        self.units[name] = replace(self.units[name], desired=desired)
 
     def destroy(self, name):
         self._check()
@@ -128,11 +128,11 @@ class FakeFleet:
         there = {}
         for machine in self.machines:
             for unit in local_units(self.all(), machine):
-                launched = unit.wanted is Wanted.LAUNCHED
+                launched = unit.desired is DesiredState.LAUNCHED
                 end = self.ends.get(unit.name, ("loaded", "active", "running"))
                 state = end if launched else ("loaded", "inactive", "dead")
                 there[unit.name, machine] = UnitState(unit.name, machine, *state, unit.file.hash)
-                if not unit.needs.everywhere:
+                if not unit.needs.is_global:
                     self.units[unit.name] = replace(unit, started_by=machine if launched else "")
         for key in {**there, **self.states}:
             self._report(key, there.get(key))

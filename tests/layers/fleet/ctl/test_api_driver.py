@@ -9,7 +9,7 @@ import pytest
 from kvraft.layers.fleet.ctl.api_driver import ApiDriver
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, connect
 from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, OLD_FLAGS
-from kvraft.layers.fleet.model import Wanted
+from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.lib.cli.errors import TransportError
 from kvraft.lib.cli.flags import parse as parse_flags
@@ -43,7 +43,7 @@ def test_all_pages_of_a_list():
         units = driver.fleet("units").units
     assert sorted(units) == ["a.service", "web.service"]
     unit = units["web.service"]
-    assert (unit.wanted, unit.target, unit.started_by) == (Wanted.LAUNCHED, "m1", "m1")
+    assert (unit.desired, unit.target, unit.started_by) == (DesiredState.LAUNCHED, "m1", "m1")
     assert unit.file == parse("[Service]\nExecStart=/bin/true\n")
 
 
@@ -64,7 +64,9 @@ def test_one_unit_and_one_that_does_not_exist():
 
 def test_requests_that_change_units():
     with Stub(lambda _asked: answer(204)) as stub, at(stub.url) as driver:
-        driver.create("web.service", parse("[Service]\nExecStart=/bin/true\n"), Wanted.INACTIVE)
+        driver.create(
+            "web.service", parse("[Service]\nExecStart=/bin/true\n"), DesiredState.INACTIVE
+        )
         driver.set_metadata("m1", "role", "web")
         driver.set_metadata("m1", "role", None)
     created, given, taken = (json.loads(asked.body) for asked in stub.seen)

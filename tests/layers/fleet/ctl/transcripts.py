@@ -251,10 +251,10 @@ class Replay:
             fleet = driver.fleet()
             for name in fleet.units:
                 driver.destroy(name)
-            for machine, wanted in zip(self._machines.all, metadata, strict=True):
+            for machine, desired in zip(self._machines.all, metadata, strict=True):
                 there = fleet.machines[machine.name].metadata
-                for name in there.keys() | wanted:
-                    driver.set_metadata(machine.name, name, wanted.get(name))
+                for name in there.keys() | desired:
+                    driver.set_metadata(machine.name, name, desired.get(name))
             wait_until("all units are gone", lambda: not driver.fleet().states)
 
 

@@ -26,7 +26,7 @@ from kvraft.layers.fleet.ctl.polling import (
 )
 from kvraft.layers.fleet.ctl.submission import new_files
 from kvraft.layers.fleet.ctl.unit_output import SIGNALLED, OutputReader
-from kvraft.layers.fleet.model import Fleet, Wanted
+from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
@@ -81,7 +81,7 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         if (file := _file(context, argument, replace=True)) is None:
             continue
         with changing(name):
-            context.driver.create(name, file, Wanted.LAUNCHED)
+            context.driver.create(name, file, DesiredState.LAUNCHED)
         wait_until_steady(context, flags, name, flags.seconds("wait"))
         context.say(f"{name} is active with the new content")
     return SUCCESS
@@ -91,7 +91,7 @@ def _file(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
     """The new content of a unit, None if the fleet's is to stay. Raises Failure."""
     name = names.complete(argument)
     try:
-        return new_files(context, [argument], Wanted.LAUNCHED, replace=replace).get(name)
+        return new_files(context, [argument], DesiredState.LAUNCHED, replace=replace).get(name)
     except (CallerError, DriverError) as error:
         raise Failure(f"{name}: {error}\n", BAD_ARGUMENTS) from None
 
@@ -133,18 +133,18 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     name = the_unit(arguments)
     fleet = read_fleet(context, "units", only=[name])
     before = fleet.units.get(name)
-    if before is not None and before.wanted is not Wanted.INACTIVE:
+    if before is not None and before.desired is not DesiredState.INACTIVE:
         raise Failure(
-            f"{name} is {before.wanted} already: fleetctl destroy {name}\n", BAD_ARGUMENTS
+            f"{name} is {before.desired} already: fleetctl destroy {name}\n", BAD_ARGUMENTS
         )
     file = _file(context, arguments[0], replace=False)
-    if requirements.read(file or unit_in(fleet, name).file).everywhere:
+    if requirements.read(file or unit_in(fleet, name).file).is_global:
         raise Failure(f"{name} would run on every machine: leave out Global\n", BAD_ARGUMENTS)
     with changing(name):
         if file is None:
-            context.driver.want(name, Wanted.LAUNCHED)
+            context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
-            context.driver.create(name, file, Wanted.LAUNCHED)
+            context.driver.create(name, file, DesiredState.LAUNCHED)
     try:
         _wait_until_ended(context, name, flags.seconds("timeout"))
         fleet = read_fleet(context)
@@ -166,7 +166,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
     has_run = False
     for fleet in Polling(context, timeout_s).fleets("units", "states", "machines", only=[name]):
         unit = unit_in(fleet, name)
-        if fleet.reached(unit) is not Wanted.LAUNCHED:
+        if fleet.reached(unit) is not DesiredState.LAUNCHED:
             progress.show("")
             reports.tell(fleet, [name])
             continue

@@ -178,7 +178,7 @@ def _are_together(mine: Requirements, theirs: Requirements, name: str, partner: 
     return (
         partner in mine.peers
         or name in theirs.peers
-        or theirs.everywhere
+        or theirs.is_global
         or (mine.machine_id != "" and mine.machine_id == theirs.machine_id)
     )
 

@@ -43,7 +43,7 @@ def _hash(text: str, full: bool) -> str:
 
 
 def _target(row: _Known, full: bool) -> str:
-    everywhere = row.unit.needs.everywhere
+    everywhere = row.unit.needs.is_global
     return "global" if everywhere else label_of(row.unit.target, row.fleet.machines, full=full)
 
 
@@ -58,11 +58,11 @@ _UNIT: Final[Columns[_Running]] = {
 _FILE: Final[Columns[_Known]] = {
     "unit": lambda row, _: row.unit.name,
     "hash": lambda row, full: _hash(row.unit.file.hash, full),
-    "dstate": lambda row, _: row.unit.wanted or NOTHING,
+    "dstate": lambda row, _: row.unit.desired or NOTHING,
     "state": lambda row, _: row.fleet.reached(row.unit) or NOTHING,
     "target": _target,
     "tmachine": _target,
-    "global": lambda row, _: "true" if row.unit.needs.everywhere else "false",
+    "global": lambda row, _: "true" if row.unit.needs.is_global else "false",
     "desc": lambda row, _: row.unit.file.description or NOTHING,
 }
 _MACHINE: Final[Columns[Machine]] = {
@@ -97,10 +97,10 @@ def unit_files(context: Context, flags: Flags, _arguments: Sequence[str]) -> int
         return {
             "unit": row.unit.name,
             "hash": row.unit.file.hash,
-            "dstate": row.unit.wanted,
+            "dstate": row.unit.desired,
             "state": row.fleet.reached(row.unit),
             "target": row.unit.target,
-            "global": row.unit.needs.everywhere,
+            "global": row.unit.needs.is_global,
             "desc": row.unit.file.description,
         }
 

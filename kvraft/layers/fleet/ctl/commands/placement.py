@@ -21,7 +21,7 @@ from kvraft.layers.fleet.ctl.polling import (
     the_unit,
     unit_in,
 )
-from kvraft.layers.fleet.model import SHORT_ID, WEIGHTED, Fleet, Machine, Unit, Wanted
+from kvraft.layers.fleet.model import SHORT_ID, WEIGHTED, DesiredState, Fleet, Machine, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
 if TYPE_CHECKING:
@@ -39,22 +39,22 @@ def why(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         context.say(line)
     if unit.needs.avoids:
         _warn_of_leader(context, fleet, "heeds Avoid")
-    return SUCCESS if unit.target or unit.needs.everywhere else NOT_DONE
+    return SUCCESS if unit.target or unit.needs.is_global else NOT_DONE
 
 
 def reasons(fleet: Fleet, unit: Unit) -> list[str]:
     """A line for each machine, or one that says why none matters."""
-    if unit.wanted not in (Wanted.LOADED, Wanted.LAUNCHED):
+    if unit.desired not in (DesiredState.LOADED, DesiredState.LAUNCHED):
         return [f"nobody has asked for it: fleetctl start {unit.name}"]
     if not fleet.machines:
         return ["the fleet has no machines"]
     found = []
-    against = constraints.objections(fleet, unit)
+    against = constraints.rejection_reasons(fleet, unit)
     if unit.target and unit.target not in fleet.machines:
         found.append(f"{unit.target[:SHORT_ID]} has it, and is gone")
     for machine in sorted(fleet.machines):
         state = fleet.states.get((unit.name, machine))
-        if machine == unit.target or (unit.needs.everywhere and state):
+        if machine == unit.target or (unit.needs.is_global and state):
             text = f"has it: {state.active} {state.sub}" if state else "has it, and is to start it"
         elif reason := against.get(machine):
             text = reason
@@ -103,7 +103,7 @@ def _wait_until_empty(context: Context, machine: Machine, polling: Polling) -> i
         here = {unit.name for unit in fleet.units.values() if unit.target == machine.id}
         for name in sorted(left - here):
             unit = fleet.units.get(name)
-            if unit and not unit.target and unit.wanted is not Wanted.INACTIVE:
+            if unit and not unit.target and unit.desired is not DesiredState.INACTIVE:
                 continue  # it is on the way to its next machine
             left.remove(name)
             polling.extend()
@@ -122,7 +122,7 @@ def _stuck(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
     """The units that are left, with the reasons against other machines."""
     lines = [f"{machine[:SHORT_ID]} is not empty, and gets nothing new until drain --undo:"]
     for name in left:
-        against = constraints.objections(fleet, fleet.units[name])
+        against = constraints.rejection_reasons(fleet, fleet.units[name])
         others = [f"{each[:SHORT_ID]} {reason}" for each, reason in against.items()]
         lines.append(f"  {name}: {'; '.join(others) or 'no engine has moved it yet'}")
     return "\n".join(lines) + "\n"
@@ -156,11 +156,11 @@ def _move(context: Context, flags: Flags, name: str) -> None:
     timeout_s = flags.seconds("wait")
     try:
         with changing(name):
-            context.driver.want(name, Wanted.INACTIVE)
+            context.driver.set_desired_state(name, DesiredState.INACTIVE)
         for fleet in Polling(context, timeout_s).fleets("units", only=[name]):
             if not unit_in(fleet, name).target:
                 break
     finally:  # also after Ctrl-C
         with changing(name):
-            context.driver.want(name, Wanted.LAUNCHED)
+            context.driver.set_desired_state(name, DesiredState.LAUNCHED)
     wait_until_steady(context, flags, name, timeout_s)

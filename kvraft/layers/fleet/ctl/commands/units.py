@@ -14,7 +14,7 @@ from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.ctl.polling import wait, warn_of_unplaceable
 from kvraft.layers.fleet.ctl.submission import SubmissionRefused, new_files
-from kvraft.layers.fleet.model import Unit, Wanted
+from kvraft.layers.fleet.model import DesiredState, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
 if TYPE_CHECKING:
@@ -27,15 +27,15 @@ class _Verb(NamedTuple):
 
     name: str
     participle: str
-    goals: tuple[Wanted, ...]  # the first is what it wants, the others do as well
+    goals: tuple[DesiredState, ...]  # the first is what it wants, the others do as well
 
 
-_SUBMIT: Final = _Verb("submit", "creating", (Wanted.INACTIVE,))
-_LOAD: Final = _Verb("load", "loading", (Wanted.LOADED,))
-_START: Final = _Verb("start", "starting", (Wanted.LAUNCHED,))
+_SUBMIT: Final = _Verb("submit", "creating", (DesiredState.INACTIVE,))
+_LOAD: Final = _Verb("load", "loading", (DesiredState.LOADED,))
+_START: Final = _Verb("start", "starting", (DesiredState.LAUNCHED,))
 # one that no machine can have will never be loaded, but does not run either
-_STOP: Final = _Verb("stop", "stopping", (Wanted.LOADED, Wanted.INACTIVE))
-_UNLOAD: Final = _Verb("unload", "unloading", (Wanted.INACTIVE,))
+_STOP: Final = _Verb("stop", "stopping", (DesiredState.LOADED, DesiredState.INACTIVE))
+_UNLOAD: Final = _Verb("unload", "unloading", (DesiredState.INACTIVE,))
 
 
 # --- towards running --------------------------------------------------------------------
@@ -53,7 +53,7 @@ def _bring_up(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[s
     if verb is _SUBMIT:
         return SUCCESS
     units = _read(verb, context, arguments)
-    _move(verb, context, flags, [unit for unit in units if unit.wanted is not verb.goals[0]])
+    _move(verb, context, flags, [unit for unit in units if unit.desired is not verb.goals[0]])
     return SUCCESS
 
 
@@ -69,7 +69,7 @@ def _create(
     files = new_files(context, arguments, verb.goals[0], replace=flags.boolean("replace"))
     for name, file in files.items():
         try:
-            context.driver.create(name, file, Wanted.INACTIVE)
+            context.driver.create(name, file, DesiredState.INACTIVE)
         except DriverError as error:
             raise DriverError(f"failed creating unit {name}: {error}") from None
     return files
@@ -86,7 +86,7 @@ def _bring_down(
     units = _read(verb, context, arguments)
     if verb is _STOP:
         _check_active(verb, units)
-    moved = _move(verb, context, flags, [unit for unit in units if unit.wanted not in verb.goals])
+    moved = _move(verb, context, flags, [unit for unit in units if unit.desired not in verb.goals])
     context.warn(f"Successfully {done} units [{' '.join(moved)}].")
     return SUCCESS
 
@@ -102,20 +102,20 @@ def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     units = _read(verb, context, arguments)
     _check_active(verb, units)
     for unit in units:
-        if unit.needs.everywhere:
+        if unit.needs.is_global:
             raise Failure(f"Unable to restart global unit {unit.name}.\n", BAD_ARGUMENTS)
     attempts = flags.number("block-attempts")
     for unit in units:
-        if unit.wanted is Wanted.LOADED:
+        if unit.desired is DesiredState.LOADED:
             context.warn(f"Unit({unit.name}) already loaded, starting.")
         try:
-            if unit.wanted is not Wanted.LOADED:
-                _want(verb, context, unit, Wanted.LOADED)
+            if unit.desired is not DesiredState.LOADED:
+                _want(verb, context, unit, DesiredState.LOADED)
                 wait(context, [unit.name], _STOP.goals, attempts)
         finally:  # also after Ctrl-C: the unit must not stay stopped
-            _want(verb, context, unit, Wanted.LAUNCHED)
+            _want(verb, context, unit, DesiredState.LAUNCHED)
         wait(context, [unit.name], _START.goals, attempts)
-        if unit.wanted is not Wanted.LOADED:
+        if unit.desired is not DesiredState.LOADED:
             context.warn(f"Unit({unit.name}) was restarted.")
     return SUCCESS
 
@@ -180,8 +180,8 @@ def _read(verb: _Verb, context: Context, arguments: Sequence[str]) -> list[Unit]
 
 def _check_active(verb: _Verb, units: Sequence[Unit]) -> None:
     for unit in units:
-        if unit.wanted is Wanted.INACTIVE and not unit.needs.everywhere:
-            text = f"Unable to {verb.name} unit {unit.name} in state {unit.wanted}\n"
+        if unit.desired is DesiredState.INACTIVE and not unit.needs.is_global:
+            text = f"Unable to {verb.name} unit {unit.name} in state {unit.desired}\n"
             raise Failure(text, BAD_ARGUMENTS)
 
 
@@ -189,22 +189,22 @@ def _move(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) ->
     """Bring units where the verb wants them, and wait; returns the names of the local ones."""
     for unit in units:
         _want(verb, context, unit, verb.goals[0])
-        if unit.needs.everywhere:
+        if unit.needs.is_global:
             context.say(f"Triggered global unit {unit.name} {verb.name}")
         elif flags.boolean("no-block"):
             context.say(f"Triggered unit {unit.name} {verb.name}")
     if verb in (_LOAD, _START):
-        if everywhere := [unit.name for unit in units if unit.needs.everywhere]:
+        if everywhere := [unit.name for unit in units if unit.needs.is_global]:
             warn_of_unplaceable(context, everywhere)
-    local = [unit.name for unit in units if not unit.needs.everywhere]
+    local = [unit.name for unit in units if not unit.needs.is_global]
     if local and not flags.boolean("no-block"):
         wait(context, local, verb.goals, flags.number("block-attempts"))
     return local
 
 
-def _want(verb: _Verb, context: Context, unit: Unit, wanted: Wanted) -> None:
+def _want(verb: _Verb, context: Context, unit: Unit, desired: DesiredState) -> None:
     try:
-        context.driver.want(unit.name, wanted)
+        context.driver.set_desired_state(unit.name, desired)
     except DriverError as error:
         raise _failed(verb, error) from None
 

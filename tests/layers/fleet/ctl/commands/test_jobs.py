@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.layers.fleet.ctl.driver import UnitStatus
-from kvraft.layers.fleet.model import Machine, Wanted
+from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
 
 
@@ -31,7 +31,7 @@ def test_wait(fleet):
     seen = fleetctl(fleet, "wait", "b", "--timeout=1s", terminal=True).err
     assert seen.startswith("\r\x1b[K\r\x1b[Kb.service is activating start-pre"), "one line, redrawn"
     assert "\\x" not in seen
-    fleet.want("a.service", Wanted.INACTIVE)
+    fleet.set_desired_state("a.service", DesiredState.INACTIVE)
     assert fleetctl(fleet, "wait", "--for", "inactive", "a").code == 0
 
 
@@ -59,9 +59,9 @@ def test_units_are_replaced_one_by_one(fleet, files):
     assert fleet.units[names[2]].file == before
 
     del fleet.ends[names[1]]
-    fleet.want(names[1], Wanted.LOADED)
+    fleet.set_desired_state(names[1], DesiredState.LOADED)
     fleet.sleep(2)
-    fleet.want(names[1], Wanted.LAUNCHED)
+    fleet.set_desired_state(names[1], DesiredState.LAUNCHED)
     assert fleetctl(fleet, "roll", *names).out.splitlines() == [
         "Found same Unit(web@1.service) in Registry, nothing to do",
         "Found same Unit(web@2.service) in Registry, nothing to do",

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.layers.fleet.ctl.driver import UnitStatus
-from kvraft.layers.fleet.model import Machine, Wanted
+from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, answering, fleetctl
 from tests.support.scripted import answer
 
@@ -40,7 +40,7 @@ def fleet():
     fleet.run("far@1.service", f"MachineID={THERE}\n")
     fleet.run("everywhere.service", "Global=true\n")
     fleet.run("idle.service")
-    fleet.want("idle.service", Wanted.INACTIVE)
+    fleet.set_desired_state("idle.service", DesiredState.INACTIVE)
     fleet.sleep(2)
     return fleet
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.layers.fleet.model import WEIGHTED, Machine, Wanted
+from kvraft.layers.fleet.model import WEIGHTED, DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
 
 A, B, C = "aaaaaaaa11", "bbbbbbbb22", "cccccccc33"
@@ -43,7 +43,7 @@ def test_why_a_unit_is_where_it_is(fleet):
 
 def test_why_no_machine_runs_a_unit(fleet):
     fleet.run("web.service")
-    fleet.want("web.service", Wanted.INACTIVE)
+    fleet.set_desired_state("web.service", DesiredState.INACTIVE)
     said = "nobody has asked for it: fleetctl start web.service\n"
     assert fleetctl(fleet, "why", "web").out == said
 

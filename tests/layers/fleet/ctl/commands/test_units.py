@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvraft.layers.fleet.ctl.driver import DriverError
-from kvraft.layers.fleet.model import Machine, Wanted
+from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
 
 SLEEP = "[Service]\nExecStart=/bin/sleep 9\n"
@@ -44,7 +44,7 @@ def test_a_unit_of_the_fleet_is_replaced_only_on_demand(fleet):
     assert fleet.units["web.service"].file == before
     assert fleetctl(fleet, "start", "--replace", "web").code == 0
     assert fleet.units["web.service"].file.values("Service", "Nice") == ["1"]
-    assert fleet.units["web.service"].wanted is Wanted.LAUNCHED
+    assert fleet.units["web.service"].desired is DesiredState.LAUNCHED
     Path("web.service").unlink()
     assert "on filesystem" in fleetctl(fleet, "start", "--replace", "web").err
 
@@ -87,7 +87,7 @@ def test_a_unit_that_does_not_exist(fleet):
     for command in ("stop", "unload", "restart"):
         ran = fleetctl(fleet, command, "web", "wbe")
         assert ran == (1, "", "Unit wbe.service does not exist.\n")
-    assert fleet.units["web.service"].wanted is Wanted.LAUNCHED
+    assert fleet.units["web.service"].desired is DesiredState.LAUNCHED
 
 
 def test_a_global_unit_is_not_restarted(fleet):
@@ -105,7 +105,7 @@ def test_an_interrupted_restart_leaves_no_unit_stopped(fleet, monkeypatch):
     monkeypatch.setattr(fleet, "sleep", interrupted)
     with pytest.raises(KeyboardInterrupt):
         fleetctl(fleet, "restart", "web")
-    assert fleet.units["web.service"].wanted is Wanted.LAUNCHED
+    assert fleet.units["web.service"].desired is DesiredState.LAUNCHED
 
 
 def test_a_fleetd_that_is_started_again_meanwhile(fleet, monkeypatch):
