@@ -6,14 +6,26 @@ answers with something else than 5xx. The end of the total time ends the round a
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvraft.client.codec import has_password, is_downgrade, without_downgrades
+from kvraft.client import codec
+from kvraft.client.codec import (
+    MEMBERS,
+    KeysResponse,
+    Pairs,
+    has_password,
+    is_downgrade,
+    without_downgrades,
+)
 from kvraft.lib.cli.errors import (
     BAD_CONNECTION,
+    EMPTY_BODY,
+    INVALID_JSON,
+    ApiError,
     BadResponse,
     ClusterUnavailable,
     DeadlineExceeded,
@@ -25,15 +37,41 @@ from kvraft.lib.cli.errors import (
     TransportError,
     command_failure,
 )
-from kvraft.lib.cli.http import Receive, Response, Transport, basic
+from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import PORTS, Url, UrlError, clean_path, encode_form, parse_url
-from kvraft_cli.limits import MAX_REDIRECTS
+from kvraft.lib.http.message import FORM, Receive, Response, basic_auth
 
-MEMBERS: Final = "/v2/members"
+MAX_REDIRECTS: Final = 10  # for one request; the same as etcdctl
+
 # etcdctl's error for an endpoint that knows neither members nor keys.
 NOT_ETCD: Final = 'unsupported protocol scheme ""'
 
 Report = Callable[[str], None]  # takes one line of --debug, without its end
+
+
+class EmptyBody(BadResponse):
+    """A success without a body; a watch repeats its request."""
+
+
+def key_path(key: str) -> str:
+    return f"{codec.KEYS}/{key.removeprefix('/')}" if key else codec.KEYS
+
+
+def read_result(status: int, etcd_index: str, body: bytes) -> KeysResponse:
+    """Parse a response of the keys API. Raises ApiError, EmptyBody or another BadResponse."""
+    if status not in (200, 201):
+        error, valid = codec.parse_error(body)
+        raise ApiError(*error) if valid else BadResponse(INVALID_JSON)
+    if not body:
+        raise EmptyBody(EMPTY_BODY)
+    if (result := codec.parse_keys_response(body, etcd_index)) is None:
+        raise BadResponse(INVALID_JSON)
+    return result
+
+
+def health_reason(body: bytes) -> str:
+    """Why a member accepts no writes, according to its `/health`; etcd 2.3 gives no reason."""
+    return codec.valid_text(codec.text_of(codec.object_of(body), "reason"))
 
 
 def shuffled(urls: Sequence[Url]) -> list[Url]:
@@ -137,13 +175,28 @@ class Session:
             return response
         raise ClusterUnavailable(attempts)
 
+    def request_key(
+        self,
+        method: str,
+        key: str,
+        query: Pairs,
+        form: Pairs | None = None,
+        *,
+        limited: bool = True,
+        waits: bool = False,
+    ) -> KeysResponse:
+        """Send a request to the keys API. Raises as `request` and `read_result` do."""
+        body, content_type = (None, None) if form is None else (encode_form(form).encode(), FORM)
+        status, headers, data = self.request(
+            method, key_path(key), body, content_type, query=query, limited=limited, waits=waits
+        )
+        return read_result(status, headers.get(codec.INDEX_HEADER), data)
+
     def _timed_out(self, endpoint: Url, late: HeaderTimeout, writes: bool) -> TransportError:
         """The error of an endpoint that took too long. A member whose disk has just become full
         lets the write wait for space, and knows why."""
         text = f"client: endpoint {endpoint} exceeded header timeout"
         if writes and not late.unsent:
-            from kvraft_cli.answers import health_reason
-
             url = endpoint.with_path(clean_path(endpoint.path + "/health"))
             with suppress(TransportError, DeadlineExceeded):
                 response = self.transport.exchange(
@@ -173,7 +226,7 @@ class Session:
             method == "GET" and path.startswith(MEMBERS) and endpoint not in self._given
         ):
             return []
-        return [("Authorization", basic(self._credentials))]
+        return [("Authorization", basic_auth(self._credentials))]
 
     def _follow(
         self,
@@ -202,9 +255,7 @@ class Session:
             location = response.headers.get("location", "")
             if not location:
                 raise TransportError("Location header not set")
-            from kvraft.lib.http.redirect import (
-                escaped,  # redirects are rare, and it is slow to load
-            )
+            from kvraft.lib.http.redirect import escaped  # rarely needed, and slow to load
 
             location = escaped(location)
             try:
@@ -253,8 +304,6 @@ class Session:
         return ",".join(map(str, self.endpoints))
 
     def _members_urls(self) -> list[Url]:
-        import json
-
         response = self.request("GET", MEMBERS)
         if response.status != 200:
             raise BadResponse(f"unexpected status code {response.status}")
@@ -300,18 +349,11 @@ def _servers(urls: Iterable[str]) -> list[Url]:
 
 def _server_error(endpoint: Url, response: Response) -> ServerError:
     """The error that etcdctl makes of the status, unless the member gives another reason."""
-    from http import HTTPStatus
-
     from kvraft.client.responses import unavailable_reason
 
-    status = response.status
-    if refusal := unavailable_reason(status, response.body):
-        return MemberUnavailable(f"client: etcd member {endpoint} refuses: {refusal}")
-    if status in (500, 503):
-        return ServerError(f"client: etcd member {endpoint} has no leader")
-    known = status in HTTPStatus._value2member_map_
-    phrase = HTTPStatus(status).phrase if known else ""
-    return ServerError(f"client: etcd member {endpoint} returns server error [{phrase}]")
+    if reason := unavailable_reason(response.status, response.body):
+        return MemberUnavailable(f"client: etcd member {endpoint} refuses: {reason}")
+    return ServerError(codec.server_error_text(endpoint, response.status))
 
 
 def _curl_line(method: str, url: Url, body: bytes | None) -> str:

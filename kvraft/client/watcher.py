@@ -35,6 +35,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Self
 
 from kvraft.client import requests, responses
+from kvraft.client.codec import CLUSTER_HEADER, INDEX_HEADER
 from kvraft.client.dispatch import Dispatcher
 from kvraft.client.endpoints import Endpoints, summary
 from kvraft.client.errors import (
@@ -46,21 +47,6 @@ from kvraft.client.errors import (
     WatcherCleared,
 )
 from kvraft.client.http import AttemptFailed, reason
-from kvraft.client.limits import (
-    MAX_REFUSAL_BYTES,
-    MAX_RESPONSE_BYTES,
-    OUTAGE_S,
-    PARSE_INLINE_BYTES,
-    STREAM_HEAD_S,
-    WATCH_BEHIND,
-    WATCH_HEAD_S,
-    WATCH_PAUSE_MAX_S,
-    WATCH_PAUSE_MIN_S,
-    WATCH_QUIET_MAX_S,
-    WATCH_SETTLED_S,
-    WATCH_STEADY_S,
-    WATCH_TOO_FAR,
-)
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.responses import (
     ApiResponse,
@@ -71,8 +57,20 @@ from kvraft.client.responses import (
     parsing,
 )
 from kvraft.client.tree import EventFilter
-from kvraft.lib.http.connection import ConnectionLost
+from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, MAX_RESPONSE_BYTES, ConnectionLost
 from kvraft.lib.http.pool import Stream
+
+PARSE_INLINE_BYTES: Final = 64 << 10  # takes 1 ms; longer documents are parsed in a thread
+WATCH_PAUSE_MIN_S: Final = 0.05  # before a failed watch is retried
+WATCH_PAUSE_MAX_S: Final = 5  # between retries while the cluster is unreachable
+OUTAGE_S: Final = 5  # before an outage is logged: a single member restarts in less
+WATCH_STEADY_S: Final = 1  # a poll that lasted this long was not a failure: no pause after it
+WATCH_HEAD_S: Final = 5  # for the headers of a poll; some proxies hold them back
+STREAM_HEAD_S: Final = 2  # for the headers of a stream, which kvraft sends at once; then poll
+WATCH_SETTLED_S: Final = 5  # of silence after the headers: the poll found nothing in the history
+WATCH_QUIET_MAX_S: Final = 60  # between checks of how far an idle watch has fallen behind
+WATCH_BEHIND: Final = 250  # events of other keys after which an idle poll is renewed
+WATCH_TOO_FAR: Final = 800  # of the 1000 that a server keeps: renewing might find them cleared
 
 _log: Final = logging.getLogger("kvraft.client")
 
@@ -146,8 +144,8 @@ class _Poll:
 
     def __init__(self, stream: Stream, url: str, now_s: float) -> None:
         self.url = url
-        self.index = responses.header_number(stream.headers, responses.INDEX)
-        self.cluster = stream.headers.get(responses.CLUSTER, "")
+        self.index = responses.header_number(stream.headers, INDEX_HEADER)
+        self.cluster = stream.headers.get(CLUSTER_HEADER, "")
         self.opened_s = now_s
         self.quiet_at_s = now_s  # when to wonder why nothing comes; set by the watch
         self.has_events = False  # something has come
@@ -368,7 +366,7 @@ class Watch:
             response = await dispatcher.call(request, only=[url], rounds=1)
         else:
             response = await dispatcher.call(request)
-        self._cluster = response.headers.get(responses.CLUSTER, "")
+        self._cluster = response.headers.get(CLUSTER_HEADER, "")
         try:
             with parsing(response):
                 result = await parse_result(response)
@@ -421,7 +419,7 @@ class Watch:
         """Raise the error that a refused poll means."""
         try:
             async with asyncio.timeout(WATCH_HEAD_S):
-                body = (await stream.read())[:MAX_REFUSAL_BYTES]
+                body = (await stream.read())[:MAX_ERROR_BODY_BYTES]
         finally:
             stream.close()
         disposition, text = classify(stream.status, body)

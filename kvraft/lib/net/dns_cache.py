@@ -21,11 +21,16 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvraft.lib.net import limits
+from kvraft.lib.net.blocking import NAME_FRESH_S
 from kvraft.lib.net.lookup import is_no_such_host
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
+
+NAME_REFRESH_WAIT_S: Final = 0.25  # for a lookup while an old result exists: name servers take ms
+NAME_KEPT_S: Final = 86400  # an old result bridges an outage of the name servers
+NAMES_KEPT: Final = 1024  # members and endpoints are few; each costs about 500 bytes
+NAME_THREADS: Final = 16  # concurrent lookups: each may take 5 s or more, and costs a thread
 
 Resolve = Callable[[str], "list[AddrInfoType]"]
 """What a host name leads to, with any port. Blocks; raises OSError."""
@@ -88,20 +93,18 @@ class DnsCache:
 
     def _fresh(self, host: str) -> list[AddrInfoType] | None:
         kept = self._entries.get(host)
-        if kept is None or kept.stale or self._now_s() - kept.found_s >= limits.NAME_FRESH_S:
+        if kept is None or kept.stale or self._now_s() - kept.found_s >= NAME_FRESH_S:
             return None
         return kept.addresses
 
     async def _looked_up(self, host: str) -> list[AddrInfoType]:
         """The answer to a new question; the old one if that takes long, or fails."""
         kept = self._entries.get(host)
-        if kept is not None and self._now_s() - kept.found_s >= limits.NAME_KEPT_S:
+        if kept is not None and self._now_s() - kept.found_s >= NAME_KEPT_S:
             kept = None
         future = asyncio.wrap_future(self._start_lookup(host))
         try:
-            await asyncio.wait(
-                [future], timeout=None if kept is None else limits.NAME_REFRESH_WAIT_S
-            )
+            await asyncio.wait([future], timeout=None if kept is None else NAME_REFRESH_WAIT_S)
             found = future.result() if future.done() else None
         finally:
             future.cancel()  # this loop may end before the thread does
@@ -126,7 +129,7 @@ class DnsCache:
             self._running[host] = future
             future.set_running_or_notify_cancel()  # nobody cancels it for others
             self._waiting.append(host)
-            if self._threads >= limits.NAME_THREADS:
+            if self._threads >= NAME_THREADS:
                 return future
             self._threads += 1
         # Outside the lock: under gevent the worker runs in this thread, before `start` returns.
@@ -162,7 +165,7 @@ class DnsCache:
     def _keep(self, host: str, found: list[AddrInfoType]) -> None:
         self._entries.pop(host, None)
         self._entries[host] = _CacheEntry(found, self._now_s())
-        if len(self._entries) > limits.NAMES_KEPT:
+        if len(self._entries) > NAMES_KEPT:
             del self._entries[next(iter(self._entries))]  # the one that was looked up longest ago
 
 
