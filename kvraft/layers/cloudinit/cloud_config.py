@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from kvraft.layers.cloudinit import schema
-from kvraft.layers.cloudinit.document import BOOL, EMPTY, FLOAT, INT, Item
+from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, Item
 from kvraft.layers.cloudinit.plan import (
     Call,
     DropIn,
@@ -66,9 +66,9 @@ def host_name(name: str, host: Host) -> Iterator[Step]:
 
 def _not_applied(root: Item) -> Iterator[Step]:
     for name in ("ssh_authorized_keys", "users"):
-        if (item := root.child(name)) is not None and item.items:
+        if root.at(name).items:
             yield NotApplied(f"{name}: this program changes no user")
-    if _section(root, "oem").items:
+    if root.at("coreos", "oem").items:
         yield NotApplied("coreos.oem: it describes images of CoreOS")
 
 
@@ -81,10 +81,10 @@ def _files(root: Item, host: Host) -> Iterator[Write]:
     if root.word("manage_etc_hosts"):
         name = root.word("hostname") or host.name
         yield Write("/etc/hosts", encode(f"127.0.0.1 {name}\n"))
-    if update := _assignments(_section(root, "update"), schema.UPDATE, ""):
+    if update := _assignments(root.at("coreos", "update"), schema.UPDATE, ""):
         present = host.read(_UPDATE_FILE) or host.read(_UPDATE_DEFAULTS)
         yield Write(_UPDATE_FILE, encode(updated(present, update)))
-    if flannel := _assignments(_section(root, "flannel"), schema.FLANNEL, "FLANNELD_"):
+    if flannel := _assignments(root.at("coreos", "flannel"), schema.FLANNEL, "FLANNELD_"):
         lines = [f"{name}={value}" for name, value in flannel.items()]
         yield Write("/run/flannel/options.env", encode("\n".join(lines)))
     if ENVIRONMENT_FILE not in paths:
@@ -100,19 +100,18 @@ def environment(host: Host) -> Iterator[Write]:
 
 
 def _units(root: Item) -> list[Unit]:
-    coreos = root.child("coreos") or EMPTY
-    found = [_unit(item) for item in coreos.each("units") if item.word("name")]
+    found = [_unit(item) for item in root.at("coreos").each("units") if item.word("name")]
     for section, name, fields, prefix in (
         ("etcd", "etcd.service", schema.ETCD, "ETCD_"),
         ("etcd2", "etcd2.service", schema.ETCD2, "ETCD_"),
         ("fleet", "fleet.service", schema.FLEET, "FLEET_"),
         ("locksmith", "locksmithd.service", schema.LOCKSMITH, "LOCKSMITHD_"),
     ):
-        if values := _assignments(_section(root, section), fields, prefix):
+        if values := _assignments(root.at("coreos", section), fields, prefix):
             lines = "".join(f'Environment="{key}={value}"\n' for key, value in values.items())
             drop_in = DropIn(DROP_IN, f"[Service]\n{lines}")
             found.append(Unit(name, drop_ins=(drop_in,), runtime=True))
-    return found + _update_units(_section(root, "update"))
+    return found + _update_units(root.at("coreos", "update"))
 
 
 def _update_units(update: Item) -> list[Unit]:
@@ -139,10 +138,6 @@ def _unit(item: Item) -> Unit:
         item.is_true("mask"),
         item.word("command"),
     )
-
-
-def _section(root: Item, name: str) -> Item:
-    return (root.child("coreos") or EMPTY).child(name) or EMPTY
 
 
 def _assignments(section: Item, fields: Mapping[str, Field], prefix: str) -> dict[str, str]:

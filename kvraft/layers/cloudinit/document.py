@@ -48,6 +48,13 @@ class Item(NamedTuple):
                 return None if item.kind == NULL else item
         return None
 
+    def at(self, *names: str) -> Item:
+        """The value at a path of keys; EMPTY if it is missing or null."""
+        item = self
+        for name in names:
+            item = item.child(name) or EMPTY
+        return item
+
     def word(self, name: str) -> str:
         """The text of a key's value, or "" if it has none."""
         item = self.child(name)

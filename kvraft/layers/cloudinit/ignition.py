@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from kvraft.layers.cloudinit import document
-from kvraft.layers.cloudinit.document import EMPTY, INT, TEXT, Item
+from kvraft.layers.cloudinit.document import INT, TEXT, Item
 from kvraft.layers.cloudinit.plan import (
     DEFAULT_MODE,
     MAX_CONTENT_BYTES,
@@ -42,37 +42,37 @@ def is_ignition(text: str) -> bool:
     if not text.lstrip().startswith("{"):
         return False
     root = document.parse(text)
-    old = root.child("ignitionVersion") or EMPTY
-    version = (root.child("ignition") or EMPTY).child("version") or EMPTY
+    old = root.at("ignitionVersion")
+    version = root.at("ignition", "version")
     return old.kind == INT or version.kind == TEXT
 
 
 def render(root: Item) -> list[Step]:
     """All steps for a configuration. Raises BadContent."""
-    version = (root.child("ignition") or EMPTY).word("version")
+    version = root.at("ignition").word("version")
     if version != VERSION:
         raise BadContent(f"ignition.version is {quote(version)}, not {VERSION}")
     return [*_not_applied(root), *_files(root), *unit_steps([*_units(root)])]
 
 
 def _not_applied(root: Item) -> Iterator[NotApplied]:
-    config = (root.child("ignition") or EMPTY).child("config") or EMPTY
+    config = root.at("ignition", "config")
     for item in config.items:
         if item.items:
             yield NotApplied(f"ignition.config.{item.name}: other documents are not fetched")
     for section, name in _NOT_APPLIED:
-        if (root.child(section) or EMPTY).each(name):
+        if root.at(section).each(name):
             yield NotApplied(f"{section}.{name}")
 
 
 def _files(root: Item) -> Iterator[Step]:
     left = MAX_CONTENT_BYTES
-    for file in (root.child("storage") or EMPTY).each("files"):
+    for file in root.at("storage").each("files"):
         system, path = file.word("filesystem"), file.word("path")
         if system != _ROOT:
             yield NotApplied(f"{path}: it is for the file system {quote(system)}")
             continue
-        ids = [(file.child(name) or EMPTY).word("id") for name in ("user", "group")]
+        ids = [file.at(name).word("id") for name in ("user", "group")]
         contents = _contents(file)
         left -= len(contents)
         if left < 0:
@@ -83,7 +83,7 @@ def _files(root: Item) -> Iterator[Step]:
 
 
 def _contents(file: Item) -> bytes:
-    contents = file.child("contents") or EMPTY
+    contents = file.at("contents")
     source = contents.word("source")
     scheme, _, rest = source.partition(":")
     kind, comma, text = rest.partition(",")
@@ -100,16 +100,16 @@ def _contents(file: Item) -> bytes:
         raise BadContent(f"line {contents.line}: contents.source: {error}") from None
     # Some releases of Ignition hash the packed data, others the unpacked.
     hashes = [f"{_HASH}{hashlib.sha512(each).hexdigest()}" for each in (data, content)]
-    wanted = (contents.child("verification") or EMPTY).word("hash")
+    wanted = contents.at("verification").word("hash")
     if wanted and wanted.lower() not in hashes:
         raise BadContent(f"line {contents.line}: contents.verification.hash: it is {hashes[0]}")
     return content
 
 
 def _units(root: Item) -> Iterator[Unit]:
-    for item in (root.child("networkd") or EMPTY).each("units"):
+    for item in root.at("networkd").each("units"):
         yield Unit(item.word("name"), item.word("contents"))
-    for item in (root.child("systemd") or EMPTY).each("units"):
+    for item in root.at("systemd").each("units"):
         drop_ins = (
             DropIn(each.word("name"), each.word("contents")) for each in item.each("dropins")
         )

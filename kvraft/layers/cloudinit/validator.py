@@ -69,8 +69,8 @@ def check_keys(root: Item, expected: Schema, level: str) -> list[Finding]:
 
 
 def _check_discovery(root: Item) -> Iterator[Finding]:
-    item = _at(root, "coreos", "etcd", "discovery")
-    if item is not None and item.text and not _SCHEME.match(item.text):
+    item = root.at("coreos", "etcd", "discovery")
+    if item.text and not _SCHEME.match(item.text):
         yield Finding(item.line, WARNING, "discovery URL is not valid")
 
 
@@ -147,7 +147,7 @@ def _check_paths(root: Item, is_read_only: Callable[[str], bool]) -> Iterator[Fi
         if path is not None and path.text and "\0" not in path.text and is_read_only(path.text):
             text = "file cannot be written to a read-only filesystem"
             yield Finding(path.line, ERROR, text, "write_files.path")
-    misplaced = _at(root, "coreos", "write_files")
+    misplaced = root.at("coreos").child("write_files")
     if misplaced is not None:
         yield Finding(misplaced.line, INFO, "write_files doesn't belong under coreos")
 
@@ -167,10 +167,3 @@ def _wanted(expected: Schema) -> str:
     if isinstance(expected, Field):
         return expected.kind
     return f"[]{_wanted(expected.entry)}" if isinstance(expected, ListOf) else "struct"
-
-
-def _at(item: Item, *names: str) -> Item | None:
-    found: Item | None = item
-    for name in names:
-        found = None if found is None else found.child(name)
-    return found

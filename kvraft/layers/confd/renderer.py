@@ -104,7 +104,6 @@ def functions(seen: Keys, host: Host) -> dict[str, Function]:
     keyring, and nothing here reads one.
     """
     return {
-        **scalars.ARITHMETIC,
         **json_text.FUNCTIONS,
         **keys.FUNCTIONS,
         **scalars.FUNCTIONS,

@@ -31,34 +31,6 @@ NAME_FIELD: Final = re.compile(r"\{\{\s*\.name\s*\}\}")
 _USABLE: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")
 
 
-def matching(pattern: str, keys: Iterable[str]) -> list[str]:
-    """The keys and directories that get a file. Raises CallerError if there are too many."""
-    depth, fits = pattern.count("/") + 1, translate(pattern).fullmatch
-    found = sorted(filter(fits, {"/".join(key.split("/")[:depth]) for key in keys}))
-    if len(found) > MAX_EACH:
-        raise CallerError(
-            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH}: narrow the pattern"
-        )
-    return found
-
-
-def variables_of(key: str) -> dict[str, str]:
-    return {"name": base(key), "key": key}
-
-
-def file_of(key: str, dest: str) -> str:
-    """The path of the key's file. Raises KeySkipped if its name cannot be that of a file."""
-    name = base(key)
-    path = NAME_FIELD.sub(lambda _: name, dest)
-    if not _USABLE.fullmatch(name):
-        reason = "its name may have letters, digits and _.@%+=:,- with no dot or dash in front"
-    elif len(base(path).encode()) > MAX_NAME_BYTES:
-        reason = f"the file name would be longer than {MAX_NAME_BYTES} bytes"
-    else:
-        return path
-    raise KeySkipped(f"no file for the key {quote(key)}: {reason}")
-
-
 ENDING: Final = "toml"  # confd takes names without a dot before it, too
 PERMISSIONS: Final = 0o777
 # Names that people write by mistake, and the settings that they mean.
@@ -279,3 +251,34 @@ def _lock(table: Table) -> str:
     if text and not posixpath.basename(clean("/" + text)):
         raise table.error("reload_lock", f'{quote(text)} is no key, such as "/locks/nginx"')
     return clean("/" + text) if text else ""
+
+
+# --- `each`: one file per key ------------------------------------------------------------
+
+
+def matching(pattern: str, keys: Iterable[str]) -> list[str]:
+    """The keys and directories that get a file. Raises CallerError if there are too many."""
+    depth, fits = pattern.count("/") + 1, translate(pattern).fullmatch
+    found = sorted(filter(fits, {"/".join(key.split("/")[:depth]) for key in keys}))
+    if len(found) > MAX_EACH:
+        raise CallerError(
+            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH}: narrow the pattern"
+        )
+    return found
+
+
+def variables_of(key: str) -> dict[str, str]:
+    return {"name": base(key), "key": key}
+
+
+def file_of(key: str, dest: str) -> str:
+    """The path of the key's file. Raises KeySkipped if its name cannot be that of a file."""
+    name = base(key)
+    path = NAME_FIELD.sub(lambda _: name, dest)
+    if not _USABLE.fullmatch(name):
+        reason = "its name may have letters, digits and _.@%+=:,- with no dot or dash in front"
+    elif len(base(path).encode()) > MAX_NAME_BYTES:
+        reason = f"the file name would be longer than {MAX_NAME_BYTES} bytes"
+    else:
+        return path
+    raise KeySkipped(f"no file for the key {quote(key)}: {reason}")

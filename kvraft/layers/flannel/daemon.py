@@ -12,6 +12,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from ipaddress import IPv4Network
 from typing import Any, Final
 
@@ -227,11 +228,9 @@ class Daemon:
         """Repair the kernel's state whenever leases change, and at intervals."""
         began_s = self._clock()
         while True:
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL_S):
                     await self._changed.wait()
-            except TimeoutError:
-                pass
             self._changed.clear()
             now_s = self._clock()
             files = self._tree.files.items()

@@ -32,6 +32,19 @@ _SIGQUIT_EXIT_CODE: Final = 2
 _STANDARD_ERROR: Final = 2
 
 
+class StartRefused(Exception):
+    """The process has to end with the exit code `code`, after logging the reason in `lines`."""
+
+    def __init__(self, *lines: LogLine, code: int = 1) -> None:
+        super().__init__(lines)
+        self.lines = lines
+        self.code = code
+
+
+def refused(text: str, package: str = "etcdmain") -> StartRefused:
+    return StartRefused(LogLine(logging.CRITICAL, package, text))
+
+
 def runner() -> Callable[[Coroutine[Any, Any, T]], T]:
     """`uvloop.run` where that is installed, `asyncio.run` elsewhere."""
     try:
@@ -84,19 +97,6 @@ def die_by(number: signal.Signals) -> None:
 def _dump(_number: int, _frame: FrameType | None) -> None:
     faulthandler.dump_traceback(all_threads=True)
     os._exit(_SIGQUIT_EXIT_CODE)
-
-
-class StartRefused(Exception):
-    """The process has to end with the exit code `code`, after logging the reason in `lines`."""
-
-    def __init__(self, *lines: LogLine, code: int = 1) -> None:
-        super().__init__(lines)
-        self.lines = lines
-        self.code = code
-
-
-def refused(text: str, package: str = "etcdmain") -> StartRefused:
-    return StartRefused(LogLine(logging.CRITICAL, package, text))
 
 
 OPEN_DESCRIPTORS = ("/proc/self/fd", "/dev/fd")

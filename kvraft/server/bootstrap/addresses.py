@@ -107,15 +107,15 @@ async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
     for number, urls in enumerate(found):
         outcomes.append({})
         for url, resolved in urls.items():
-            if not isinstance(resolved, OSError):
+            if isinstance(resolved, OSError):
+                outcomes[-1][url] = resolved
+            else:
                 implied = [
                     target for target in resolved.implied if not any(map(target.overlaps, named))
                 ]
                 owner = (number, address(url).scheme)
                 targets, backlog = [*resolved.named, *implied], groups[number].backlog
                 outcomes[-1][url] = _bind_url(targets, owner, holders, backlog)
-            else:
-                outcomes[-1][url] = resolved
     return outcomes
 
 

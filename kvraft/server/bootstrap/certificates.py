@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.program.logs import DedupLogger, logger
@@ -72,11 +73,9 @@ class Certificates:
 
     async def _watch(self) -> None:
         while True:
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(CERTIFICATE_CHECK_S):
                     await self._reload_requested.wait()
-            except TimeoutError:
-                pass
             self._reload_requested.clear()
             for tls in self._watched():
                 await asyncio.to_thread(tls.reload_if_changed)

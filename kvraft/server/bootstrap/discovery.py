@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from kvraft.core import ids
+from kvraft.lib.go.durations import go_duration
 from kvraft.lib.net.urls import UrlError
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap import discovery_errors as errors
@@ -75,9 +76,8 @@ async def join_cluster(
     timing = timing or Timing()
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
-            search = _Discovery(client, own, timing)
-            found = await search.join(value)
-        cluster = _cluster(found.members, found.size)
+            members = await _Discovery(client, own, timing).join(value)
+        cluster = _cluster(members)
     except _Full:
         raise errors.ClusterFull(url) from None
     except RequestRejected as refused:
@@ -88,7 +88,7 @@ async def join_cluster(
         raise errors.failed_to_join(url, failure.text) from None
     if cluster is None:
         raise errors.duplicate_name(url)
-    _check_members(cluster, found.members, url)
+    _check_members(cluster, members, url)
     return format_cluster(cluster)
 
 
@@ -100,8 +100,8 @@ async def get_cluster(url: str, proxy: str, *, timing: Timing | None = None) -> 
     timing = timing or Timing()
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
-            found = await _Discovery(client, "", timing).get_members()
-        cluster = _cluster(found.members, found.size)
+            members = await _Discovery(client, "", timing).wait_for_members()
+        cluster = _cluster(members)
     except RequestFailed as failure:
         raise errors.fatal(failure.text) from None
     if cluster is None:
@@ -124,13 +124,6 @@ def proxy_url(proxy: str) -> str:
     return url
 
 
-class _Found(NamedTuple):
-    """The registrations that make the cluster, as many as there are places."""
-
-    members: tuple[Registration, ...]
-    size: int
-
-
 class _TokenState(NamedTuple):
     """The places of a token, and who holds them."""
 
@@ -147,7 +140,7 @@ class _Discovery:
         self._sleep = timing.sleep
         self._retries = 0
 
-    async def join(self, value: str) -> _Found:
+    async def join(self, value: str) -> tuple[Registration, ...]:
         """Check, register, confirm, check again, wait."""
         self._require_slot(await self._check())
         index = await self._client.register(self._own, value)
@@ -157,13 +150,9 @@ class _Discovery:
             # The place is taken: giving up now would waste it. The check that follows
             # finds out whether the service is of use, and tries again if it is not.
             _log.warning("could not confirm the registration: %s", failure.text)
-        return await self._complete()
+        return await self.wait_for_members()
 
-    async def get_members(self) -> _Found:
-        """Find the members without taking a place."""
-        return await self._complete()
-
-    async def _complete(self) -> _Found:
+    async def wait_for_members(self) -> tuple[Registration, ...]:
         """Check and wait until all places are taken, however often the service is cut off."""
         while True:
             state = await self._check()
@@ -171,7 +160,7 @@ class _Discovery:
             members = await self._wait(state)
             if members is not None:
                 _log.log(logs.NOTICE, "found %d needed peer(s)", state.size)
-                return _Found(members, state.size)
+                return members
 
     def _require_slot(self, state: _TokenState) -> None:
         """Raise _Full if all places are taken, and none by this member."""
@@ -199,7 +188,7 @@ class _Discovery:
             "%s: error connecting to %s, retrying in %s",
             doing,
             self._client.base,
-            _go_seconds(delay_s),
+            go_duration(delay_s),
         )
         await self._sleep(delay_s)
 
@@ -264,13 +253,13 @@ class _Discovery:
 # --- the result ------------------------------------------------------------------------
 
 
-def _cluster(members: Sequence[Registration], size: int) -> dict[str, tuple[str, ...]] | None:
+def _cluster(members: Sequence[Registration]) -> dict[str, tuple[str, ...]] | None:
     """The members by name; None if a name comes twice. Raises RequestFailed for a bad value."""
     try:
         cluster = parse_cluster(",".join(member.value for member in members))
     except UrlError:
         raise RequestFailed("discovery: invalid URL") from None
-    return cluster if len(cluster) == size else None
+    return cluster if len(cluster) == len(members) else None
 
 
 def _check_members(
@@ -290,8 +279,3 @@ def _check_members(
                 member.value,
                 token,
             )
-
-
-def _go_seconds(seconds: float) -> str:
-    minutes, rest = divmod(int(seconds), 60)
-    return f"{minutes}m{rest}s" if minutes else f"{rest}s"

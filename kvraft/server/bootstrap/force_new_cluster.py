@@ -78,9 +78,9 @@ async def force_new_cluster(
     own_id = recovered.identity.member_id
     members = members_at(recovered, store, last_index(recovered)).members
     others = [info for member, info in members.items() if member != own_id]
-    living = await probe(recovered.identity.cluster_id, others)
-    if living:
-        raise ClusterNotLost(_advice(own_id, living))
+    active = await probe(recovered.identity.cluster_id, others)
+    if active:
+        raise ClusterNotLost(_advice(own_id, active))
     forced = forced_log(recovered, store, peer_urls)
     entries = forced.entries[len(recovered.entries) :]
     loop = asyncio.get_running_loop()
@@ -110,13 +110,10 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
     entries = list(recovered.entries)
     for payload in _changes(before, own_id, peer_urls):
         index += 1
-        kind = EntryKind.NORMAL if isinstance(payload, Request) else EntryKind.CONFIG
-        data = (
-            encode_request(0, payload)
-            if isinstance(payload, Request)
-            else encode_conf_change(payload)
-        )
-        entries.append(Entry(term, index, kind, data))
+        if isinstance(payload, Request):
+            entries.append(Entry(term, index, EntryKind.NORMAL, encode_request(0, payload)))
+        else:
+            entries.append(Entry(term, index, EntryKind.CONFIG, encode_conf_change(payload)))
     state = HardState(term, own_id, index)
     forced = recovered._replace(entries=entries, hard_state=state)
     after = members_at(forced, store, index)
@@ -175,9 +172,9 @@ def _change(kind: ConfChangeKind, member: int, peer_urls: Sequence[str]) -> Conf
     return ConfChange(kind, member, membership.encode_context(ChangeContext(tuple(peer_urls))))
 
 
-def _advice(own_id: int, living: Sequence[ActiveMember]) -> str:
-    where = ", ".join(f"{format_id(found.member)} ({found.url})" for found in living)
-    leader = format_id(living[0].leader)
+def _advice(own_id: int, active: Sequence[ActiveMember]) -> str:
+    where = ", ".join(f"{format_id(found.member)} ({found.url})" for found in active)
+    leader = format_id(active[0].leader)
     own = format_id(own_id)
     return (
         f"--force-new-cluster refused: the cluster is not lost. Of its members {where} answered and"

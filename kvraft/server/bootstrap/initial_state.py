@@ -262,14 +262,12 @@ async def _create_cluster(
 ) -> _OpenedStorage:
     """A member of a new cluster, unless its peers have seen it before."""
     settings = await with_initial_members(settings)
-    rejection = await asyncio.to_thread(server_settings.check_new_cluster, settings)
-    if rejection is not None:
-        raise StartRefused(*rejection.lines)
-    founding = replica_builder.new_cluster(
+    await asyncio.to_thread(server_settings.check_new_cluster, settings)
+    cluster = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
-    own_id = founding.identity.member_id
-    others = [url for one in founding.members if one.id != own_id for url in one.peer_urls]
+    own_id = cluster.identity.member_id
+    others = [url for one in cluster.members if one.id != own_id for url in one.peer_urls]
     if settings.discovery:
         others = []  # the service knows who has registered before, and they do not serve yet
     probe_s = limits.BOOTSTRAP_PROBE_S
@@ -280,10 +278,10 @@ async def _create_cluster(
 
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
             raise refused(str(seen.data_lost(own_id)))
-    entries, hard_state = replica_builder.initial_entries(founding.members)
-    storage = _create(files, settings, founding.identity, entries, hard_state)
-    recovered = Recovered(founding.identity, hard_state, None, entries, [])
-    return _OpenedStorage(storage, recovered, tuple(member.id for member in founding.members))
+    entries, hard_state = replica_builder.initial_entries(cluster.members)
+    storage = _create(files, settings, cluster.identity, entries, hard_state)
+    recovered = Recovered(cluster.identity, hard_state, None, entries, [])
+    return _OpenedStorage(storage, recovered, tuple(member.id for member in cluster.members))
 
 
 async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _OpenedStorage:
@@ -315,9 +313,7 @@ async def _with_members(settings: ServerSettings) -> ServerSettings:
     if settings.discovery:
         raise refused("discovery URL should not be set when joining existing initial cluster")
     settings = await with_initial_members(settings)
-    rejection = server_settings.check_joining(settings)
-    if rejection is not None:
-        raise StartRefused(*rejection.lines)
+    server_settings.check_joining(settings)
     return settings
 
 

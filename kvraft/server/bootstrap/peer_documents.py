@@ -13,7 +13,7 @@ from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.lib.http.message import ResponseParser, value_of
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
-from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import parse_urls
 from kvraft.server.bootstrap import limits
 from kvraft.server.transport.peer import context_for
 
@@ -95,7 +95,4 @@ def _urls(value: object) -> tuple[str, ...]:
         return ()
     if not isinstance(value, list) or not all(isinstance(url, str) for url in value):
         raise ValueError("URLs are no list of texts")
-    try:
-        return parse_urls(value)
-    except UrlError as error:
-        raise ValueError(str(error)) from error
+    return parse_urls(value)

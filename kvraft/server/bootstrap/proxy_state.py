@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvraft.errors import Corrupt
-from kvraft.lib.files import Files, PosixFiles, disk_error, write_file
+from kvraft.lib.files import Files, PosixFiles, disk_error, disk_errors, write_file
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.net.urls import UrlError, parse_urls
 
@@ -33,12 +33,10 @@ def load(data_dir: str, files: Files | None = None) -> tuple[str, ...] | None:
     """
     files = files or PosixFiles()
     path = cluster_file(data_dir)
-    try:
+    with disk_errors(path):
         if not files.exists(path):
             return None
         text = files.read(path)
-    except OSError as error:
-        raise disk_error(path, error) from error
     try:
         document = json.loads(text)
         urls = document["PeerURLs"]
@@ -56,8 +54,7 @@ def save(data_dir: str, urls: Sequence[str], files: Files | None = None) -> None
 
     Raises DiskFull or DiskFailed, with the old file intact.
     """
-    path = posixpath.join(data_dir, DIRECTORY, _NAME)
-    write_file(files or PosixFiles(), path, [go_json({"PeerURLs": list(urls)})])
+    write_file(files or PosixFiles(), cluster_file(data_dir), [go_json({"PeerURLs": list(urls)})])
 
 
 def prepare(data_dir: str, files: Files | None = None) -> None:

@@ -30,8 +30,8 @@ from kvraft.server.transport.handshake import (
     REMOVED,
     STREAM_PATH,
     HandshakeError,
-    HandshakeParser,
     Hello,
+    read_acceptance,
     upgrade_request,
 )
 
@@ -126,12 +126,15 @@ class JoinedCluster(NamedTuple):
     members: tuple[MemberInfo, ...]
 
 
+def other_urls(initial_cluster: Mapping[str, Sequence[str]], own_name: str) -> list[str]:
+    return [url for name, urls in initial_cluster.items() if name != own_name for url in urls]
+
+
 async def join(
     initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> JoinedCluster:
     """Find out who this member is to the cluster that it was added to. Raises JoinError."""
-    others = [url for name, urls in initial_cluster.items() if name != own_name for url in urls]
-    remote, own = await _find_own(initial_cluster, own_name, others, context)
+    remote, own = await _find_own(initial_cluster, own_name, context)
     if own.client_urls:
         # It has taken part before: votes and entries that others count on went with its disk.
         raise remote.data_lost(own.id)
@@ -154,10 +157,7 @@ def require_compatible(remote: RemoteCluster) -> None:
 
 
 async def _find_own(
-    initial_cluster: Mapping[str, Sequence[str]],
-    own_name: str,
-    others: Iterable[str],
-    context: ContextSource | None,
+    initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> tuple[RemoteCluster, MemberInfo]:
     """The cluster as a peer knows it that knows of this member, too. Raises JoinError.
 
@@ -165,7 +165,7 @@ async def _find_own(
     does not fit, the next one is asked.
     """
     rejection: JoinError | None = None
-    for url in sorted(others):
+    for url in sorted(other_urls(initial_cluster, own_name)):
         remote = await describe(url, limits.JOIN_TIMEOUT_S, context)
         if remote is None:
             continue
@@ -193,7 +193,7 @@ async def members_to_dial(
     The others call a member that they know. One that has been removed meanwhile has to call them
     to learn it. Empty if none of them answers for this cluster.
     """
-    others = [url for name, urls in initial_cluster.items() if name != own_name for url in urls]
+    others = other_urls(initial_cluster, own_name)
     try:
         remote = await fetch_members(others, limits.BOOTSTRAP_PROBE_S, context)
     except JoinError:
@@ -335,12 +335,8 @@ async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> 
     reader, writer = await connect_streams(address, limits.JOIN_TIMEOUT_S, ssl_context)
     try:
         writer.write(upgrade_request(STREAM_PATH, address.header, hello))
-        response = HandshakeParser()
         async with asyncio.timeout(limits.JOIN_TIMEOUT_S):
-            while data := await reader.read(1 << 16):
-                if response.feed(data) is not None:
-                    return
-        raise HandshakeError("connection closed")
+            await read_acceptance(reader)
     finally:
         writer.close()
 
@@ -349,6 +345,9 @@ def log_removal() -> None:
     """The lines of a member that has been removed for good."""
     _log.error("the member has been permanently removed from the cluster")
     _log.info("the data-dir used by this member must be removed.")
+
+
+# --- a member whose peer URLs have changed -------------------------------------------------
 
 
 async def has_moved(

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 from kvraft.lib.net.urls import MAX_PORT, UrlError, address, parse_urls, resolve_host, same_urls
 from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpRequested
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
+from kvraft.lib.program.process import StartRefused, refused
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
 from kvraft.server.bootstrap import server_flags
@@ -114,14 +115,6 @@ class ServerSettings(NamedTuple):
         return logging.DEBUG if self.debug else logging.INFO
 
 
-class _InvalidSettings(Exception):
-    """The settings make no sense; carries the lines that say why, the worst last."""
-
-    def __init__(self, *lines: LogLine) -> None:
-        super().__init__(lines)
-        self.lines = lines
-
-
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | Exit:
     """Read the words after the program name, and the environment."""
     flags = server_flags.new_flag_set()
@@ -139,10 +132,10 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
         try:
             flags.read_environment(environ, "ETCD")
         except FlagValueError as error:
-            raise _fatal(str(error)) from None
+            raise refused(str(error)) from None
         return _build(flags)
-    except _InvalidSettings as refused:
-        lines = (*flags.lines, *refused.lines)
+    except StartRefused as error:
+        lines = (*flags.lines, *error.lines)
         return Exit(1, lines=lines, log_format=flags.text("log-format"))
 
 
@@ -160,25 +153,17 @@ def report(
 
 def check_new_cluster(
     settings: ServerSettings, resolve: Callable[[str], str] = resolve_host
-) -> Exit | None:
-    """Refuse settings that cannot found a cluster; looks host names up where it has to."""
-    try:
-        _check_own_name(settings)
-        _check_own_urls(settings, resolve)
-        _check_duplicates(settings)
-    except _InvalidSettings as refused:
-        return Exit(1, lines=refused.lines)
-    return None
+) -> None:
+    """Raise StartRefused if the settings cannot bootstrap a cluster. May resolve host names."""
+    _check_own_name(settings)
+    _check_own_urls(settings, resolve)
+    _check_duplicates(settings)
 
 
-def check_joining(settings: ServerSettings) -> Exit | None:
-    """Refuse settings with which no cluster would take a member without data."""
-    try:
-        _check_own_name(settings)
-        _check_duplicates(settings)
-    except _InvalidSettings as refused:
-        return Exit(1, lines=refused.lines)
-    return None
+def check_joining(settings: ServerSettings) -> None:
+    """Raise StartRefused if no cluster would accept a new member with these settings."""
+    _check_own_name(settings)
+    _check_duplicates(settings)
 
 
 def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
@@ -240,10 +225,10 @@ def _build(flags: FlagSet) -> ServerSettings:
     name = flags.text("name")
     cluster = _initial_cluster(flags, name)
     if flags.boolean("experimental-v3demo"):
-        raise _fatal("flag -experimental-v3demo is not supported: only the v2 API is served")
+        raise refused("flag -experimental-v3demo is not supported: only the v2 API is served")
     for url in (*listen_peer, *listen_client):
         if address(url).port > MAX_PORT:
-            raise _fatal(f"listen tcp: address {address(url).port}: invalid port")
+            raise refused(f"listen tcp: address {address(url).port}: invalid port")
     fields = flags.fields(
         ServerSettings._fields,
         data_dir=_data_dir(flags, name),
@@ -360,7 +345,7 @@ def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
     try:
         return parse_cluster(flags.text("initial-cluster"))
     except UrlError as error:
-        raise _fatal(f"error setting up initial cluster: {error}") from None
+        raise refused(f"error setting up initial cluster: {error}") from None
 
 
 def _data_dir(flags: FlagSet, name: str) -> str:
@@ -406,7 +391,7 @@ def _package_levels(flags: FlagSet) -> tuple[tuple[str, int], ...]:
 def _check_own_name(settings: ServerSettings) -> None:
     if settings.name not in settings.initial_cluster:
         name = quote(settings.name)
-        raise _fatal(f"couldn't find local name {name} in the initial cluster configuration")
+        raise refused(f"couldn't find local name {name} in the initial cluster configuration")
 
 
 def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> None:
@@ -423,20 +408,16 @@ def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> 
         texts.append("forgot to set --initial-cluster flag?")
     if advertised == server_flags.DEFAULT_PEER_URLS:
         texts.append("forgot to set --initial-advertise-peer-urls flag?")
-    raise _InvalidSettings(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
+    raise StartRefused(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
 
 
 def _check_duplicates(settings: ServerSettings) -> None:
     urls = [url for member in settings.initial_cluster.values() for url in member]
     if len(urls) != len(set(urls)):
         cluster = format_cluster(settings.initial_cluster)
-        raise _fatal(f"initial cluster {cluster} has duplicate url")
+        raise refused(f"initial cluster {cluster} has duplicate url")
 
 
-def _unverified(reason: str, *more: LogLine) -> _InvalidSettings:
+def _unverified(reason: str, *more: LogLine) -> StartRefused:
     text = f"error verifying flags, {reason} {_SEE_HELP}"
-    return _InvalidSettings(LogLine(logging.ERROR, "etcdmain", text), *more)
-
-
-def _fatal(text: str) -> _InvalidSettings:
-    return _InvalidSettings(LogLine(logging.CRITICAL, "etcdmain", text))
+    return StartRefused(LogLine(logging.ERROR, "etcdmain", text), *more)

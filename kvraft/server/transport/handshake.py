@@ -9,6 +9,7 @@ caller also tells its own peer URLs: the other side may not know them yet, and c
 from __future__ import annotations
 
 import re
+from asyncio import StreamReader
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import httptools
@@ -153,3 +154,12 @@ class HandshakeParser:
             status = self._parser.get_status_code()
             raise HandshakeError(f"refused with status {status}: {reason}", status)
         return None
+
+
+async def read_acceptance(reader: StreamReader) -> None:
+    """Wait until the upgrade is accepted; the caller sets the timeout. Raises HandshakeError."""
+    parser = HandshakeParser()
+    while data := await reader.read(1 << 16):
+        if parser.feed(data) is not None:
+            return
+    raise HandshakeError("connection closed")

@@ -19,6 +19,31 @@ if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
 
+class PeerLinks(Protocol):
+    """The ways from one member to the others."""
+
+    def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
+        """Reach these members from now on, and no others; the own one is named, too."""
+
+    def send(self, frames: Iterable[Frame]) -> None:
+        """Send each frame to the member in its first field."""
+
+    async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> bool:
+        """Transfer a snapshot; False if it is not known where to.
+
+        Raises OSError, TimeoutError or HandshakeError if it failed.
+        """
+
+    def connected(self) -> set[int]:
+        """The members that frames can be sent to now."""
+
+    def sent_bytes(self, member_id: int) -> int:
+        """The bytes sent to this member."""
+
+    async def close(self) -> None:
+        """Hang up everywhere."""
+
+
 class PeerHub:
     """The peers of one member; follows the membership. Implements `PeerLinks`."""
 
@@ -114,28 +139,3 @@ class PeerHub:
         task = asyncio.create_task(peer.close())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
-
-
-class PeerLinks(Protocol):
-    """The ways from one member to the others."""
-
-    def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
-        """Reach these members from now on, and no others; the own one is named, too."""
-
-    def send(self, frames: Iterable[Frame]) -> None:
-        """Send each frame to the member in its first field."""
-
-    async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> bool:
-        """Transfer a snapshot; False if it is not known where to.
-
-        Raises OSError, TimeoutError or HandshakeError if it failed.
-        """
-
-    def connected(self) -> set[int]:
-        """The members that frames can be sent to now."""
-
-    def sent_bytes(self, member_id: int) -> int:
-        """The bytes sent to this member."""
-
-    async def close(self) -> None:
-        """Hang up everywhere."""

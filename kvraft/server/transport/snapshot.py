@@ -20,7 +20,7 @@ from kvraft.server.transport.codec import MalformedFrame, RecordDecoder, frame_o
 from kvraft.server.transport.handshake import (
     SNAPSHOT_PATH,
     HandshakeError,
-    HandshakeParser,
+    read_acceptance,
     upgrade_request,
 )
 from kvraft.server.transport.peer import context_for
@@ -52,7 +52,8 @@ async def send_snapshot(
     reader, writer = await connect_streams(address, limit_s, context_for(url, source))
     try:
         writer.write(upgrade_request(SNAPSHOT_PATH, address.header, hello))
-        await _accepted(reader)
+        async with asyncio.timeout(_TIMEOUT):
+            await read_acceptance(reader)
         writer.write(encoder.encode([message]))
         async for chunk in chunks:
             if chunk:  # an empty piece is the end
@@ -74,17 +75,6 @@ def _require_open(writer: asyncio.StreamWriter) -> None:
     """Raise ConnectionError if the receiver is gone: uvloop's transports do not say it as one."""
     if writer.is_closing():
         raise ConnectionError("the connection broke off")
-
-
-async def _accepted(reader: asyncio.StreamReader) -> None:
-    response = HandshakeParser()
-    rest = None
-    async with asyncio.timeout(_TIMEOUT):
-        while rest is None:
-            data = await reader.read(_READ_BYTES)
-            if not data:
-                raise HandshakeError("connection closed")
-            rest = response.feed(data)
 
 
 async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:

@@ -13,7 +13,7 @@ import errno
 import ipaddress
 import os
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 from urllib.parse import urlsplit
@@ -56,6 +56,11 @@ from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
+
+
+_DAY_S: Final = 86_400
+_MIN_CLOCK_S: Final = 1_735_689_600  # 2025-01-01: a clock before that was never set
+_COMFORTABLE_CLIENTS: Final = 1000
 
 
 class Severity(Enum):
@@ -102,11 +107,6 @@ def write_findings(findings: Iterable[Finding], out: TextIO, colour: bool) -> di
     return counts
 
 
-_DAY_S: Final = 86_400
-_MIN_CLOCK_S: Final = 1_735_689_600  # 2025-01-01: a clock before that was never set
-_COMFORTABLE_CLIENTS: Final = 1000
-
-
 def run(settings: ServerSettings, out: TextIO) -> int:
     """Report to `out`; 0 if a start would succeed as far as can be told, else 1."""
     colour = out.isatty() and not os.environ.get("NO_COLOR")
@@ -127,12 +127,12 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
             yield warning(f"{line.text}.")
     if kind is ProcessKind.PROXY:
         settings = settings._replace(listen_peer_urls=proxy_peer_port(settings))
-    yield from _listening(settings)
+    yield from asyncio.run(_listening(settings))
     if kind is not ProcessKind.PROXY:
         yield from _advertised(settings)
     tls = yield from _certificates(settings, kind)
     if kind is ProcessKind.PROXY:
-        yield from _first_members(settings, kind)
+        yield from _proxy_members(settings)
     elif is_new_member(settings):
         yield from _new_member(settings, tls)
     yield from check_disk(settings, kind, os.geteuid())
@@ -151,8 +151,8 @@ def _count(number: int, word: str) -> str:
 def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessKind]:
     try:
         kind, lines = process_kind.detect_kind(PosixFiles(), settings.data_dir)
-    except StartRefused as refusal:
-        yield error(_text(refusal))
+    except StartRefused as failure:
+        yield error(_text(failure))
         return ProcessKind.MEMBER
     for line in lines:
         if line.level > NOTICE:
@@ -165,20 +165,16 @@ def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessK
     return kind
 
 
-def _text(refusal: StartRefused) -> str:
-    return "; ".join(line.text for line in refusal.lines)
+def _text(failure: StartRefused) -> str:
+    return "; ".join(line.text for line in failure.lines)
 
 
-def _listening(settings: ServerSettings) -> Iterator[Finding]:
+async def _listening(settings: ServerSettings) -> list[Finding]:
+    """Bind all addresses at once, to detect two flags that name the same address."""
     flags = {
         "listen-client-urls": settings.listen_client_urls,
         "listen-peer-urls": settings.listen_peer_urls,
     }
-    yield from asyncio.run(_take_addresses(flags))
-
-
-async def _take_addresses(flags: Mapping[str, Sequence[str]]) -> list[Finding]:
-    """Take all at once, so that two flags that name the same address are noticed."""
     findings: list[Finding] = []
     # Listening, since sockets of two processes may share an address as long as neither does.
     groups = [ListenGroup(urls, backlog=1) for urls in flags.values()]
@@ -204,12 +200,7 @@ def _bind_advice(problem: OSError, url: str, flag: str) -> str:
 
 
 def _advertised(settings: ServerSettings) -> Iterator[Finding]:
-    others = [
-        url
-        for name, urls in settings.initial_cluster.items()
-        if name != settings.name
-        for url in urls
-    ]
+    others = running_cluster.other_urls(settings.initial_cluster, settings.name)
     spread = any(not _is_local(address(url).host) for url in others)
     for flag, urls in (
         ("advertise-client-urls", settings.advertise_client_urls),
@@ -302,7 +293,7 @@ def _check_tls(
     return tls
 
 
-# --- the first members ------------------------------------------------------------------
+# --- the initial members ----------------------------------------------------------------
 
 
 def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
@@ -318,12 +309,9 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
         return
     try:
         settings = asyncio.run(initial_members.with_initial_members(settings))
-    except StartRefused as refusal:
-        yield error(_text(refusal))
-        return
-    refused = server_settings.check_new_cluster(settings)
-    if refused is not None:
-        yield error("; ".join(line.text for line in refused.lines))
+        server_settings.check_new_cluster(settings)
+    except StartRefused as failure:
+        yield error(_text(failure))
         return
     new_members = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
@@ -366,13 +354,11 @@ def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding
         return
     try:
         settings = asyncio.run(initial_members.with_initial_members(settings))
-        refused = server_settings.check_joining(settings)
-        if refused is not None:
-            raise StartRefused(*refused.lines)
+        server_settings.check_joining(settings)
         context = None if peer_tls is None else peer_tls.client_context
         joined = asyncio.run(running_cluster.join(settings.initial_cluster, settings.name, context))
-    except StartRefused as refusal:
-        yield error(_text(refusal))
+    except StartRefused as failure:
+        yield error(_text(failure))
     except JoinError as problem:
         yield error(
             f"The running cluster would not take this member: {problem}. Add it there first, and "
@@ -400,16 +386,15 @@ def _discovery(settings: ServerSettings) -> Iterator[Finding]:
         )
 
 
-def _first_members(settings: ServerSettings, kind: ProcessKind) -> Iterator[Finding]:
+def _proxy_members(settings: ServerSettings) -> Iterator[Finding]:
     """Show the URLs at which a proxy looks for members, unless it has found some before."""
-    assert kind is ProcessKind.PROXY
     if settings.discovery:
         yield from _discovery(settings)
         return
     try:
         urls = asyncio.run(initial_members.initial_peer_urls(settings))
-    except StartRefused as refusal:
-        yield error(_text(refusal))
+    except StartRefused as failure:
+        yield error(_text(failure))
     else:
         yield ok(f"The proxy looks for members at {' '.join(urls)}, if it knows none yet.")
 
@@ -431,8 +416,8 @@ def _clock(now_s: float) -> Iterator[Finding]:
 def _descriptors() -> Iterator[Finding]:
     try:
         process.check_descriptor_limit()
-    except StartRefused as refusal:
-        yield error(f"{_text(refusal)}; raise it with ulimit -n or LimitNOFILE=.")
+    except StartRefused as failure:
+        yield error(f"{_text(failure)}; raise it with ulimit -n or LimitNOFILE=.")
         return
     clients = connection_cap()
     text = f"The limit of open files leaves room for {clients} clients at once"
@@ -441,6 +426,8 @@ def _descriptors() -> Iterator[Finding]:
     else:
         yield ok(f"{text}.")
 
+
+# --- the data directory -----------------------------------------------------------------
 
 DISK_TOO_FULL_BYTES: Final = 128 << 20  # two segments of the log: the present one and the next
 DISK_NEARLY_FULL_BYTES: Final = 2 << 30  # two snapshots of a million keys, and the log between
@@ -514,9 +501,6 @@ def _existing(files: PosixFiles, path: str) -> str:
     return path
 
 
-# --- what is in it ----------------------------------------------------------------------
-
-
 def _content(
     files: PosixFiles, settings: ServerSettings, kind: ProcessKind, paths: Paths
 ) -> Iterator[Finding]:
@@ -578,9 +562,6 @@ def _modes(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:
             )
 
 
-# --- free space and file system ---------------------------------------------------------
-
-
 def _space(files: PosixFiles, path: str) -> Iterator[Finding]:
     free = files.free_bytes(path)
     text = f"{free / 2**30:.1f} GiB are free in {path}"
@@ -629,9 +610,6 @@ def _kind_of_file_system(files: PosixFiles, path: str) -> str:
         if inside and len(point) >= len(found):
             found, kind = point, back.split()[0]
     return kind
-
-
-# --- how fast it is ---------------------------------------------------------------------
 
 
 def _speed(

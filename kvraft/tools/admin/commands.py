@@ -31,6 +31,7 @@ from kvraft.errors import KvraftError
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.net.tls import command_context
 from kvraft.lib.output_file import OutputError, OutputFile
+from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.backup import (
     DataDirState,
@@ -179,9 +180,11 @@ def restore(argv: list[str]) -> int:
     settings = server_settings.parse(words, {})
     if isinstance(settings, server_settings.Exit):
         return server_settings.report(settings, sys.stdout, sys.stderr)
-    rejection = server_settings.check_new_cluster(settings)
-    if rejection is not None:
-        return server_settings.report(rejection, sys.stdout, sys.stderr)
+    try:
+        server_settings.check_new_cluster(settings)
+    except StartRefused as error:
+        failure = server_settings.Exit(1, lines=error.lines)
+        return server_settings.report(failure, sys.stdout, sys.stderr)
     return _guarded(partial(_restore, flags, settings))
 
 

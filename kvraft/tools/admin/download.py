@@ -5,7 +5,6 @@ The backup is verified while it is written, so success means a complete backup e
 
 from __future__ import annotations
 
-import base64
 import json
 import math
 import ssl
@@ -18,8 +17,13 @@ from urllib.parse import unquote, urlsplit
 from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.errors import KvraftError
 from kvraft.lib.http.blocking import Connection, get
-from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
-from kvraft.lib.http.message import ConnectError, ConnectionLost, value_of
+from kvraft.lib.http.message import (
+    MAX_ERROR_BODY_BYTES,
+    ConnectError,
+    ConnectionLost,
+    basic_auth,
+    value_of,
+)
 from kvraft.lib.net.addresses import path_prefix
 
 if TYPE_CHECKING:
@@ -83,8 +87,7 @@ def download(
 def _open(endpoint: str, source: BackupSource) -> Connection:
     headers = []
     if user := source.user or unquote(urlsplit(endpoint).netloc.rpartition("@")[0]):
-        word = base64.b64encode(user.encode("utf-8", "surrogateescape")).decode()
-        headers.append(f"Authorization: Basic {word}")
+        headers.append(("Authorization", basic_auth(user)))
     target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
     connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
     if (status := connection.response.status) != 200:

@@ -11,6 +11,7 @@ from kvraft.server.bootstrap import server_flags, settings
 from kvraft.server.bootstrap.server_flags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
 from kvraft.server.bootstrap.settings import Exit, ServerSettings
 from kvraft.server.transport.tls import TlsFiles
+from tests.server.bootstrap.helpers import refusal
 
 HINT = " See 'etcd --help'."
 MUST_ADVERTISE = (
@@ -65,7 +66,7 @@ def test_defaults():
     assert (found.cors, found.host_whitelist) == ((), ())
     assert found.strict_reconfig_check
     assert (found.debug, found.log_level, found.log_package_levels) == (False, logging.INFO, ())
-    assert settings.check_new_cluster(found, _no_lookup) is None
+    settings.check_new_cluster(found, _no_lookup)
     assert _texts(found) == [
         "W etcdmain: no data-dir provided, using default data-dir ./default.etcd"
     ]
@@ -437,7 +438,7 @@ def test_help(word):
 def test_the_examples_of_the_help_are_right():
     for example in re.findall(r"^ {6}kvraft((?:.*\\\n)*.*)", server_flags.EXAMPLES, re.MULTILINE):
         found = _good(example.replace("\\\n", " ").split())
-        assert settings.check_new_cluster(found, _no_lookup) is None
+        settings.check_new_cluster(found, _no_lookup)
 
 
 def test_ignored_flags():
@@ -480,25 +481,32 @@ def test_another_name_changes_the_default_cluster():
     found = _good(["--name", "x"])
     assert found.initial_cluster == {"x": DEFAULT_PEER_URLS}
     assert found.data_dir == "x.etcd"
-    assert settings.check_new_cluster(found, _no_lookup) is None
+    settings.check_new_cluster(found, _no_lookup)
 
 
 # --- checks before the first start ---
 
 
-def test_own_name_must_be_in_the_cluster():
-    found = _good(["--name", "foo", "--initial-cluster", "a=http://a:1"])
-    wanted = [
-        'C etcdmain: couldn\'t find local name "foo" in the initial cluster configuration',
-    ]
-    for outcome in (settings.check_new_cluster(found, _no_lookup), settings.check_joining(found)):
-        assert outcome.code == 1
-        assert _texts(outcome) == wanted
+@pytest.mark.parametrize("check", [settings.check_new_cluster, settings.check_joining])
+@pytest.mark.parametrize(
+    ("cluster", "text"),
+    [
+        ("b=http://a:1", 'couldn\'t find local name "a" in the initial cluster configuration'),
+        (
+            "a=http://a:1,b=http://a:1",
+            "initial cluster a=http://a:1,b=http://a:1 has duplicate url",
+        ),
+    ],
+)
+def test_the_cluster_has_the_own_name_and_no_url_twice(check, cluster, text):
+    words = ["--name=a", "--initial-advertise-peer-urls=http://a:1", "--initial-cluster", cluster]
+    refused = refusal(check, _good(words))
+    assert (refused.code, _texts(refused)) == (1, [f"C etcdmain: {text}"])
 
 
 def test_own_urls_must_be_in_the_cluster():
     found = _good(["--initial-advertise-peer-urls", "http://127.0.0.1:32003"])
-    assert _texts(settings.check_new_cluster(found, lambda host: host)) == [
+    assert _texts(refusal(settings.check_new_cluster, found, str)) == [
         (
             "I etcdmain: --initial-cluster must include default=http://127.0.0.1:32003 "
             "given --initial-advertise-peer-urls=http://127.0.0.1:32003"
@@ -506,7 +514,7 @@ def test_own_urls_must_be_in_the_cluster():
         "I etcdmain: forgot to set --initial-cluster flag?",
     ]
     found = _good(["--initial-cluster", "default=http://127.0.0.1:1"])
-    assert _texts(settings.check_new_cluster(found, lambda host: host)) == [
+    assert _texts(refusal(settings.check_new_cluster, found, str)) == [
         (
             "I etcdmain: --initial-cluster must include "
             "default=http://localhost:2380,default=http://localhost:7001 "
@@ -514,7 +522,7 @@ def test_own_urls_must_be_in_the_cluster():
         ),
         "I etcdmain: forgot to set --initial-advertise-peer-urls flag?",
     ]
-    assert settings.check_joining(found) is None
+    settings.check_joining(found)
 
 
 def test_own_urls_may_be_other_names_of_the_same_place():
@@ -525,21 +533,7 @@ def test_own_urls_may_be_other_names_of_the_same_place():
         ]
     )
     places = {"one": "10.0.0.1", "10.0.0.1": "10.0.0.1"}
-    assert settings.check_new_cluster(found, places.__getitem__) is None
-
-
-def test_no_url_may_be_listed_twice():
-    found = _good(
-        [
-            *("--initial-advertise-peer-urls", "http://a:1"),
-            *("--initial-cluster", "default=http://a:1,b=http://a:1"),
-        ]
-    )
-    wanted = [
-        "C etcdmain: initial cluster b=http://a:1,default=http://a:1 has duplicate url",
-    ]
-    for outcome in (settings.check_new_cluster(found, _no_lookup), settings.check_joining(found)):
-        assert _texts(outcome) == wanted
+    settings.check_new_cluster(found, places.__getitem__)
 
 
 def test_a_report_has_lines_before_text():

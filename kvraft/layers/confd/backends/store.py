@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client import requests, responses
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
-from kvraft.client.limits import MAX_RESPONSE_BYTES
 from kvraft.client.model import Result, Resync
 from kvraft.client.responses import ApiResponse, Disposition
 from kvraft.client.tree import is_within
@@ -31,7 +30,13 @@ from kvraft.layers.confd.backends.listing import (
     Read,
 )
 from kvraft.lib.http import blocking
-from kvraft.lib.http.message import ConnectError, ConnectionLost, Headers, end_to_end
+from kvraft.lib.http.message import (
+    MAX_RESPONSE_BYTES,
+    ConnectError,
+    ConnectionLost,
+    Headers,
+    end_to_end,
+)
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager

@@ -16,9 +16,7 @@ from kvraft.lib.go.gojson import syntax_error
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import ANYTHING, MAP, Slice, to_bytes, well_formed
 
-MAX_JSON_DEPTH: Final = (
-    100  # lists and objects in each other: people use 10; printing recurses, too
-)
+MAX_JSON_DEPTH: Final = 100  # of nested arrays and objects: 10 is usual; printing recurses, too
 
 _NAMES: Final = {
     dict: "object",

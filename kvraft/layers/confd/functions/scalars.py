@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import posixpath
 import re
 from base64 import b64decode, b64encode
@@ -10,6 +11,8 @@ from typing import Final
 from kvraft.lib.go.template.numbers import parse_bool, parse_integer, wrap
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import INTEGERS, STRINGS, Slice, to_bytes, to_text, well_formed
+
+MAX_SEQUENCE: Final = 1_000_000  # numbers of one `seq`: 40 MB; a wrong count in a key means more
 
 _LINE_ENDS: Final = b"\r\n"
 _BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
@@ -60,19 +63,9 @@ def _upper(each: str) -> str:
     return next((upper for upper in (each.upper(), each.title()) if len(upper) == 1), each)
 
 
-@function("(string, string) bool")
-def _contains(text: str, part: str) -> bool:
-    return part in text
-
-
 @function("(string, string, string, int) string")
 def _replace(text: str, old: str, new: str, count: int) -> str:
     return text.replace(old, new, max(count, -1))
-
-
-@function("(string, string) string")
-def _trim_suffix(text: str, suffix: str) -> str:
-    return text.removesuffix(suffix)
 
 
 @function("(string) string")
@@ -112,26 +105,6 @@ def _next(data: bytes, position: int) -> int:
     while position < len(data) and data[position] in _LINE_ENDS:
         position += 1
     return position
-
-
-FUNCTIONS: Final[dict[str, Function]] = {
-    "base": function("(string) string")(base),
-    "base64Decode": _decode,
-    "base64Encode": _encode,
-    "contains": _contains,
-    "dir": function("(string) string")(directory),
-    "join": _join,
-    "replace": _replace,
-    "split": _split,
-    "toLower": _to_lower,
-    "toUpper": _to_upper,
-    "trimSuffix": _trim_suffix,
-}
-
-
-MAX_SEQUENCE: Final = (
-    1_000_000  # numbers of one `seq`: 40 MB; a key with a wrong count asks for more
-)
 
 
 @function("(int, int) int")
@@ -176,13 +149,24 @@ def _sequence(first: int, last: int) -> Slice:
     return Slice(INTEGERS, range(first, last + 1))
 
 
-ARITHMETIC: Final[dict[str, Function]] = {
+FUNCTIONS: Final[dict[str, Function]] = {
     "add": _add,
     "atoi": function("(string) (int, error)")(parse_integer),
+    "base": function("(string) string")(base),
+    "base64Decode": _decode,
+    "base64Encode": _encode,
+    "contains": function("(string, string) bool")(operator.contains),
+    "dir": function("(string) string")(directory),
     "div": _divide,
+    "join": _join,
     "mod": _remainder,
     "mul": _multiply,
     "parseBool": function("(string) (bool, error)")(parse_bool),
+    "replace": _replace,
     "seq": _sequence,
+    "split": _split,
     "sub": _subtract,
+    "toLower": _to_lower,
+    "toUpper": _to_upper,
+    "trimSuffix": function("(string, string) string")(str.removesuffix),
 }

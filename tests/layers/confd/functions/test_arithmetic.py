@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.layers.confd.functions.scalars import ARITHMETIC, MAX_SEQUENCE
+from kvraft.layers.confd.functions.scalars import FUNCTIONS, MAX_SEQUENCE
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.verbs import text_of
 
@@ -14,7 +14,7 @@ MIN, MAX = -(1 << 63), (1 << 63) - 1
 
 
 def call(name, *arguments):
-    return ARITHMETIC[name].call(*arguments)
+    return FUNCTIONS[name].call(*arguments)
 
 
 @pytest.mark.parametrize(
