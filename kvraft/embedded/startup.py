@@ -33,7 +33,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.bootstrap import addresses, replica_builder
-from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
     cluster_mismatch_warning,
@@ -133,8 +133,8 @@ def _opened(
 class Sockets(NamedTuple):
     """The addresses of a node, taken before anything is created anywhere."""
 
-    clients: Bound
-    peers: Bound
+    clients: SocketsByUrl
+    peers: SocketsByUrl
     listening: tuple[str | None, str | None]
     """The URLs that are listened at, for clients and for peers."""
 

@@ -26,7 +26,7 @@ from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus, StartRefused, refused
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.bootstrap import addresses, process_kind, replica_builder
-from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import open_member
@@ -174,7 +174,7 @@ async def start_member(
     return server
 
 
-async def _take_addresses(settings: ServerSettings) -> Sequence[Bound]:
+async def _take_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
     """Listen at the peer port and the client port. Clients that connect from now on are served when
     the member is ready. Peers are refused until then, so that they need not wait in vain."""
     # A load balancer may send the requests of a joining member to that member itself.

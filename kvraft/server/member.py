@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
     from kvraft.server.backup import OnlineBackup
-    from kvraft.server.bootstrap.addresses import Bound
+    from kvraft.server.bootstrap.addresses import SocketsByUrl
     from kvraft.server.transport.handshake import Hello
     from kvraft.server.transport.hub import PeerLinks
     from kvraft.server.transport.memory import MemoryNetwork
@@ -175,7 +175,7 @@ class Member:
 
     # --- start and stop -----------------------------------------------------------------
 
-    async def start(self, peer_urls: Sequence[str], bound: Bound | None = None) -> None:
+    async def start(self, peer_urls: Sequence[str], bound: SocketsByUrl | None = None) -> None:
         """Listen to the peers and begin to take part. Raises OSError for a taken address.
 
         `bound`: their sockets, if the addresses are taken already.
@@ -187,7 +187,7 @@ class Member:
         if self._clock_probe is not None:
             self._clock_probe.start()
 
-    async def listen(self, peer_urls: Sequence[str], bound: Bound) -> None:
+    async def listen(self, peer_urls: Sequence[str], bound: SocketsByUrl) -> None:
         """Serve peers at these sockets. Raises OSError."""
         loop = asyncio.get_running_loop()
         factory = peer_protocol_factory(self, frame_from_wire, self._peer_connections)

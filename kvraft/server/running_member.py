@@ -18,7 +18,7 @@ from kvraft.lib.clock import SystemClock
 from kvraft.lib.net.urls import address, url_of
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
-from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
@@ -63,8 +63,8 @@ class RunningMember:
         self,
         config: MemberConfig,
         opened: OpenedMember,
-        peers: Bound,
-        clients: Bound,
+        peers: SocketsByUrl,
+        clients: SocketsByUrl,
         *,
         on_fatal: Callable[[BaseException], None],
         on_removed: Callable[[], None],
@@ -190,7 +190,7 @@ def _client_port(member: Member, config: MemberConfig) -> ClientPort:
     return port
 
 
-def bound_url(bound: Bound) -> str | None:
+def bound_url(bound: SocketsByUrl) -> str | None:
     """The only URL of `bound`, with the actual port instead of 0; None if there is no URL."""
     for url, sockets in bound.items():
         return url_of(address(url)._replace(port=sockets[0].getsockname()[1]))

@@ -24,7 +24,7 @@ from kvraft.lib.go.goyaml.reader import DocumentError, decode
 from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpRequested, flags_of
 from kvraft.lib.quoting import visible
 
-_WRONG_USE: Final = 2
+_SYNTAX_STATUS: Final = 2
 
 USAGE: Final = """\
 Usage: kvraft-cloudinit --from-file FILE [OPTION]...
@@ -70,14 +70,14 @@ def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
     except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
-        return Exit(_WRONG_USE, f"{error}\n{USAGE}")
+        return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
     given = CloudinitSettings(**flags.fields(CloudinitSettings._fields))
     if given.version:
         return Exit(0, f"kvraft-cloudinit {__version__}\n", on_stdout=True)
     if left:
-        return Exit(_WRONG_USE, f"unexpected argument: {left[0]}\n{USAGE}")
+        return Exit(_SYNTAX_STATUS, f"unexpected argument: {left[0]}\n{USAGE}")
     if not given.from_file:
-        return Exit(_WRONG_USE, "Provide a document: --from-file FILE\n", on_stdout=True)
+        return Exit(_SYNTAX_STATUS, "Provide a document: --from-file FILE\n", on_stdout=True)
     return given._replace(root=given.root or "/")
 
 

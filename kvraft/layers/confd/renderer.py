@@ -59,7 +59,7 @@ def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> byt
     if path.endswith(_JINJA_ENDING):
         return to_bytes(render_jinja(path, text, seen, names))
     try:
-        template = Template.parse(posixpath.basename(path), text, functions(seen, LocalHost()))
+        template = Template.parse(posixpath.basename(path), text, functions(seen, SystemHost()))
     except TemplateError as error:
         raise RenderingError(f"Unable to process template {path}, {error}") from None
     return to_bytes(template.render(names))
@@ -77,7 +77,7 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
     )
-    known = functions(seen, LocalHost())
+    known = functions(seen, SystemHost())
     environment.globals |= {called: function.call for called, function in known.items()}
     environment.globals |= json_text.AS_WRITTEN
     try:
@@ -112,7 +112,7 @@ def functions(seen: Keys, host: Host) -> dict[str, Function]:
     }
 
 
-class LocalHost:
+class SystemHost:
     """The real `Host`. Look-ups block until there is an answer."""
 
     def now(self) -> Time:

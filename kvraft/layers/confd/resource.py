@@ -34,7 +34,7 @@ _USABLE: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")
 ENDING: Final = "toml"  # confd takes names without a dot before it, too
 PERMISSIONS: Final = 0o777
 # Names that people write by mistake, and the settings that they mean.
-_MEANT: Final = {
+_SUGGESTIONS: Final = {
     **dict.fromkeys(("owner", "user"), "uid, which takes a number"),
     "group": "gid, which takes a number, or reload_group",
     **dict.fromkeys(("source", "template"), "src"),
@@ -148,7 +148,7 @@ def load(path: str, confdir: str, prefix: str) -> Resource:
     for name in document.unused():
         reason = "ignored; a file has one resource, and all of it stands below [template]"
         log.warning("%s: %s", path, document.error(name, reason))
-    for text in table.ignored(_MEANT):
+    for text in table.ignored(_SUGGESTIONS):
         log.warning("%s: %s", path, text)
     mode = table.string("mode")
     if resource.mode is not None and not mode.startswith("0"):

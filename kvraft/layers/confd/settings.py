@@ -156,14 +156,14 @@ def parse(
     path = flags.text("config-file")
     remarks: tuple[str, ...] = ()
     try:
-        remarks = tuple(f"{path}: {text}" for text in _take_file(flags, load(path)))
+        remarks = tuple(f"{path}: {text}" for text in _apply_file(flags, load(path)))
     except FileNotFoundError:
         pass  # the file is optional
     except OSError as error:
         return Exit(1, f"{path}: {error.strerror or error}\n")
     except (TomlError, FlagValueError) as error:
         return Exit(1, f"{path}: {error}\n")
-    _take_variables(flags, environ)
+    _apply_variables(flags, environ)
     try:
         return _checked(ConfdSettings(**flags.fields(ConfdSettings._fields, remarks=remarks)))
     except FlagValueError as error:
@@ -184,7 +184,7 @@ def _read_signal(text: str) -> int:
     return signal.Signals[name]
 
 
-def _take_file(flags: FlagSet, table: Table) -> list[str]:
+def _apply_file(flags: FlagSet, table: Table) -> list[str]:
     """Fill what the command line left out; what the file has beside that.
 
     Raises TomlError, FlagValueError.
@@ -213,7 +213,7 @@ def _take_file(flags: FlagSet, table: Table) -> list[str]:
     return table.ignored({}, _IN_FILE.values())
 
 
-def _take_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
+def _apply_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
     for name, variable in _VARIABLES.items():
         if not flags.text(name):
             flags.set(name, environ.get(variable, ""))

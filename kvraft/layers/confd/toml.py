@@ -99,16 +99,18 @@ class Table:
         """The names in this table that the program has not asked for."""
         return sorted(self._values.keys() - self._used)
 
-    def ignored(self, meant: Mapping[str, str], known: Collection[str] = ()) -> list[str]:
+    def ignored(self, suggestions: Mapping[str, str], known: Collection[str] = ()) -> list[str]:
         """A remark about each of these, with the name that was probably meant.
 
-        `meant` maps common mistakes to right names; `known` are further right names.
+        `suggestions` maps common mistakes to right names; `known` are further right names.
         """
         texts = []
         for name in self.unused():
             from difflib import get_close_matches  # here, since it is hardly ever needed
 
-            near = meant.get(name) or "".join(get_close_matches(name, {*self._used, *known}, 1))
+            near = suggestions.get(name) or "".join(
+                get_close_matches(name, {*self._used, *known}, 1)
+            )
             advice = f"; did you mean {near}?" if near else ""
             texts.append(str(self.error(name, f"ignored, as there is no such setting{advice}")))
         return texts

@@ -114,7 +114,7 @@ class Daemon:
             subnet_file = SubnetFile(network.network, lease.subnet, sync.mtu, settings.ip_masq)
             self._write(subnet_file)
             await _run_until_one_ends(
-                self._follow(lease.subnet),
+                self._watch_leases(lease.subnet),
                 self._repair(sync, lease.subnet),
                 self._renew(lease),
                 self._keep_rules(subnet_file, previous),
@@ -150,14 +150,14 @@ class Daemon:
                 raise
             except KeyNotFound as error:
                 problem = str(error)
-                if self._settings.net_config and await self._wrote_config(key):
+                if self._settings.net_config and await self._create_config(key):
                     continue
             except (ConfigError, ClientError) as error:
                 problem = str(error)
             problems.update(f"Couldn't fetch network config: {problem}")
             await asyncio.sleep(RETRY_S)
 
-    async def _wrote_config(self, key: str) -> bool:
+    async def _create_config(self, key: str) -> bool:
         """Write the configuration of `-net-config`, unless another host was faster."""
         try:
             await self._store.create(key, self._settings.net_config)
@@ -201,7 +201,7 @@ class Daemon:
 
     # --- all leases -----------------------------------------------------------------------------
 
-    async def _follow(self, own: IPv4Network) -> None:
+    async def _watch_leases(self, own: IPv4Network) -> None:
         """Keep `self._tree` up to date with the leases in the store."""
         own_key = self._leases.key(own)
         logged = ""

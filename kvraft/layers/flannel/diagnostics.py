@@ -62,27 +62,27 @@ class Fault(NamedTuple):
     remedy: str
 
 
-def rows(facts: NetworkState) -> list[Row]:
-    want = wanted(facts.config.backend, facts.here, facts.listing.leases)
+def rows(state: NetworkState) -> list[Row]:
+    want = wanted(state.config.backend, state.here, state.listing.leases)
     return [
         Row(
             str(lease.subnet),
             str(lease.attributes.public_ip),
-            lease.attributes.kind or facts.config.backend.kind,
+            lease.attributes.kind or state.config.backend.kind,
             lease.ttl,
-            _path(facts, want, lease),
+            _path(state, want, lease),
         )
-        for lease in facts.listing.leases
+        for lease in state.listing.leases
     ]
 
 
-def _path(facts: NetworkState, want: Wanted, lease: Lease) -> str:
-    if lease.subnet == facts.here.subnet:
+def _path(state: NetworkState, want: Wanted, lease: Lease) -> str:
+    if lease.subnet == state.here.subnet:
         return "this host"
     if lease in want.skipped:
         return want.skipped[lease]
-    alone = wanted(facts.config.backend, facts.here, [lease]).entries
-    missing = difference(alone, facts.entries).put
+    alone = wanted(state.config.backend, state.here, [lease]).entries
+    missing = difference(alone, state.entries).put
     return f"missing: {missing[0]}" if missing else "ok"
 
 
@@ -99,66 +99,66 @@ def table(found: Collection[Row]) -> str:
     )
 
 
-def faults(facts: NetworkState) -> Iterator[Fault]:
+def faults(state: NetworkState) -> Iterator[Fault]:
     """All faults of this host, the most basic first."""
-    here = facts.here
+    here = state.here
     restart = "systemctl restart kvraft-flanneld"
-    if here.subnet not in facts.listing.taken:
+    if here.subnet not in state.listing.taken:
         yield Fault(f"this host has no lease: {here.subnet} is not in the store", restart)
-    if here.network != facts.config.network:
-        text = f"the network is {facts.config.network} now, and this host is still in"
+    if here.network != state.config.network:
+        text = f"the network is {state.config.network} now, and this host is still in"
         yield Fault(f"{text} {here.network}", restart)
-    if not facts.forwards_packets:
+    if not state.forwards_packets:
         yield Fault("this host forwards no packets", "sysctl -w net.ipv4.ip_forward=1")
     (forward, *_) = rule_sets(here.network, here.subnet, False)
-    if "-P FORWARD DROP" in facts.forward_rules:
+    if "-P FORWARD DROP" in state.forward_rules:
         for rule in forward.rules:
-            if f"-A FORWARD {rule}" not in facts.forward_rules:
+            if f"-A FORWARD {rule}" not in state.forward_rules:
                 command = f"iptables -I FORWARD {rule}"
                 yield Fault("iptables drops forwarded packets of the network", command)
-    hosts = Counter(lease.attributes.public_ip for lease in facts.listing.leases)
+    hosts = Counter(lease.attributes.public_ip for lease in state.listing.leases)
     for host, count in hosts.items():
         if count > 1:
             text = f"{count} leases have the public IP {host}"
             yield Fault(text, "kvraft-flanneld -iface INTERFACE on these hosts")
-    yield from _route_faults(facts)
-    for interface in facts.interfaces:
-        yield from _interface_faults(facts, interface)
-    want = wanted(facts.config.backend, here, facts.listing.leases)
+    yield from _route_faults(state)
+    for interface in state.interfaces:
+        yield from _interface_faults(state, interface)
+    want = wanted(state.config.backend, here, state.listing.leases)
     for lease, reason in want.skipped.items():
         host = lease.attributes.public_ip
         yield Fault(f"{lease.subnet} on {host} is not reachable: {reason}", f"see to {host}")
-    for entry in difference(want.entries, facts.entries).put:
+    for entry in difference(want.entries, state.entries).put:
         yield Fault(f"the kernel does not have {entry}", restart)
 
 
-def _route_faults(facts: NetworkState) -> Iterator[Fault]:
+def _route_faults(state: NetworkState) -> Iterator[Fault]:
     """Other hosts that this one cannot reach through the network's interface."""
-    if facts.config.backend.kind == ALLOC:
+    if state.config.backend.kind == ALLOC:
         return
     hosts = defaultdict(list)
-    for host, device in facts.devices.items():
+    for host, device in state.devices.items():
         hosts[device].append(str(host))
     for device, some in hosts.items():
         if not device:
             yield Fault(f"there is no route to {', '.join(some)}", "ip route add ...")
-        elif device not in (facts.here.device, _LOOPBACK):
-            text = f"the network sends by {facts.here.device}, but {device} leads to"
+        elif device not in (state.here.device, _LOOPBACK):
+            text = f"the network sends by {state.here.device}, but {device} leads to"
             yield Fault(f"{text} {', '.join(some)}", f"kvraft-flanneld -iface {device}")
 
 
-def _interface_faults(facts: NetworkState, interface: Interface) -> Iterator[Fault]:
-    name, here = interface.name, facts.here
+def _interface_faults(state: NetworkState, interface: Interface) -> Iterator[Fault]:
+    name, here = interface.name, state.here
     if name.startswith(_OURS):
         return
     networks = [address.network for address in interface.addresses]
-    if here.subnet in networks and interface.mtu > facts.mtu:
-        text = f"{name} has an MTU of {interface.mtu}, the network one of {facts.mtu}"
-        yield Fault(text, f"ip link set {name} mtu {facts.mtu}")
+    if here.subnet in networks and interface.mtu > state.mtu:
+        text = f"{name} has an MTU of {interface.mtu}, the network one of {state.mtu}"
+        yield Fault(text, f"ip link set {name} mtu {state.mtu}")
     if name == _DOCKER and networks and here.subnet not in networks:
         bridge = f"{here.subnet.network_address + 1}/{here.subnet.prefixlen}"
         text = f"{name} has {networks[0]}, not this host's subnet {here.subnet}"
-        yield Fault(text, f"dockerd --bip={bridge} --mtu={facts.mtu}")
+        yield Fault(text, f"dockerd --bip={bridge} --mtu={state.mtu}")
     for network in networks:
         if network.overlaps(here.network) and not network.subnet_of(here.subnet):
             text = f"the network {here.network} overlaps {network} of {name}"
@@ -170,7 +170,7 @@ Write = Callable[[str], object]
 
 async def show(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
     """Print the network as this host sees it; returns 0."""
-    found = rows(await _facts(given, store, kernel))
+    found = rows(await _read_state(given, store, kernel))
     if given.json:
         write(json.dumps([row._asdict() for row in found], indent=2) + "\n")
     else:
@@ -180,7 +180,7 @@ async def show(given: FlannelSettings, store: KeyOperations, kernel: Kernel, wri
 
 async def check(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
     """Print each fault with its remedy; returns 1 if there is any."""
-    found = list(faults(await _facts(given, store, kernel)))
+    found = list(faults(await _read_state(given, store, kernel)))
     for fault in found:
         write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
@@ -212,7 +212,7 @@ async def clean_up(given: FlannelSettings, kernel: Kernel, write: Write) -> int:
     return 0
 
 
-async def _facts(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -> NetworkState:
+async def _read_state(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -> NetworkState:
     file = _subnet_file(given)
     network = network_config.parse(
         (await store.get(f"{given.etcd_prefix}/config")).node.value or ""

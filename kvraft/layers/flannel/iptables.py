@@ -76,12 +76,12 @@ def _rewrites_source(rule: str, rules: RuleSet) -> bool:
         return False
     try:
         words = shlex.split(rule)
-        return not _SOURCE_NAT.isdisjoint(words) and not _is_elsewhere(words, rules.network)
+        return not _SOURCE_NAT.isdisjoint(words) and not _is_outside(words, rules.network)
     except ValueError:  # for example a mask with gaps
         return True
 
 
-def _is_elsewhere(words: Sequence[str], network: IPv4Network) -> bool:
+def _is_outside(words: Sequence[str], network: IPv4Network) -> bool:
     """Whether a rule is about sources or destinations outside of the network only."""
     for at, word in enumerate(words):
         if word in ("-s", "-d"):

@@ -102,10 +102,10 @@ class Kernel:
 
     async def interfaces(self) -> list[Interface]:
         addresses: dict[int, list[IPv4Interface]] = {}
-        with self._explained("Error reading the interfaces"):
-            for found in await self._listed("get_addr", family=socket.AF_INET):
+        with self._translating_errors("Error reading the interfaces"):
+            for found in await self._dump("get_addr", family=socket.AF_INET):
                 addresses.setdefault(found["index"], []).append(_address(found))
-            links = await self._listed("get_links")
+            links = await self._dump("get_links")
         return [
             Interface(
                 link.get("ifname"), link.get("mtu") or 0, tuple(addresses.get(link["index"], ()))
@@ -115,14 +115,14 @@ class Kernel:
 
     async def default_device(self) -> str:
         """The interface of the default route; empty if there is none."""
-        with self._explained("Error reading the default route"):
-            found = await self._listed("get_default_routes", family=socket.AF_INET)
+        with self._translating_errors("Error reading the default route"):
+            found = await self._dump("get_default_routes", family=socket.AF_INET)
         return next((_name(route.get("oif")) for route in found if route.get("oif")), "")
 
     async def device_to(self, host: IPv4Address) -> str:
         """The interface that sends packets to a host; empty if there is no route."""
         device = 0
-        with self._explained(f"Error reading the route to {host}", ignored=_NO_ROUTE):
+        with self._translating_errors(f"Error reading the route to {host}", ignored=_NO_ROUTE):
             (found,) = await self._ip.route("get", dst=str(host))
             device = found.get("oif") or 0
         return _name(device)
@@ -137,8 +137,8 @@ class Kernel:
         index = _index(name)
         if not index:
             return None
-        with self._explained(f"Error reading {name}"):
-            link = (await self._listed("get_links", index))[0]
+        with self._translating_errors(f"Error reading {name}"):
+            link = (await self._dump("get_links", index))[0]
         if link.get(("linkinfo", "kind")) != "vxlan":
             return Tunnel(name, -1, 0, False, "", IPv4Address(0))
 
@@ -161,7 +161,7 @@ class Kernel:
             options["vxlan_port"] = tunnel.port
         if tunnel.mac:
             options["address"] = tunnel.mac
-        with self._explained(f"Error creating the vxlan device {tunnel.name}"):
+        with self._translating_errors(f"Error creating the vxlan device {tunnel.name}"):
             await self._ip.link(
                 "add",
                 ifname=tunnel.name,
@@ -176,15 +176,15 @@ class Kernel:
     async def remove_device(self, name: str) -> None:
         """Remove a device with all its entries."""
         if index := _index(name):
-            with self._explained(f"Error removing {name}"):
+            with self._translating_errors(f"Error removing {name}"):
                 await self._ip.link("del", index=index)
 
     async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
         """Give a device this address only, and its MTU, and switch it on."""
         index = _index(device)
-        with self._explained(f"Error setting up {device}"):
-            link = (await self._listed("get_links", index))[0]
-            listed = await self._listed("get_addr", family=socket.AF_INET, index=index)
+        with self._translating_errors(f"Error setting up {device}"):
+            link = (await self._dump("get_links", index))[0]
+            listed = await self._dump("get_addr", family=socket.AF_INET, index=index)
             present = [_address(message) for message in listed]
             if present != [address]:
                 ours = {"index": index, "address": str(address.ip), "prefixlen": _length(address)}
@@ -210,19 +210,19 @@ class Kernel:
         """
         tunnel = _index(here.tunnel)
         found: set[Entry] = set()
-        with self._explained("Error reading the routes"):
+        with self._translating_errors("Error reading the routes"):
             inet = socket.AF_INET
-            for message in await self._listed("get_routes", family=inet, table=_MAIN_TABLE):
+            for message in await self._dump("get_routes", family=inet, table=_MAIN_TABLE):
                 route = _route(message, tunnel, here)
                 if route is not None:
                     found.add(route)
             if not tunnel:
                 return found
-            for message in await self._listed("get_neighbours", family=inet, ifindex=tunnel):
+            for message in await self._dump("get_neighbours", family=inet, ifindex=tunnel):
                 mac, address = message.get("lladdr"), message.get("dst")
                 if message["state"] == _PERMANENT and mac:
                     found.add(Neighbour(IPv4Address(address), mac, here.tunnel))
-            for message in await self._listed("fdb", "dump", ifindex=tunnel):
+            for message in await self._dump("fdb", "dump", ifindex=tunnel):
                 if message.get("dst"):
                     host = IPv4Address(message.get("dst"))
                     found.add(Forwarding(message.get("lladdr"), host, here.tunnel))
@@ -239,7 +239,7 @@ class Kernel:
     async def _change(
         self, command: str, entry: Entry, doing: str, ignored: Collection[int] = ()
     ) -> None:
-        with self._explained(f"Error {doing} {entry}", ignored):
+        with self._translating_errors(f"Error {doing} {entry}", ignored):
             if isinstance(entry, Route):
                 gateway = {} if entry.gateway is None else {"gateway": str(entry.gateway)}
                 await self._ip.route(
@@ -268,7 +268,7 @@ class Kernel:
                     state=_PERMANENT,
                 )
 
-    async def _listed(self, what: str, *which: object, **filters: object) -> list[Any]:
+    async def _dump(self, what: str, *which: object, **filters: object) -> list[Any]:
         """Read one of the kernel's lists; again if it has changed meanwhile."""
         for _ in range(LIST_TRIES):
             try:
@@ -280,7 +280,7 @@ class Kernel:
         raise KernelError("the network of this host changes all the time, and cannot be read")
 
     @contextmanager
-    def _explained(self, doing: str, ignored: Collection[int] = ()) -> Iterator[None]:
+    def _translating_errors(self, doing: str, ignored: Collection[int] = ()) -> Iterator[None]:
         """Turn the errors of pyroute2 into KernelErrors that name the attempt."""
         try:
             yield

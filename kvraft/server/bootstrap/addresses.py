@@ -26,7 +26,7 @@ from kvraft.server.http.listener import bind_error
 FREE_PORT_ATTEMPTS: Final = 20  # at a name: one is rarely free at one address and taken at another
 
 Sockets = tuple[socket.socket, ...]
-Bound = Mapping[str, Sequence[socket.socket]]
+SocketsByUrl = Mapping[str, Sequence[socket.socket]]
 """The sockets of each URL; none for one whose addresses all belong to another URL as well."""
 
 _WILDCARDS: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
@@ -119,7 +119,7 @@ async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
     return outcomes
 
 
-def close(*taken: Bound) -> None:
+def close(*taken: SocketsByUrl) -> None:
     """Give addresses back; sockets that listen stay open."""
     for bound in taken:
         for sockets in bound.values():

@@ -200,7 +200,7 @@ async def _examine(
     same = [m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}]
     for old in same:
         if await running_cluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
-            raise JoinError(f"{_described(old)} runs: stop it, or give this one another --name")
+            raise JoinError(f"{_describe(old)} runs: stop it, or give this one another --name")
     return remote, same
 
 
@@ -211,13 +211,13 @@ async def _add(client: Client, settings: ServerSettings, context: ContextSource)
     remote, same = await _examine(client, settings, context)  # the last holder may have joined
     for old in same:
         await _retried(partial(client.remove_member, format_id(old.id)))
-        _log.info("removed %s, which this member replaces", _described(old))
+        _log.info("removed %s, which this member replaces", _describe(old))
     added = await _retried(partial(client.add_member, settings.initial_advertise_peer_urls))
     others = tuple({*remote.members} - {*same})
     return JoinedCluster(Identity(parse_id(added.id), remote.cluster_id), others)
 
 
-def _described(member: MemberInfo) -> str:
+def _describe(member: MemberInfo) -> str:
     urls = ",".join(member.peer_urls)
     return f"member {format_id(member.id)} (name {member.name}, peer URLs {urls})"
 

@@ -20,7 +20,7 @@ from kvraft.server.transport.peer import context_for
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
-MAX_HEAD_BYTES: Final = 1 << 16  # what stands before a document; ours have 200 bytes there
+MAX_HEADER_BYTES: Final = 1 << 16  # what stands before a document; ours have 200 bytes there
 
 CALLERS_PATH: Final = "/raft/callers"
 """Who has called a member since it was started; kvraft's own document."""
@@ -51,9 +51,9 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
     )
     response = ResponseParser()
     try:
-        head = f"GET {path} HTTP/1.1\r\nHost: {address.header}\r\nConnection: close\r\n\r\n"
-        writer.write(head.encode("ascii"))
-        left = max_bytes + MAX_HEAD_BYTES
+        request = f"GET {path} HTTP/1.1\r\nHost: {address.header}\r\nConnection: close\r\n\r\n"
+        writer.write(request.encode("ascii"))
+        left = max_bytes + MAX_HEADER_BYTES
         while not response.complete:
             data = await reader.read(left)
             left -= len(data)

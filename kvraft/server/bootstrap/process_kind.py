@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _PROBE: Final = ".touch"
 # Other names that may stand in a data directory: made with every file system, and by us.
-_HARMLESS: Final = frozenset(("lost+found", _PROBE, INCOMPLETE))
+_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE, INCOMPLETE))
 
 
 class ProcessKind(Enum):
@@ -49,7 +49,8 @@ def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]
             "(Ignore this if you are upgrading etcd)",
         )
         for name in names
-        if name not in (ProcessKind.MEMBER.value, ProcessKind.PROXY.value) and name not in _HARMLESS
+        if name not in (ProcessKind.MEMBER.value, ProcessKind.PROXY.value)
+        and name not in _EXPECTED_NAMES
     ]
     if len(found) > 1:
         both = refused("invalid datadir. Both member and proxy directories exist.")
@@ -70,14 +71,14 @@ def name_warning(directory: str) -> str:
     """
     quoted = len(directory) > 1 and directory[0] == directory[-1] and directory[0] in "'\""
     if quoted:
-        oddity = "has quotes around it, which are taken for a part of the name"
+        problem = "has quotes around it, which are taken for a part of the name"
     elif directory.startswith("~"):
-        oddity = "begins with ~, which only a shell replaces by a home directory"
+        problem = "begins with ~, which only a shell replaces by a home directory"
     elif directory != directory.strip() or not directory.isprintable():
-        oddity = "has blanks or control characters in it, such as the line ends of Windows"
+        problem = "has blanks or control characters in it, such as the line ends of Windows"
     else:
         return ""
-    return f"the name of the directory {directory!r} {oddity}: correct it where it is set"
+    return f"the name of the directory {directory!r} {problem}: correct it where it is set"
 
 
 def make_data_dir(files: Files, data_dir: str) -> None:

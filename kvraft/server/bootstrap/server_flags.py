@@ -279,7 +279,7 @@ _EXPERIMENTAL: Final = (
 )
 _V3_NAMES: Final = tuple(flag.name for flag in _EXPERIMENTAL)
 _OLD_ADDRESSES: Final = ("addr", "bind-addr", "peer-addr", "peer-bind-addr")
-_GONE: Final = ("peers", "peers-file")
+_REMOVED: Final = ("peers", "peers-file")
 _IGNORED: Final = (
     "cluster-active-size",
     "cluster-remove-delay",
@@ -300,7 +300,7 @@ _IGNORED: Final = (
 _OBSOLETE_HELP: Final = (
     ("flags of etcd 0.4 that stand for a URL each (deprecated)", _OLD_ADDRESSES),
     ("flags of etcd 0.4 that are ignored", _IGNORED),
-    ("flags of etcd 0.4 that are refused", _GONE),
+    ("flags of etcd 0.4 that are refused", _REMOVED),
     ("flags for etcd's preview of the v3 API, which is not served", _V3_NAMES),
 )
 
@@ -309,7 +309,7 @@ def new_flag_set() -> FlagSet:
     known = [flag for _title, group in _GROUPS for flag in group]
     known += _EXPERIMENTAL
     known += (Flag(name, flags.read_ip_port, "") for name in _OLD_ADDRESSES)
-    known += (Flag(name, flags.reject_removed(name), "") for name in _GONE)
+    known += (Flag(name, flags.reject_removed(name), "") for name in _REMOVED)
     known += (Flag(name, flags.read_text, "", boolean=True, ignored=True) for name in _IGNORED)
     return FlagSet(known)
 

@@ -13,7 +13,7 @@ from kvraft.server.observer.feeds import Feed, Feeds
 from kvraft.server.status import status_of
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.listener import Document
-from kvraft.server.transport.peer import set_silence_limit
+from kvraft.server.transport.peer import set_user_timeout
 
 if TYPE_CHECKING:
     from kvraft.server.observer.follower import SourceFollower
@@ -36,7 +36,7 @@ class ObserverConnection(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         link = cast("asyncio.Transport", transport)
         link.set_write_buffer_limits(FEED_UNSENT_BYTES)
-        set_silence_limit(link)  # one that vanished must not take up room
+        set_user_timeout(link)  # one that vanished must not take up room
         self._feeds.begin(self._feed, link)
 
     def data_received(self, data: bytes) -> None:

@@ -32,7 +32,7 @@ from kvraft.lib.program.process import refused
 from kvraft.lib.quoting import quote
 from kvraft.server.api.member_connection import ForwardingConnection
 from kvraft.server.bootstrap import addresses, process_kind, proxy_state
-from kvraft.server.bootstrap.addresses import Bound, ListenGroup
+from kvraft.server.bootstrap.addresses import SocketsByUrl, ListenGroup
 from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_port
 from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
@@ -108,7 +108,7 @@ class ProxyServer(Server):
         self._upstream: Pool | None = None
         self._checks: HealthChecker | None = None
         self._port: Port | None = None
-        self._bound: Bound = {}
+        self._bound: SocketsByUrl = {}
         self._listeners: list[Listener] = []
         self._refreshing: asyncio.Task[None] | None = None
 

@@ -116,7 +116,7 @@ class PeerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._url = b""
         self._headers: dict[bytes, bytes] = {}
-        self._head_bytes = 0
+        self._header_bytes = 0
         self.sender = 0  # once the stream is accepted
         self._task: asyncio.Task[None] | None = None
         self._timeout: asyncio.TimerHandle | None = None
@@ -128,7 +128,7 @@ class PeerConnection(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         transport = cast("asyncio.Transport", transport)
         self._transport = transport
-        if len(self._connections) >= limits.MAX_PEER_CONNECTIONS and not self._make_room():
+        if len(self._connections) >= limits.MAX_PEER_CONNECTIONS and not self._evict_idle():
             self._port.warn("too many connections on the peer port, one was refused")
             transport.abort()
             return
@@ -151,7 +151,7 @@ class PeerConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _make_room(self) -> bool:
+    def _evict_idle(self) -> bool:
         """Cut the connection that has sent no request for longest; False if all are streams."""
         others = [other for other in self._connections if other._parser is not None]
         if not others:
@@ -208,15 +208,15 @@ class PeerConnection(asyncio.Protocol):
         self._respond(status, headers, body, head_only=method == b"HEAD", keep_alive=keep_alive)
         self._url = b""
         self._headers = {}
-        self._head_bytes = 0
+        self._header_bytes = 0
         self._start_timeout()
 
     def _parse(self, data: bytes) -> None:
         assert self._parser is not None
-        if not self._head_bytes and b"\r" not in data:
+        if not self._header_bytes and b"\r" not in data:
             data = data.replace(b"\n", b"\r\n")  # typed by hand
-        self._head_bytes += len(data)
-        if self._head_bytes > limits.MAX_PEER_HEAD_BYTES:
+        self._header_bytes += len(data)
+        if self._header_bytes > limits.MAX_PEER_HEADER_BYTES:
             self._reject(431, "request head too large")
             return
         try:

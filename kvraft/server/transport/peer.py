@@ -38,8 +38,8 @@ _Dialled = TypeVar("_Dialled", bound=asyncio.Protocol)
 class _StreamProtocol(asyncio.Protocol):
     """The dialling side of a frame stream; only the handshake is ever read from it."""
 
-    def __init__(self, head: bytes) -> None:
-        self._head = head
+    def __init__(self, request: bytes) -> None:
+        self._request = request
         self._reader: HandshakeParser | None = HandshakeParser()
         loop = asyncio.get_running_loop()
         self.accepted: asyncio.Future[None] = loop.create_future()
@@ -51,8 +51,8 @@ class _StreamProtocol(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         transport = cast("asyncio.Transport", transport)
         self.transport = transport
-        set_silence_limit(transport)
-        transport.write(self._head)
+        set_user_timeout(transport)
+        transport.write(self._request)
 
     def data_received(self, data: bytes) -> None:
         if self._reader is None:
@@ -208,14 +208,16 @@ async def dial(
     certificate for the host in the URL.
     """
     address = server_address(url)
-    head = upgrade_request(path, address.header, hello)
+    request = upgrade_request(path, address.header, hello)
     limit_s = limits.PEER_CONNECT_TIMEOUT_MS / 1000
-    _, protocol = await connect(address, lambda: factory(head), limit_s, context_for(url, source))
+    _, protocol = await connect(
+        address, lambda: factory(request), limit_s, context_for(url, source)
+    )
     return protocol
 
 
-def set_silence_limit(transport: asyncio.Transport) -> None:
+def set_user_timeout(transport: asyncio.Transport) -> None:
     """Let the kernel give up on a peer that acknowledges nothing (Linux)."""
     sock = transport.get_extra_info("socket")
     if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limits.PEER_SILENCE_MS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limits.PEER_USER_TIMEOUT_MS)

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 _DAY_S: Final = 86_400
 _MIN_CLOCK_S: Final = 1_735_689_600  # 2025-01-01: a clock before that was never set
-_COMFORTABLE_CLIENTS: Final = 1000
+_MIN_CLIENTS: Final = 1000
 
 
 class Severity(Enum):
@@ -201,22 +201,22 @@ def _bind_advice(problem: OSError, url: str, flag: str) -> str:
 
 def _advertised(settings: ServerSettings) -> Iterator[Finding]:
     others = running_cluster.other_urls(settings.initial_cluster, settings.name)
-    spread = any(not _is_local(address(url).host) for url in others)
+    is_distributed = any(not _is_local(address(url).host) for url in others)
     for flag, urls in (
         ("advertise-client-urls", settings.advertise_client_urls),
         ("initial-advertise-peer-urls", settings.initial_advertise_peer_urls),
     ):
         for url in urls:
-            yield from _check_reachable(url, f"--{flag}", spread)
+            yield from _check_reachable(url, f"--{flag}", is_distributed)
     for url in others:
         yield from _check_reachable(url, "--initial-cluster", False)
 
 
-def _check_reachable(url: str, flag: str, spread: bool) -> Iterator[Finding]:
+def _check_reachable(url: str, flag: str, is_distributed: bool) -> Iterator[Finding]:
     host = address(url).host
     if _is_wildcard(host):
         yield warning(f"{url} in {flag} is no address that others can call; name a real one.")
-    elif spread and _is_local(host):
+    elif is_distributed and _is_local(host):
         yield warning(
             f"{url} in {flag} leads every machine to itself, but the cluster has members "
             "elsewhere; name an address of this machine."
@@ -421,7 +421,7 @@ def _descriptors() -> Iterator[Finding]:
         return
     clients = connection_cap()
     text = f"The limit of open files leaves room for {clients} clients at once"
-    if clients < _COMFORTABLE_CLIENTS:
+    if clients < _MIN_CLIENTS:
         yield warning(f"{text}; raise it with ulimit -n or LimitNOFILE=.")
     else:
         yield ok(f"{text}.")

@@ -405,15 +405,15 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
     with mark_incomplete(files, flags.data_dir):
         verified = new_cluster.verify_backup(files, flags.file)
-        founding = new_cluster.restored_cluster(
+        restored = new_cluster.restored_cluster(
             verified, settings.initial_cluster, settings.initial_cluster_token, settings.name
         )
         remarks = new_cluster.restore(
-            files, flags.file, verified, founding, flags.data_dir, flags.wal_dir
+            files, flags.file, verified, restored, flags.data_dir, flags.wal_dir
         )
     for remark in remarks:
         _print_error(f"note: {remark}")
-    member, cluster = (format_id(number) for number in founding.identity)
+    member, cluster = (format_id(number) for number in restored.identity)
     _print(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
     _table(
         [
@@ -421,11 +421,11 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             ("before", f"cluster {format_id(verified.info.cluster_id)}"),
             *(
                 ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
-                for info in founding.members
+                for info in restored.members
             ),
         ]
     )
-    others = [info.name for info in founding.members if info.name != settings.name]
+    others = [info.name for info in restored.members if info.name != settings.name]
     if others:
         _print(f"restore the same file with the same --initial-cluster as {', '.join(others)}, too")
     elif "initial-cluster" not in settings.given:

@@ -73,7 +73,7 @@ def restore(
     files: Files,
     path: str,
     verified: VerifiedBackup,
-    founding: NewCluster,
+    cluster: NewCluster,
     data_dir: str,
     wal_dir: str | None = None,
 ) -> list[str]:
@@ -81,19 +81,19 @@ def restore(
 
     Raises Corrupt if there is a member already, and what the disk raises; leaves nothing then.
     """
-    voters = tuple(member.id for member in founding.members)
+    voters = tuple(member.id for member in cluster.members)
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
     state = open_state(files, path)
     try:
         storage = Storage.create(
             files,
             data_dir,
-            founding.identity,
+            cluster.identity,
             [],
             HardState(meta.term, 0, meta.index),
             wal_dir,
             snapshot=meta,
-            chunks=_rewritten(state, founding),
+            chunks=_rewritten(state, cluster),
             restoring=True,
         )
     finally:
@@ -102,21 +102,21 @@ def restore(
     return storage.remarks
 
 
-def _rewritten(state: SavedState, founding: NewCluster) -> Iterator[bytes]:
+def _rewritten(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
     def edit(records: dict[bytes, bytes]) -> dict[bytes, bytes]:
         kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
-        return {**kept, **_records(founding)}
+        return {**kept, **_records(cluster)}
 
     return with_records(state.chunks(), edit)
 
 
-def _records(founding: NewCluster) -> dict[bytes, bytes]:
+def _records(cluster: NewCluster) -> dict[bytes, bytes]:
     """The founders as records; marked, since their ids do not follow from the flags alone."""
     return {
         membership.base_record(member.id): json.dumps(
             {"peerURLs": list(member.peer_urls), "name": member.name, "changed": True}
         ).encode()
-        for member in founding.members
+        for member in cluster.members
     }
 
 

@@ -73,7 +73,7 @@ def resource(folder, template='{{getv "/a"}}', **settings):
     return plain._replace(**settings)
 
 
-class FakeSurroundings:
+class FakeHost:
     """Surroundings with some variables, one file, one host and one service."""
 
     def __init__(self, variables):

@@ -8,12 +8,12 @@ import pytest
 
 from kvraft.layers.confd.functions.host import Service
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.renderer import LocalHost, RenderingError, functions, render, render_jinja
+from kvraft.layers.confd.renderer import RenderingError, SystemHost, functions, render, render_jinja
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.verbs import text_of
 from kvraft.lib.net import srv as services
 from kvraft.lib.net.srv import ServicesUnknown
-from tests.layers.confd.fakes import FakeSurroundings
+from tests.layers.confd.fakes import FakeHost
 
 VALUES = Keys(
     {"/app/name": "shop", "/web/a": "10.0.0.1", "/web/b": "10.0.0.2", "/conf": '{"a": [1]}'}
@@ -104,7 +104,7 @@ NAMES = """
 
 @pytest.fixture
 def table():
-    return functions(Keys({"/a": "1"}), FakeSurroundings({"HOME": "/root"}))
+    return functions(Keys({"/a": "1"}), FakeHost({"HOME": "/root"}))
 
 
 def test_every_function_is_there(table):
@@ -136,14 +136,14 @@ def test_answers(table, name, arguments, text):
 def test_variables_and_files_of_this_machine(tmp_path, monkeypatch):
     monkeypatch.setenv("CONFD_T", "va")
     monkeypatch.delenv("CONFD_T_NONE", raising=False)
-    assert LocalHost().variable("CONFD_T") == "va"
-    assert LocalHost().variable("CONFD_T_NONE") == ""
-    assert LocalHost().file_exists(str(tmp_path))
-    assert not LocalHost().file_exists(str(tmp_path / "nope"))
+    assert SystemHost().variable("CONFD_T") == "va"
+    assert SystemHost().variable("CONFD_T_NONE") == ""
+    assert SystemHost().file_exists(str(tmp_path))
+    assert not SystemHost().file_exists(str(tmp_path / "nope"))
 
 
 def test_the_clock_of_this_machine():
-    earlier, later = LocalHost().now(), LocalHost().now()
+    earlier, later = SystemHost().now(), SystemHost().now()
     assert earlier.monotonic_ns <= later.monotonic_ns
     assert text_of(earlier).count(" ") == 4
 
@@ -155,8 +155,8 @@ def test_looking_up_hosts(monkeypatch):
         return [(0, 0, 0, "", ("10.0.0.1", 0)), (0, 0, 0, "", ("::1", 0, 0, 0))]
 
     monkeypatch.setattr(socket, "getaddrinfo", found)
-    assert sorted(LocalHost().addresses("db")) == ["10.0.0.1", "::1"]
-    assert LocalHost().addresses("nobody") == []
+    assert sorted(SystemHost().addresses("db")) == ["10.0.0.1", "::1"]
+    assert SystemHost().addresses("nobody") == []
 
 
 def test_looking_up_services(monkeypatch, caplog):
@@ -171,9 +171,9 @@ def test_looking_up_services(monkeypatch, caplog):
 
     monkeypatch.setattr(services, "look_up", look_up)
     found = [Service("host.example.com.", 80, 1, 2)]
-    assert LocalHost().services("db", "tcp", "example.com") == found
-    assert LocalHost().services("", "", "plain.example.com") == found
-    assert LocalHost().services("db", "udp", "example.com") == []
+    assert SystemHost().services("db", "tcp", "example.com") == found
+    assert SystemHost().services("", "", "plain.example.com") == found
+    assert SystemHost().services("db", "udp", "example.com") == []
     assert not caplog.messages
-    assert LocalHost().services("", "", "other.example.com") == []
+    assert SystemHost().services("", "", "other.example.com") == []
     assert caplog.messages == ["lookup other.example.com: connection refused"]

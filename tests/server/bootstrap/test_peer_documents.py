@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.server.bootstrap.peer_documents import MAX_HEAD_BYTES, NotServed, PeerDocument, fetch
+from kvraft.server.bootstrap.peer_documents import MAX_HEADER_BYTES, NotServed, PeerDocument, fetch
 from tests.support.scripted import Scripted, answer, breaks, head, says, sends
 
 MAX_BYTES = 20
@@ -26,7 +26,7 @@ async def test_documents_in_every_form():
 
 
 async def test_malformed_documents_are_refused():
-    too_long = b"x" * (MAX_BYTES + MAX_HEAD_BYTES)
+    too_long = b"x" * (MAX_BYTES + MAX_HEADER_BYTES)
     async with Scripted() as peer:
         for act in (
             breaks(),

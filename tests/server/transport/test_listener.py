@@ -240,7 +240,7 @@ async def test_other_protocols_are_refused(port: Port, data: bytes) -> None:
 async def test_a_head_without_end_is_refused(port: Port) -> None:
     async with calling(port) as caller:
         caller.send(b"GET /version HTTP/1.1\r\n")
-        caller.send(b"X-A: " + b"x" * transport_limits.MAX_PEER_HEAD_BYTES + b"\r\n")
+        caller.send(b"X-A: " + b"x" * transport_limits.MAX_PEER_HEADER_BYTES + b"\r\n")
         assert (await caller.head()).startswith("HTTP/1.1 431 ")
         await caller.rest()
 

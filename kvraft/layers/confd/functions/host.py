@@ -43,7 +43,7 @@ class Time(Struct):
         return {}
 
     def methods(self) -> dict[str, Function]:
-        here = self._here()
+        here = self._local()
         weekday = here.isoweekday() % 7
         seconds, nanosecond = divmod(self.time_ns, _SECOND_NS)
         return {
@@ -74,7 +74,7 @@ class Time(Struct):
 
     def format(self, layout: str) -> str:
         """`layout` with this moment instead of Go's."""
-        here = self._here()
+        here = self._local()
         month, weekday = _MONTHS[here.month - 1], _WEEKDAYS[here.isoweekday() % 7]
         hour12 = here.hour % 12 or 12
         year_day = here.timetuple().tm_yday
@@ -106,7 +106,7 @@ class Time(Struct):
         }
         return _PARTS.sub(lambda match: parts.get(match[0]) or self._part(match[0]), layout)
 
-    def _here(self) -> datetime:
+    def _local(self) -> datetime:
         return _EPOCH + timedelta(seconds=self.time_ns // _SECOND_NS + self.offset_s)
 
     def _part(self, part: str) -> str:

@@ -78,11 +78,11 @@ def _decode(text: str) -> str:
     data = to_bytes(text)
     bare = data.translate(None, _LINE_ENDS)
     if _BASE64.fullmatch(bare) is None:
-        raise FunctionError(f"illegal base64 data at input byte {_fault(data)}")
+        raise FunctionError(f"illegal base64 data at input byte {_base64_error_offset(data)}")
     return to_text(b64decode(bare))
 
 
-def _fault(data: bytes) -> int:
+def _base64_error_offset(data: bytes) -> int:
     """The position at which Go reports an error in wrong base64."""
     filled = position = 0
     while (position := _next(data, position)) < len(data):

@@ -96,7 +96,7 @@ _OWN_KINDS: Final = {".": Kind.DOT, "nil": Kind.NIL, "true": Kind.BOOL, "false":
 _KINDS: Final = dict(Kind.__members__)
 _WORDS: Final = frozenset((Kind.NAME, Kind.FIELD, Kind.VARIABLE))
 _AFTER_WORD: Final = re.compile(r"[ \t\r\n.,|:()]|\}\}|\Z")
-_WHAT_HAS_NO_END: Final = {
+_UNTERMINATED: Final = {
     '"': "unterminated quoted string",
     "`": "unterminated raw quoted string",
     "'": "unterminated character constant",
@@ -212,8 +212,8 @@ class _Lexer:
             is_whole = match["sum"] is None or text.endswith("i")
             if not is_whole or following == "_" or following.isalnum():
                 raise _LexicalError(f"bad number syntax: {quote(text + following)}", start)
-        elif kind is Kind.OTHER and text in _WHAT_HAS_NO_END:
-            raise _LexicalError(_WHAT_HAS_NO_END[text], start)
+        elif kind is Kind.OTHER and text in _UNTERMINATED:
+            raise _LexicalError(_UNTERMINATED[text], start)
         return Token(kind, text, start, spaced)
 
 

@@ -138,7 +138,7 @@ class PipelineParser:
         term = self._term()
         position = self._cursor.peek().position
         names: list[str] = []
-        while term is not None and self._is_field_of_it():
+        while term is not None and self._is_chained_field():
             names.append(self._cursor.take().text[1:])
         if term is None or not names:
             return term
@@ -151,7 +151,7 @@ class PipelineParser:
                 return Chain(position, term, tuple(names))
         self._cursor.fail(f"unexpected . after term {quote(str(term))}")
 
-    def _is_field_of_it(self) -> bool:
+    def _is_chained_field(self) -> bool:
         token = self._cursor.peek()
         return token.kind is Kind.FIELD and not token.spaced
 

@@ -7,7 +7,7 @@ import pytest
 from kvraft.layers.confd.functions.host import Time, host_functions
 from kvraft.lib.go.template.printf import fill
 from kvraft.lib.go.template.verbs import text_of
-from tests.layers.confd.fakes import FakeSurroundings
+from tests.layers.confd.fakes import FakeHost
 
 # 2026-11-20 18:17:24.878394864 UTC, a Friday
 NOW = Time(1795198644_878394864, monotonic_ns=5462659)
@@ -65,7 +65,7 @@ def test_parts_of_a_moment():
 
 
 def test_the_clock_is_asked_at_each_call():
-    village = FakeSurroundings({})
+    village = FakeHost({})
     village.now = iter([NOW, EVENING]).__next__
     datetime = host_functions(village)["datetime"]
     assert [datetime.call(), datetime.call()] == [NOW, EVENING]
