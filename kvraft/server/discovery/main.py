@@ -25,8 +25,7 @@ from kvraft.server.discovery import settings
 from kvraft.server.discovery.backend import Backend, HttpBackend
 from kvraft.server.discovery.embedded import MemberBackend
 from kvraft.server.discovery.listener import DiscoveryListener
-from kvraft.server.discovery.rate import RateLimit
-from kvraft.server.discovery.service import DiscoveryService
+from kvraft.server.discovery.service import DiscoveryService, RateLimit
 from kvraft.server.discovery.settings import DiscoverySettings
 from kvraft.server.lifecycle import MemberServer
 

@@ -10,9 +10,10 @@ Must not know how the process starts.
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import secrets
-from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections import Counter, OrderedDict
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 from typing import Final
@@ -33,7 +34,7 @@ from kvraft.server.discovery.backend import (
     BackendResponse,
     end_to_end,
 )
-from kvraft.server.discovery.rate import RateLimit
+from kvraft.server.discovery.limits import MAX_ADDRESSES
 from kvraft.server.discovery.routes import (
     METHODS,
     REGISTRY,
@@ -46,6 +47,44 @@ from kvraft.server.discovery.routes import (
 )
 from kvraft.server.http.response import CONTINUE
 from kvraft.server.http.target import redirect_page
+
+_MINUTE_S = 60.0
+_PREFIX_V6 = 64  # what one customer is given; all its addresses count as one
+
+
+class RateLimit:
+    """At most `per_minute` permits for an address at once, and so many more in each minute."""
+
+    def __init__(self, per_minute: int, now_s: Callable[[], float]) -> None:
+        self._per_minute = per_minute
+        self._now_s = now_s
+        self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
+
+    def allows(self, address: str) -> bool:
+        """Take a permit; False if there is none."""
+        key = _network(address)
+        now_s = self._now_s()
+        permits, then_s = self._buckets.pop(key, (float(self._per_minute), now_s))
+        refill = (now_s - then_s) * self._per_minute / _MINUTE_S
+        permits = min(float(self._per_minute), permits + refill)
+        allowed = permits >= 1
+        self._buckets[key] = (permits - allowed, now_s)
+        if len(self._buckets) > MAX_ADDRESSES:
+            self._buckets.popitem(last=False)  # the one that has not asked for longest
+        return allowed
+
+
+def _network(address: str) -> str:
+    try:
+        parsed = ipaddress.ip_address(address.partition("%")[0])
+    except ValueError:
+        return address
+    if parsed.version == 4:
+        return address
+    if parsed.ipv4_mapped is not None:
+        return str(parsed.ipv4_mapped)
+    return str(ipaddress.ip_network((int(parsed), _PREFIX_V6), strict=False))
+
 
 DOCUMENTATION_URL: Final = "https://etcd.io/docs/v2.3/clustering/"
 ROBOTS: Final = "User-agent: *\nDisallow: /"

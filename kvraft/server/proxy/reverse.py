@@ -13,8 +13,7 @@ from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.router import Router, plain_text
-from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext
-from kvraft.server.proxy.headers import has_passed
+from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, has_passed
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
 
 CONFIG_PATH: Final = b"/v2/config/local/proxy"

@@ -1,7 +1,7 @@
 """One address may not ask for tokens without end; others are not held up by it."""
 
 from kvraft.server.discovery import limits
-from kvraft.server.discovery.rate import RateLimit
+from kvraft.server.discovery.service import RateLimit
 
 
 class Clock:
@@ -36,7 +36,7 @@ def test_a_customers_addresses_count_as_one():
 
 
 def test_the_memory_is_bounded(monkeypatch):
-    monkeypatch.setattr("kvraft.server.discovery.rate.MAX_ADDRESSES", 2)
+    monkeypatch.setattr("kvraft.server.discovery.service.MAX_ADDRESSES", 2)
     rate = RateLimit(1, Clock())
     assert rate.allows("10.0.0.1")
     assert rate.allows("10.0.0.2")

@@ -14,8 +14,7 @@ from kvraft.core.store.store import Store
 from kvraft.server.discovery import limits as discovery_limits
 from kvraft.server.discovery.backend import BackendDown, BackendRequest, HttpBackend
 from kvraft.server.discovery.embedded import MemberBackend
-from kvraft.server.discovery.rate import RateLimit
-from kvraft.server.discovery.service import DOCUMENTATION_URL
+from kvraft.server.discovery.service import DOCUMENTATION_URL, RateLimit
 from tests.server.discovery.world import TOKEN, Recording, World
 from tests.support.loops import until
 from tests.support.scripted import Scripted, answer, breaks, head, sends

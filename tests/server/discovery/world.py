@@ -15,9 +15,8 @@ from kvraft.core.store.request import Op, Request
 from kvraft.server.discovery.backend import Backend, BackendRequest, BackendResponse
 from kvraft.server.discovery.embedded import MemberBackend
 from kvraft.server.discovery.listener import DiscoveryListener
-from kvraft.server.discovery.rate import RateLimit
 from kvraft.server.discovery.routes import REGISTRY
-from kvraft.server.discovery.service import DiscoveryService
+from kvraft.server.discovery.service import DiscoveryService, RateLimit
 from tests.server.api.fakes import FakeService
 
 TOKEN = "0123456789abcdef0123456789abcdef"

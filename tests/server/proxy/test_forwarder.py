@@ -1,7 +1,7 @@
 """Changes of headers on their way through a proxy."""
 
 from kvraft.lib.http.message import end_to_end
-from kvraft.server.proxy.headers import for_member, has_passed, without
+from kvraft.server.proxy.forwarder import for_member, has_passed, without
 
 Fields = list[tuple[bytes, bytes]]
 
