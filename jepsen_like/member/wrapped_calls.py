@@ -51,7 +51,7 @@ WRAPPED: Final = (
     WrappedCall("persisted", ReadyLoop, "_persisted"),
     WrappedCall("send", Driver, "send"),
     WrappedCall("apply", Replica, "apply"),
-    WrappedCall("reply", ProposalTable, "answer", when=_is_own),
+    WrappedCall("reply", ProposalTable, "complete", when=_is_own),
     # the log and the snapshots
     WrappedCall("segment cut", Wal, "cut", fails=True),
     WrappedCall("snapshot begin", Storage, "snapshot_writer", fails=True),

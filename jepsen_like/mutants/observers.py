@@ -9,7 +9,7 @@ from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.config import OBSERVER_FAULTS
 from kvraft.core.raft.message import Heartbeat
-from kvraft.core.store.request import Op, Request
+from kvraft.core.store.request import Request
 from kvraft.server.observer import feeds as feeding
 from kvraft.server.observer import replica as observing
 from kvraft.server.observer.feeds import Feed, Feeds, Position
@@ -105,7 +105,7 @@ def _expires_by_itself() -> list[Patch]:
         original(state, frame)
         if type(frame) is Heartbeat:
             now_ns = state.replica.log_time.now_ns()
-            state.replica.store.apply(Request(Op.SYNC, b"", time_ns=now_ns))
+            state.replica.store.apply(Request.sync(now_ns))
 
     return [(ObserverState, "receive", receive)]
 

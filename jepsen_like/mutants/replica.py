@@ -12,7 +12,7 @@ from kvraft.core.replica.authorization import AuthChanges
 from kvraft.core.replica.forwarder import ForwardOutbox
 from kvraft.core.replica.log_time import LogTime
 from kvraft.core.replica.proposals import ProposalTable
-from kvraft.core.replica.reads import ReadQueue
+from kvraft.core.replica.reads import Readiness, ReadQueue
 from kvraft.core.replica.replica import Replica
 from kvraft.core.store.request import decode_request
 
@@ -108,7 +108,7 @@ def _serve_while_replaying() -> list[Patch]:
         original(core, config, rng, **state)
 
     return [
-        (Replica, "accepting", lambda replica: True),
+        (Readiness, "accepting", lambda readiness: True),
         (RaftCore, "__init__", init),
     ]
 

@@ -7,9 +7,10 @@ from typing import Any, Final
 from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated, Staged
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.store import watch
+from kvraft.core.store.codec import Restorer
 from kvraft.core.store.event import EXPIRE, Event
 from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
-from kvraft.core.store.store import Restorer, Store
+from kvraft.core.store.store import Store
 from kvraft.core.store.watch import WatcherHub
 
 
@@ -58,9 +59,9 @@ def _snapshot_without_history() -> list[Patch]:
     original = Restorer.finish
 
     def finish(restorer: Restorer) -> Any:
-        store = original(restorer)
-        store._history.slots.clear()
-        return store
+        state = original(restorer)
+        state.history.slots.clear()
+        return state
 
     return [(Restorer, "finish", finish)]
 

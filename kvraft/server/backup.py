@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from kvraft.core.auth.model import without_passwords
 from kvraft.core.raft.entry import SnapshotMeta
-from kvraft.core.storage import Files, Identity, Storage
-from kvraft.core.storage import datadir_status as datadir_status
+from kvraft.core.storage import Files, Identity, Storage, datadir_status
 from kvraft.core.storage.backups import SUFFIX, BackupEncoder, BackupInfo
 from kvraft.core.storage.datadir import Paths
 from kvraft.core.store.errors import CorruptSnapshot

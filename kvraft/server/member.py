@@ -33,6 +33,7 @@ from kvraft.core.replica.replica import DISK_FULL
 from kvraft.core.storage import Identity
 from kvraft.core.store.codec import Restorer
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.go.json_encoding import go_json
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Storage
     from kvraft.core.store.request import Request
-    from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
     from kvraft.server.backup import OnlineBackup
     from kvraft.server.bootstrap.addresses import SocketsByUrl
@@ -463,7 +463,7 @@ class Member:
                 assert type(chunk) is bytes, "and goes on with its content"
                 await run(partial(file.write, chunk))
                 restorer.feed(chunk)
-            store = restorer.finish()
+            store = Store(restorer.finish())
             await run(file.seal)
         except BaseException:
             await run(file.abort)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind
 from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.outcomes import ChangeRejection, MemberChangeError, MemberInfo
-from kvraft.core.store.request import Op, Request
+from kvraft.core.store.request import Request
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -79,11 +79,11 @@ def publish_record(info: MemberInfo) -> Request:
     """The record by which a started member makes its name and client URLs known."""
     name = b"%b%x%b" % (_MEMBERS, info.id, _ATTRIBUTES)
     value = {"name": info.name, "clientURLs": list(info.client_urls)}
-    return Request(Op.PUT_RECORD, name, json.dumps(value).encode())
+    return Request.put_record(name, json.dumps(value).encode())
 
 
 def version_record(version: str) -> Request:
-    return Request(Op.PUT_RECORD, VERSION_RECORD, version.encode())
+    return Request.put_record(VERSION_RECORD, version.encode())
 
 
 def removal_record(member_id: int) -> bytes:
@@ -103,8 +103,8 @@ def writes_of(
         return []
     if change.kind == ConfChangeKind.REMOVE:
         return [
-            Request(Op.DELETE_RECORD, home, recursive=True),
-            Request(Op.PUT_RECORD, removal_record(change.member), directory=True),
+            Request.delete_record(home, below=True),
+            Request.put_record(removal_record(change.member), b"", new=True),
         ]
     if change.kind in ADDING:
         document: dict[str, object] = {"peerURLs": [], "name": context.name}
@@ -114,7 +114,7 @@ def writes_of(
     if change.kind != ConfChangeKind.ADD_VOTER:
         document["changed"] = True
     value = json.dumps(document).encode()
-    return [Request(Op.PUT_RECORD, home + _RAFT_ATTRIBUTES, value, directory=change.kind in ADDING)]
+    return [Request.put_record(home + _RAFT_ATTRIBUTES, value, new=change.kind in ADDING)]
 
 
 def base_record(member_id: int) -> bytes:
@@ -173,7 +173,7 @@ def count_lookup(stats: Stats, records: Mapping[bytes, bytes]) -> None:
 
 def was_changed(records: Mapping[bytes, bytes], member_id: int) -> bool:
     """Whether the records say that a member was added or moved while the cluster ran."""
-    record = records.get(b"%b%x%b" % (_MEMBERS, member_id, _RAFT_ATTRIBUTES), b"{}")
+    record = records.get(base_record(member_id), b"{}")
     return bool(json.loads(record).get("changed"))
 
 

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from kvraft.core.replica import limits
-from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.outcomes import MemberInfo, Unavailable
 from kvraft.core.replica.proposals import BatchSize
+
+if TYPE_CHECKING:
+    from kvraft.core.raft.core import RaftCore
+    from kvraft.lib.clock import Clock
 
 Barrier = Callable[[Unavailable | None], None]
 _Waiting = list[tuple[int, Barrier]]
 
 
-class Leadership(Protocol):
+class ReadIndexSource(Protocol):
     """The consensus core, as the queue needs it."""
 
     def read_index(self, ctx: int) -> None:
@@ -50,7 +54,7 @@ class ReadQueue:
             return False
         return not self.batching.holds(len(self.waiting))
 
-    def start_round(self, core: Leadership) -> None:
+    def start_round(self, core: ReadIndexSource) -> None:
         """Ask the core to confirm the leadership for everyone waiting."""
         self._round, self.waiting = self.waiting, []
         self._round_ctx = self._next_ctx
@@ -108,3 +112,70 @@ def _drop_overdue(waiting: _Waiting, created_before_ns: int, outcome: Unavailabl
         if created_ns <= created_before_ns:
             done(outcome)
     return [item for item in waiting if item[0] > created_before_ns]
+
+
+class ReadSource(Protocol):
+    """The part of `Replica` that readiness depends on."""
+
+    core: RaftCore
+    clock: Clock
+    applied_index: int
+    members: dict[int, MemberInfo]
+
+    def read_barrier(self, done: Barrier) -> None: ...
+
+
+class Readiness:
+    """Decides when a member that has just started may serve clients. Once ready, it stays so."""
+
+    def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
+        """`leader_deadline_ns`: the monotonic time by which a leader should have appeared."""
+        self._replica = replica
+        self._leader_deadline_ns = leader_deadline_ns
+        self._recovered_commit = core.commit
+        self._recovered_last = core.log.last
+        self._accepting = False
+        self._auth_is_current = False
+        self._catching_up = False  # the read barrier of `catch_up` is pending
+        self._caught_up = False
+
+    def accepting(self) -> bool:
+        """True once everything this member knew to be committed is applied.
+
+        A joining member must have applied its own addition. After a restart, entries beyond the
+        recorded commit index may be committed too: wait for them until the leader deadline.
+        """
+        if not self._accepting:
+            replica = self._replica
+            self._accepting = (
+                replica.core.member_id in replica.members
+                and replica.applied_index >= self._recovered_commit
+                and (replica.applied_index >= self._recovered_last or self._is_past_deadline())
+            )
+        return self._accepting
+
+    def auth_is_current(self) -> bool:
+        """True once this member's users and roles are recent enough to authorize clients.
+
+        Auth may have been enabled, or a permission revoked, while the member was down, so it
+        catches up first. If no leader appears, reads are authorized by the records it has. Writes
+        are checked again by the leader that appends them.
+        """
+        if not self._auth_is_current:
+            self._auth_is_current = self.accepting() and (
+                self._caught_up or (self._replica.core.leader == 0 and self._is_past_deadline())
+            )
+        return self._auth_is_current
+
+    def catch_up(self) -> None:
+        """Wait for what was committed before this start; called at the start and on each tick."""
+        if not (self._caught_up or self._catching_up):
+            self._catching_up = True
+            self._replica.read_barrier(self._barrier_done)
+
+    def _barrier_done(self, failure: Unavailable | None) -> None:
+        self._catching_up = False
+        self._caught_up = failure is None
+
+    def _is_past_deadline(self) -> bool:
+        return self._replica.clock.monotonic_ns() >= self._leader_deadline_ns

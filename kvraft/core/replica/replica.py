@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.core import ids
@@ -65,14 +64,14 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.proposals import (
-    NOT_SENT,
     CommandDone,
     Done,
     PendingWrite,
     ProposalTable,
     authorization_of,
 )
-from kvraft.core.replica.reads import Barrier, ReadQueue
+from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
+from kvraft.core.replica.reauthorization import Reauthorizer
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, StoreError
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
@@ -149,61 +148,66 @@ class Replica:
         `log_clock`: the clock for log time, if not `clock`. It may be set forward, which
         lets keys expire and shortens no deadline of a request.
         """
-        self.settings = settings
-        self.core = core
-        self.store = store
-        self._machine = machine
-        store.attach(machine)
-        self.applied_index = core.applied
-        self.applied_term = core.log.term_at(core.applied) if core.applied else 0
+        member_id = core.member_id
+        started_ns = clock.monotonic_ns()
+        tick_ns = settings.tick_ms * _NANOS_PER_MS
+        election_ns = settings.election_ticks * tick_ns
         time = clock if log_clock is None else log_clock
-        lag_ns = _lag_at_last_stamp(core, store, time.wall_ns())
-        self.log_time = LogTime(time, store.now_ns, lag_ns)
+        store.attach(machine)
+
+        self.settings = settings  # fixed for the lifetime of the replica
+        self.core = core  # the Raft state machine
+        self.store = store  # the key space; replaced when a snapshot is installed
+        self.clock = clock  # for request deadlines and rate limits
+        self._machine = machine  # the application's state machine, attached to each new store
+        self._send: list[Frame] = []  # frames for the next `Work`, besides those of the core
+
+        self.applied_index = core.applied  # the last entry applied to the store
+        self.applied_term = core.log.term_at(core.applied) if core.applied else 0  # and its term
+        # The members by id. Replaced on each change, so that drivers can compare by identity.
         self.members = membership.members_from_records(store.records())
-        self.disk_full = False
-        self.checks: CheckListener | None = None  # without one, checks pass unnoticed
-        self.wake: Callable[[], None] = _ignore  # called when a judge has made work
+        # The index of the last MalformedCommand in the log, and what is wrong with it.
         self.skipped_command: tuple[int, str] | None = None
-        """The index of the last MalformedCommand in the log, and what is wrong with it."""
-        self.clock = clock
-        self.proposals = ProposalTable()
-        self._reads = ReadQueue()
-        self._outbox = ForwardOutbox(core.member_id, incarnation)
-        self._inbox = ForwardInbox(core.member_id)
-        self._own_changes = changes.PendingChanges(core.member_id, incarnation)
-        self.auth_changes = AuthChanges(core)
-        self._leader_changes = changes.LeaderChanges(core, self, strict=settings.strict_reconfig)
-        election_ms = settings.election_ticks * settings.tick_ms
-        self.removals = Removals(
-            core.member_id, election_ms * _NANOS_PER_MS, settings.tick_ms * _NANOS_PER_MS
-        )
-        self._outdated: list[tuple[int, Callable[[], None]]] = []
-        self._send: list[Frame] = []
-        self._incoming: dict[SnapshotMeta, Store] = {}
-        # A wiped member can repeat its incarnation; observers identify a log by its request ids.
-        self._next_request_id = ids.first_request_id(core.member_id, incarnation + clock.wall_ns())
-        self._retired = False
-        self._started_ns = clock.monotonic_ns()
-        self.current_ns = self._started_ns
-        """The store contains all that was committed at this time; maintained for observers."""
-        self.snapshot_checksums: dict[int, int] = {}
-        """On an observer: the log checksum at its last snapshot, by index."""
-        if self.is_removed(core.member_id):
-            self.removals.own_removal_found(self._started_ns)
-        self._recovered_commit = core.commit
-        self._recovered_last = core.log.last
-        self.snapshot_index = core.applied  # the last entry of the newest snapshot
-        self._snapshot_running = False
-        self._stamped_ns = 0
-        self._published = False
-        self._leader_since_ns = 0
-        self._last_leader = 0
-        # The leader of this term has refused writes. They wait for the next tick or another leader:
-        # sent again at once, they would loop.
+        # The clock by which keys expire.
+        self.log_time = LogTime(time, store.now_ns, _lag_at_last_stamp(core, store, time.wall_ns()))
+        self._stamped_ns = 0  # when this leader last appended a SYNC
+
+        self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
+        self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
+        self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
+
+        self.proposals = ProposalTable()  # pending writes of this member's clients
+        self._reads = ReadQueue()  # pending quorum reads
+        self._outbox = ForwardOutbox(member_id, incarnation)  # writes forwarded to the leader
+        self._inbox = ForwardInbox(member_id)  # as leader: the followers' forwarding sessions
+        # The last id used. A wiped member can repeat its incarnation, hence the wall clock:
+        # observers identify a log by its request ids.
+        self._next_request_id = ids.first_request_id(member_id, incarnation + clock.wall_ns())
+        # The leader of this term has rejected writes. They wait for the next tick or another
+        # leader: resent at once, they would loop.
         self._rejected_term = 0
-        self._accepting = False
-        self._learning = False  # a read barrier is under way that will tell
-        self._auth_is_current = self._has_learnt = False
+
+        # Membership changes: those of this member's clients, and as leader those of all members.
+        self._own_changes = changes.PendingChanges(member_id, incarnation)
+        self._leader_changes = changes.LeaderChanges(core, self, strict=settings.strict_reconfig)
+        self.auth_changes = AuthChanges(core)  # as leader: where the log changes users and roles
+        self._reauthorizer = Reauthorizer(self, self._own_changes)  # writes that those outdated
+
+        self.snapshot_index = core.applied  # the last entry of the newest snapshot
+        self._snapshot_running = False  # a local snapshot is being written
+        self._incoming: dict[SnapshotMeta, Store] = {}  # snapshots received but not installed
+        self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
+        self.current_ns = started_ns  # for observers: the store has all commits up to this time
+
+        # Decides when clients may be served. A leader gets two election timeouts to appear.
+        self.readiness = Readiness(self, core, started_ns + 2 * election_ns)
+        self.removals = Removals(member_id, election_ns, tick_ns)  # its own, and those of others
+        self._retired = False  # stopped or removed: new requests are rejected
+        self._published = False  # its name and client URLs are proposed or applied
+        self._last_leader = 0  # the leader at the last leader change
+        self._leader_since_ns = 0  # when that leader appeared; selects the text of a timeout
+        if self.is_removed(member_id):
+            self.removals.own_removal_found(started_ns)
 
     # --- inputs -------------------------------------------------------------------------
 
@@ -243,7 +247,7 @@ class Replica:
         elif isinstance(frame, ForwardReply):
             lost = self._outbox.handle_reply(frame)
             if frame.verdict == ForwardVerdict.OUTDATED:
-                self._have_judged_again(lost, frame.changed_at)
+                self._reauthorizer.add_writes(lost, frame.changed_at)
             else:
                 self.proposals.put_back(lost)
                 if frame.verdict != ForwardVerdict.ACCEPTED:
@@ -289,7 +293,7 @@ class Replica:
 
     def submit(self, command: bytes, done: CommandDone) -> None:
         """Have the machines of all members carry out a command; `done` is called exactly once."""
-        self._propose(Request(Op.COMMAND, b"", command), done)
+        self._propose(Request.command(command), done)
 
     def _propose(
         self, request: Request, done: Done | CommandDone, authorizer: Authorizer | None = None
@@ -378,8 +382,7 @@ class Replica:
         """As the leader, have all members compare their data at one entry of the log."""
         if self.core.role is not Role.LEADER:
             return False
-        check = Request(Op.CHECK, b"", prev_index=number)
-        return self._append([encode_request(0, check)], timed=False)
+        return self._append([encode_request(0, Request.check(number))], timed=False)
 
     def expire_now(self) -> bool:
         """As the leader, let everything expire whose time has come, without waiting for a tick.
@@ -468,8 +471,7 @@ class Replica:
                 self.applied_term = entry.term
                 self.proposals.requeue_lost(entry.term)
                 self._own_changes.requeue_lost(entry.term)
-                # Later entries that an older leader has seen may never come.
-                self._outdated = [(0, authorizer) for _, authorizer in self._outdated]
+                self._reauthorizer.term_changed()
             self.applied_index = entry.index
             if entry.kind == EntryKind.CONFIG:
                 self._apply_conf_change(entry)
@@ -493,8 +495,8 @@ class Replica:
                 complete(request_id, outcome, entry.data)
         self.core.applied_to(self.applied_index)
         self._reads.release(self.applied_index)
-        if self._outdated:
-            self._judge_outdated()
+        if self._reauthorizer.waiting:
+            self._reauthorizer.release()
         self._wake_watchers()
 
     # --- snapshots ----------------------------------------------------------------------
@@ -543,50 +545,16 @@ class Replica:
         """The snapshot could not be written; another one will be due at once."""
         self._snapshot_running = False
 
-    # --- questions -------------------------------------------------------------------------
+    # --- removal ---------------------------------------------------------------------------
 
     def accepting(self) -> bool:
-        """Whether clients may read: everything this member knew to be committed is applied.
-
-        A member that joins a cluster has to have come as far as its own addition.
-        After a restart the tail of the log after the recorded commit index may have been
-        committed, too. It is waited for as long as a leader may still turn up.
-        """
-        if not self._accepting:
-            self._accepting = (
-                self.core.member_id in self.members
-                and self.applied_index >= self._recovered_commit
-                and (self.applied_index >= self._recovered_last or self._has_waited())
-            )
-        return self._accepting
-
-    def _has_waited(self) -> bool:
-        """Whether a leader has had the time to turn up after a start."""
-        waited_ns = self.clock.monotonic_ns() - self._started_ns
-        return waited_ns >= 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
+        return self.readiness.accepting()
 
     def auth_is_current(self) -> bool:
-        """Whether this member's users and roles are good enough for judging clients.
-
-        While it was away auth may have been switched on, or a right taken. So it first learns
-        what was committed before its start. If no leader turns up that could tell, clients read by
-        the records that it has. The leader that appends their writes checks these again.
-        """
-        if not self._auth_is_current:
-            self._auth_is_current = self.accepting() and (
-                self._has_learnt or (self.core.leader == 0 and self._has_waited())
-            )
-        return self._auth_is_current
+        return self.readiness.auth_is_current()
 
     def learn(self) -> None:
-        """Find out what was committed before this start; asked for at the start and each tick."""
-        if not (self._has_learnt or self._learning):
-            self._learning = True
-            self.read_barrier(self._learnt)
-
-    def _learnt(self, problem: Unavailable | None) -> None:
-        self._learning = False
-        self._has_learnt = problem is None
+        self.readiness.catch_up()
 
     def is_removed(self, member_id: int) -> bool:
         """Whether this member was removed from the cluster for good."""
@@ -638,7 +606,7 @@ class Replica:
             return
         changed_at = self.auth_changes.since(authorization_of(batch))
         if changed_at:
-            self._have_judged_again(batch, changed_at)
+            self._reauthorizer.add_writes(batch, changed_at)
         elif self._append([pending.payload for pending in batch], timed):
             term = self.core.term
             for pending in batch:
@@ -664,38 +632,8 @@ class Replica:
                 return self._inbox.accept(frame)
         return self._inbox.reject(frame)
 
-    def _have_judged_again(self, refused: list[PendingWrite], changed_at: int) -> None:
-        """These writes are in no log, since the judgement of some of them is out of date."""
-        self.proposals.put_back([pending for pending in refused if pending.authorizer is None])
-        judged = [pending for pending in refused if pending.authorizer is not None]
-        for pending in judged:
-            pending.term = NOT_SENT
-        self._once_applied(changed_at, partial(self._judge_again, judged))
-
-    def _once_applied(self, index: int, authorizer: Callable[[], None]) -> None:
-        """Judge when the log is applied up to `index`, or has another entry there."""
-        self._outdated.append((index, authorizer))
-        self._judge_outdated()
-
-    def _judge_outdated(self) -> None:
-        outdated, self._outdated = self._outdated, []
-        for index, authorizer in outdated:
-            if index <= self.applied_index:
-                authorizer()
-            else:
-                self._outdated.append((index, authorizer))
-
-    def _judge_again(self, judged: list[PendingWrite]) -> None:
-        for pending in judged:
-            if pending.authorizer is not None and not pending.completed:
-                request_id, request = self.proposals.withdraw(pending)
-                asked = None if pending.writes_record else request
-                pending.authorizer.reauthorize(
-                    asked, partial(self._propose_again, request_id, pending)
-                )
-
-    def _propose_again(self, request_id: int, pending: PendingWrite) -> None:
-        """Its judge has allowed a write once more: it keeps its number and its deadline."""
+    def resubmit_write(self, request_id: int, pending: PendingWrite) -> None:
+        """Queue a reauthorized write again; it keeps its request id and its deadline."""
         assert pending.authorizer is not None
         pending.set_authorizer(pending.authorizer, self.applied_index)
         self._enqueue(request_id, pending)
@@ -717,7 +655,7 @@ class Replica:
     def _stamp(self, now_ns: int) -> bytes:
         self._stamped_ns = now_ns
         now_ns, lag_ns = self.log_time.lead(self.core.term), self.log_time.lag_ns()
-        return encode_request(0, Request(Op.SYNC, b"", prev_index=lag_ns, time_ns=now_ns))
+        return encode_request(0, Request.sync(now_ns, lag_ns))
 
     def _expire_keys(self, now_ns: int) -> None:
         if not self.store.has_ttls():
@@ -753,13 +691,10 @@ class Replica:
     def _handle_change_reply(self, reply: ChangeReply) -> None:
         outdated = self._own_changes.handle_reply(reply)
         if outdated is not None:
-            self._once_applied(int(reply.text), partial(self._judge_change_again, outdated))
+            self._reauthorizer.add_change(outdated, int(reply.text))
 
-    def _judge_change_again(self, change: changes.WaitingChange) -> None:
-        if change.authorizer is not None and self._own_changes.withdraw(change):
-            change.authorizer.reauthorize(None, partial(self._add_change_again, change))
-
-    def _add_change_again(self, change: changes.WaitingChange) -> None:
+    def resubmit_change(self, change: changes.WaitingChange) -> None:
+        """Queue a reauthorized membership change again."""
         assert change.authorizer is not None
         change.set_authorizer(change.authorizer, self.applied_index)
         if self._retired:
@@ -787,7 +722,7 @@ class Replica:
             return
         if request.op == Op.CHECK:
             if self.checks is not None:
-                self.checks.reached(request.prev_index, self.applied_index, self.store)
+                self.checks.reached(request.check_number, self.applied_index, self.store)
             return
         try:
             outcome = self.store.apply(request)
@@ -872,7 +807,7 @@ class Replica:
         if self.removals.own_ns is not None:
             self._retire()
         self._reads.release(meta.index)
-        self._judge_outdated()
+        self._reauthorizer.release()
         self._wake_watchers()
 
     # --- leadership -----------------------------------------------------------------------
@@ -922,7 +857,7 @@ def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
     """
     for entry in reversed(core.log.entries):
         if entry.kind == EntryKind.NORMAL and entry.data and op_of(entry.data) == Op.SYNC:
-            return decode_request(entry.data)[1].prev_index
+            return decode_request(entry.data)[1].lag_ns
     return wall_ns - store.now_ns if store.has_ttls() else 0
 
 

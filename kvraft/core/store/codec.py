@@ -23,7 +23,7 @@ else.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgpack import packb, unpackb
 
@@ -41,11 +41,6 @@ from kvraft.core.store.stats import LOGGED_COUNTERS, Stats
 from kvraft.core.store.ttl import Expirations
 from kvraft.core.store.view import FrozenTree, OpenViews
 from kvraft.core.store.watch import History
-
-if TYPE_CHECKING:
-    from kvraft.core.store.store import Store
-
-__all__ = ["MACHINE", "NODES", "Restorer", "SnapshotView", "State", "with_records"]
 
 _FORMAT: Final = 1
 _HEADER, RECORDS, _HISTORY, NODES, _END, MACHINE = range(6)
@@ -119,11 +114,7 @@ class SnapshotView(FrozenTree):
         """The snapshot in chunks of at most so many nodes; closes the view at its end."""
         try:
             yield _pack(self._header)
-            records: Iterator[tuple[int, Any]] = (
-                (len(name) + len(value), (name, value)) for name, value in self._records
-            )
-            for rows in _grouped(records, max_nodes):
-                yield _pack([RECORDS, rows])
+            yield from _record_chunks(self._records, max_nodes)
             for rows in _grouped(map(_event_row, self._history), max_nodes):
                 yield _pack([_HISTORY, rows])
             count = 0
@@ -176,12 +167,14 @@ def with_records(
             continue
         if kind > RECORDS and not edited:
             edited = True
-            rows = (
-                (len(name) + len(value), (name, value)) for name, value in edit(records).items()
-            )
-            for group in _grouped(rows, SNAPSHOT_CHUNK_NODES):
-                yield _pack([RECORDS, group])
+            yield from _record_chunks(edit(records).items(), SNAPSHOT_CHUNK_NODES)
         yield chunk
+
+
+def _record_chunks(records: Iterable[tuple[bytes, bytes]], max_rows: int) -> Iterator[bytes]:
+    rows = ((len(name) + len(value), (name, value)) for name, value in records)
+    for group in _grouped(rows, max_rows):
+        yield _pack([RECORDS, group])
 
 
 def _pack(document: list[Any]) -> bytes:
@@ -276,15 +269,11 @@ class Restorer:
         except Exception as error:  # bytes from outside: damage may raise any of these
             raise CorruptSnapshot(f"a chunk that is no chunk: {error!r}") from error
 
-    def finish(self) -> Store:
-        """Give the store; raises CorruptSnapshot if the end is missing."""
+    def finish(self) -> State:
+        """Return the state for a new `Store`; raises CorruptSnapshot if the end is missing."""
         if self._last_kind != _END:
             raise CorruptSnapshot("the snapshot ends before its last chunk")
-        from kvraft.core.store.store import (
-            Store,  # a store makes snapshots, a snapshot makes a store
-        )
-
-        return Store(self._state)
+        return self._state
 
     def _header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
         if version != _FORMAT:

@@ -18,8 +18,6 @@ from enum import Enum, auto
 
 from kvraft.errors import CallerError, KvraftError
 
-__all__ = ["CorruptSnapshot", "ErrorKind", "MalformedCommand", "MalformedRequest", "StoreError"]
-
 
 class ErrorKind(Enum):
     """The reasons for which an operation on the key space is refused."""

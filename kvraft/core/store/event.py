@@ -15,18 +15,6 @@ from typing import Final
 from kvraft.core.store.json_text import escape, remaining_seconds, rfc3339
 from kvraft.core.store.node import EventNode, File
 
-__all__ = [
-    "COMPARE_AND_DELETE",
-    "COMPARE_AND_SWAP",
-    "CREATE",
-    "DELETE",
-    "EXPIRE",
-    "SET",
-    "UPDATE",
-    "Event",
-    "lifetime_json",
-]
-
 SET: Final = b"set"
 CREATE: Final = b"create"
 UPDATE: Final = b"update"

@@ -14,8 +14,6 @@ from __future__ import annotations
 
 from typing import ClassVar, TypeAlias, final
 
-__all__ = ["Directory", "File", "DirectoryInfo", "Node", "EventNode"]
-
 
 @final
 class File:

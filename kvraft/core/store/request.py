@@ -20,8 +20,6 @@ from msgpack import packb, unpackb
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
-__all__ = ["Op", "Request", "decode_request", "encode_request", "op_of"]
-
 
 class Op(IntEnum):
     """The operation of a request; the numbers are part of the log's format."""
@@ -43,7 +41,11 @@ class Op(IntEnum):
 
 
 class Request(NamedTuple):
-    """An operation and its operands (etcd-2.3.8.md, sections 2 and 4)."""
+    """An operation and its operands (etcd-2.3.8.md, sections 2 and 4).
+
+    The fields are named for operations on keys. The other operations reuse them, so build those
+    with the named constructors.
+    """
 
     op: int
     path: bytes
@@ -54,11 +56,46 @@ class Request(NamedTuple):
     prev_value: bytes = b""
     """Empty: not given."""
     prev_index: int = 0
-    """Zero: not given. Of CHECK: its number. Of SYNC: how far the leader's clock is ahead of it."""
+    """Zero: not given."""
     ttl_seconds: int | None = None
     """As the client wrote it, up to 2**64 - 1; the store adds it to the time of the log."""
     time_ns: int = 0
-    """Only of SYNC: the leader's time."""
+    """Only of SYNC: the leader's log time."""
+
+    @staticmethod
+    def sync(time_ns: int, lag_ns: int = 0) -> Request:
+        """Advance log time, which is `lag_ns` behind the leader's wall clock, and expire keys."""
+        return Request(Op.SYNC, b"", prev_index=lag_ns, time_ns=time_ns)
+
+    @staticmethod
+    def check(number: int) -> Request:
+        """Mark the entry at which all members compare their digests."""
+        return Request(Op.CHECK, b"", prev_index=number)
+
+    @staticmethod
+    def command(command: bytes) -> Request:
+        """Pass a command to the application's state machine."""
+        return Request(Op.COMMAND, b"", command)
+
+    @staticmethod
+    def put_record(name: bytes, value: bytes, *, new: bool = False, old: bytes = b"") -> Request:
+        """Write a server record, which must not exist (`new`) or must have the value `old`."""
+        return Request(Op.PUT_RECORD, name, value, directory=new, prev_value=old)
+
+    @staticmethod
+    def delete_record(name: bytes, *, below: bool = False, old: bytes = b"") -> Request:
+        """Delete a server record (only if its value is `old`), or all records `below` a name."""
+        return Request(Op.DELETE_RECORD, name, recursive=below, prev_value=old)
+
+    @property
+    def lag_ns(self) -> int:
+        """The argument of `sync`."""
+        return self.prev_index
+
+    @property
+    def check_number(self) -> int:
+        """The argument of `check`."""
+        return self.prev_index
 
 
 _DIRECTORY: Final = 1

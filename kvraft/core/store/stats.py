@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["LOGGED_COUNTERS", "Stats"]
-
 _NAMES: Final = {
     "gets_success": b"getsSuccess",
     "gets_fail": b"getsFail",

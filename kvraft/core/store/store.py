@@ -12,7 +12,7 @@ nodes with an expiration are those in `Expirations`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import Final
 
@@ -31,6 +31,7 @@ from kvraft.core.store.limits import (
 from kvraft.core.store.machine import Applied, Machine, MachineFailed, MachineMissing, state_of
 from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
 from kvraft.core.store.path import clean, depth
+from kvraft.core.store.records import RecordListener, ServerRecords
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.view import (
     DirectoryView,
@@ -43,15 +44,10 @@ from kvraft.core.store.view import (
 )
 from kvraft.core.store.watch import Watcher, WatcherHub
 
-__all__ = ["Restorer", "Store"]
-
 _NS: Final = 1_000_000_000
 LATENESS_BOUNDS_S: Final = doubling(0.025, 12)
 _YEAR_2000_NS: Final = 946_684_800 * _NS
 _AUTH_SWITCH: Final = b"/2/enabled"
-
-RecordListener = Callable[[bytes | None], None]
-"""Is told the name of a record that was written or deleted; None: any may have changed."""
 
 _TOO_DEEP: Final = b"a key may have at most %d components" % MAX_PATH_DEPTH
 
@@ -66,7 +62,6 @@ class Store:
         "_history",
         "_views",
         "_reclaimer",
-        "_record_listeners",
         "_records",
         "_root",
         "hub",
@@ -92,8 +87,7 @@ class Store:
         self.machine: Machine | None = None
         self.machine_parts = state.machine_parts  # until a machine has taken them over
         self._root = state.root
-        self._records = state.records
-        self._record_listeners: list[RecordListener] = []
+        self._records = ServerRecords(state.records, state.stats)
         self._history = state.history
         self._expirations = state.expirations
         self._views = OpenViews()
@@ -114,6 +108,14 @@ class Store:
             Op.DELETE_RECORD: self._delete_record,
             Op.CHECK: lambda _: None,
         }
+
+    @staticmethod
+    def restore(chunks: Iterable[bytes]) -> Store:
+        """Build a store from all chunks of a snapshot; raises CorruptSnapshot."""
+        restorer = Restorer()
+        for chunk in chunks:
+            restorer.feed(chunk)
+        return Store(restorer.finish())
 
     # --- for the log -------------------------------------------------------------------
 
@@ -226,18 +228,18 @@ class Store:
 
     def get_record(self, name: bytes) -> bytes | None:
         """The value of one of the server's own records."""
-        return self._records.get(name)
+        return self._records.values.get(name)
 
     def records(self) -> dict[bytes, bytes]:
         """A copy of all the server's own records."""
-        return dict(self._records)
+        return dict(self._records.values)
 
     def on_record_change(self, listener: RecordListener) -> None:
         """Call `listener` after each change of a record, also in the stores that succeed this one.
 
         It is called while requests are applied, so it may only drop its own copies.
         """
-        self._record_listeners.append(listener)
+        self._records.listeners.append(listener)
 
     def stats_body(self) -> bytes:
         """The JSON document of the counters, without a newline."""
@@ -245,7 +247,7 @@ class Store:
 
     def count_auth_lookup(self) -> None:
         """Count the look at the auth switch that every valid keys request takes."""
-        if _AUTH_SWITCH in self._records:
+        if _AUTH_SWITCH in self._records.values:
             self.stats.gets_success += 1
         else:
             self.stats.gets_fail += 1
@@ -297,8 +299,8 @@ class Store:
         like those that read too slowly. The old store must not be used any more, but for pictures
         that are open already.
         """
-        self._record_listeners = old._record_listeners
-        self._records_changed(None)
+        self._records.listeners = old._records.listeners
+        self._records.notify(None)
         oldest = self._history.oldest(self.index)
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
@@ -344,7 +346,7 @@ class Store:
             self._views,
             state,
             self.stats.logged(),
-            list(self._records.items()),
+            list(self._records.values.items()),
             list(self._history.slots),
             None if machine is None else state_of(machine),
         )
@@ -649,75 +651,19 @@ class Store:
     # --- the server's own records --------------------------------------------------------
 
     def _put_record(self, request: Request) -> Event:
-        """Write a record; "directory" says that it has to be a new one.
-
-        A given prev_value says that it has to exist, with that value.
-        """
-        name = request.path
-        old = self._records.get(name)
-        stats = self.stats
-        if request.directory:
-            if old is not None:
-                stats.create_fail += 1
-                raise StoreError(ErrorKind.KEY_EXISTS, name, self.index)
-            stats.create_success += 1
-        elif request.prev_value:
-            try:
-                self._compare_record(name, old, request.prev_value)
-            except StoreError:
-                stats.update_fail += 1
-                raise
-            stats.update_success += 1
-        else:
-            stats.sets_success += 1
-        index = self.index + 1
-        self._records[name] = request.value
-        action = actions.CREATE if request.directory else actions.SET
-        file = File(name, request.value, index, index, 0)
-        event = Event(action, name, file, None, index, False, self.now_ns)
-        return self._recorded(event, name)
+        event = self._records.put(request, self.index, self.now_ns)
+        return self._commit_record(event, request.path)
 
     def _delete_record(self, request: Request) -> Event:
-        """Remove a record; "recursive" says: all records below this name, in one step."""
-        name = request.path
-        records = self._records
-        if request.recursive:
-            removed = [known for known in records if known.startswith(name + b"/")]
-            old = b"" if removed else None
-        else:
-            removed = [name]
-            old = records.get(name)
-        try:
-            self._compare_record(name, old, request.prev_value)
-        except StoreError:
-            self.stats.delete_fail += 1
-            raise
-        assert old is not None
-        self.stats.delete_success += 1
-        for known in removed:
-            del records[known]
-        index = self.index + 1
-        file = File(name, old, index, index, 0)
-        event = Event(actions.DELETE, name, None, file, index, False, self.now_ns)
-        return self._recorded(event, None if request.recursive else name)
+        event = self._records.delete(request, self.index, self.now_ns)
+        return self._commit_record(event, None if request.recursive else request.path)
 
-    def _compare_record(self, name: bytes, value: bytes | None, expected: bytes) -> None:
-        """Raise StoreError unless the record exists, with the expected value if one is given."""
-        if value is None:
-            raise StoreError(ErrorKind.KEY_NOT_FOUND, name, self.index)
-        if expected and value != expected:
-            raise StoreError(ErrorKind.COMPARE_FAILED, name, self.index)
-
-    def _recorded(self, event: Event, changed: bytes | None) -> Event:
-        """A record takes an index and a place in the history, but watchers get no event."""
+    def _commit_record(self, event: Event, changed: bytes | None) -> Event:
+        """A record change takes an index and a history slot, but watchers get no event."""
         self.index = event.index
         self._history.append(None)
-        self._records_changed(changed)
+        self._records.notify(changed)
         return event
-
-    def _records_changed(self, name: bytes | None) -> None:
-        for listener in self._record_listeners:
-            listener(name)
 
     # --- common parts --------------------------------------------------------------------
 

@@ -16,8 +16,6 @@ from heapq import heapify, heappop, heappush
 
 from kvraft.core.store.node import Node
 
-__all__ = ["Expirations"]
-
 
 class Expirations:
     """The nodes that have an expiration, earliest first."""

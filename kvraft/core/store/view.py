@@ -26,8 +26,6 @@ from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 
-__all__ = ["FrozenTree", "OpenViews", "DirectoryView"]
-
 _BATCH_NODES = 256  # taken from a directory at once; only bounds what is held, not what is read
 
 
@@ -302,9 +300,6 @@ def file_json(key: bytes, file: File, now_ns: int) -> bytes:
     )
 
 
-__all__ = ["Reclaimer"]
-
-
 class Reclaimer:
     """The queue of removed directories."""
 
@@ -366,11 +361,6 @@ class Reclaimer:
             if not last:
                 garbage.pop()
         return budget
-
-
-__all__ = ["NameListing", "NameQuery"]
-
-_UNDERSCORE = ord("_")
 
 
 class NameQuery(NamedTuple):

@@ -21,8 +21,6 @@ from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
 from kvraft.core.store.node import Node
 from kvraft.core.store.path import hidden_child, is_below
 
-__all__ = ["WatcherHub", "Watcher"]
-
 
 class WatcherOwner(Protocol):
     """Serves the client of a watcher."""
@@ -176,9 +174,6 @@ def _exists(node: Node, names: list[bytes]) -> bool:
             return False
         node = child
     return True
-
-
-__all__ = ["History"]
 
 
 class History:

@@ -27,7 +27,6 @@ from kvraft.core.replica.membership import ChangeContext
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.core.replica.replica import Replica, ReplicaSettings
 from kvraft.core.storage import Identity
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.store import Store
 from kvraft.lib.versions import CLUSTER_VERSION
 
@@ -104,10 +103,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
 
 def restore_store(chunks: Iterable[bytes]) -> Store:
     """The store out of a snapshot's content. Raises CorruptSnapshot."""
-    restorer = Restorer()
-    for chunk in chunks:
-        restorer.feed(chunk)
-    return restorer.finish()
+    return Store.restore(chunks)
 
 
 def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:

@@ -254,7 +254,7 @@ class SourceFrames:
             elif body:
                 self._restorer.feed(body)
             else:
-                store, self._restorer = self._restorer.finish(), None
+                store, self._restorer = Store(self._restorer.finish()), None
                 self._state.replica.snapshot_checksums = {self._message.meta.index: self._checksum}
                 self._state.install(self._message, store)
         return complete

@@ -23,8 +23,7 @@ from urllib.parse import urlsplit
 from kvraft.client import options
 from kvraft.client.requests import url_list
 from kvraft.core.ids import format_id
-from kvraft.core.storage import PosixFiles, Storage
-from kvraft.core.storage import datadir_status as datadir_status
+from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import KvraftError

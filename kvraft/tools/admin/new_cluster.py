@@ -21,6 +21,7 @@ from kvraft.core.storage import Storage
 from kvraft.core.storage.backups import BackupInfo, SavedState, open_state
 from kvraft.core.store.codec import Restorer, with_records
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import StoreSummary, summarize
@@ -47,7 +48,7 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
     restorer = Restorer()
     try:
         found = summarize(_fed(state.chunks(), restorer))
-        store = restorer.finish()
+        store = Store(restorer.finish())
     except CorruptSnapshot as error:
         advice = "this file cannot be used: take an older backup"
         raise Corrupt(path, 0, str(error), advice) from error

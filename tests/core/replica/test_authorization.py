@@ -137,7 +137,7 @@ def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
 
 
 @pytest.mark.parametrize(
-    ("judged_by", "record", "outdated"),
+    ("auth_records", "record", "outdated"),
     [
         (SWITCH_BIT, SWITCH, True),
         (SWITCH_BIT, GUEST_ROLE, False),

@@ -89,12 +89,12 @@ def test_a_new_member_votes_once_it_has_caught_up() -> None:
         assert write.outcome, "one that does not come stops nothing"
     assert not cluster[1].core.membership.voters[1:]
     new = cluster.join(member, "new")
-    assert not new.accepting()
+    assert not new.readiness.accepting()
     index = cluster[1].store.index
     cluster.tick(4)
     assert cluster[1].core.membership.voters == (1, member)
     assert cluster[1].store.index == index + 1, "its name, and nothing for the promotion"
-    assert new.accepting()
+    assert new.readiness.accepting()
     assert new.members[member].name == "new"
     through = cluster.put(member, b"/b")
     cluster.tick()

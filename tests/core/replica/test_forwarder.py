@@ -242,7 +242,7 @@ class World:
                 self.view = (0, term)  # it has got this entry from that term's leader
             self.table.requeue_lost(term)
             if payload:
-                self.table.handle_reply(int(payload), DONE)
+                self.table.complete(int(payload), DONE)
 
     # --- the leaders --------------------------------------------------------------------
 

@@ -40,12 +40,12 @@ def test_attempts_at_a_snapshot_become_rarer_while_there_is_no_space() -> None:
     attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Silent().ended)
 
     def pause_s(error: DiskFull) -> float:
-        rounds._ended(attempt, error)
+        rounds._on_snapshot_done(attempt, error)
         return timer.asked_s[-1]
 
     pauses_s = [pause_s(DiskFull("full")) for _ in range(9)]
     assert pauses_s[0] == limits.SNAPSHOT_RETRY_S
     assert pauses_s == sorted(pauses_s)
     assert pauses_s[-2:] == [limits.SNAPSHOT_MAX_RETRY_S] * 2
-    rounds._ended(attempt, None)
+    rounds._on_snapshot_done(attempt, None)
     assert pause_s(DiskFull("full again")) == limits.SNAPSHOT_RETRY_S

@@ -516,7 +516,7 @@ def test_a_snapshot_leaves_sent_writes_uncertain_and_unsent_ones_waiting(cluster
     meta = cluster[1].core.snapshot
     assert meta is not None
     cluster.drop = lambda frame: frame[1] == 3 and type(frame) is Forward
-    cluster[3].receive(ForwardReply(3, 1, cluster[1].core.term, 0, 0, ForwardVerdict.REFUSED))
+    cluster[3].receive(ForwardReply(3, 1, cluster[1].core.term, 0, 0, ForwardVerdict.REJECTED))
     unsent = cluster.put(3, b"/unsent")  # held back until the next tick
     message = InstallSnapshot(3, 1, cluster[1].core.term, meta)
     cluster[3].receive_snapshot(message, cluster.snapshots[index])
@@ -591,7 +591,7 @@ def test_publishing_is_tried_again_when_it_was_refused() -> None:
 def test_a_member_is_ready_when_what_it_knew_is_applied() -> None:
     cluster = Cluster(3)
     assert cluster[1].applied_index == 3
-    assert cluster[1].accepting()
+    assert cluster[1].readiness.accepting()
 
 
 def test_the_highest_index_of_a_batch_is_visible_with_its_term() -> None:

@@ -30,8 +30,7 @@ from jepsen_like.sim.storage.history import (
     write_snapshot,
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
-from kvraft.core.storage import Files, Identity, PosixFiles, Storage
-from kvraft.core.storage import datadir_status as datadir_status
+from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadir_status
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError
 from kvraft.lib.files import make_dirs
 from tests.core.storage.fakedisk import FakeDisk

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.storage.history import DATA, IDENTITY, SNAP, WAL, Save, Snapshot, Step, run
-from kvraft.core.storage import PosixFiles
-from kvraft.core.storage import datadir_status as datadir_status
+from kvraft.core.storage import PosixFiles, datadir_status
 from kvraft.errors import Corrupt, StorageError
 from tests.core.storage.fakedisk import FakeDisk
 

@@ -69,7 +69,7 @@ def _no_sync(files: DiskFiles, what: int | str) -> None:
 
 
 def test_cutting_at_the_first_bad_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record, "_judge", _cut_at_the_first_bad_record)
+    monkeypatch.setattr(record, "_classify_tail", _cut_at_the_first_bad_record)
     found = (case.verdict.outcome for case in command.corruptions(bits=1, seed=1))
     assert StartOutcome.WRONG in found  # and looks no further
 

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import pytest
 
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
@@ -95,7 +94,4 @@ def chunks_of(store: Store, max_nodes: int = 7) -> list[bytes]:
 
 def copy_of(store: Store) -> Store:
     """The store, by way of a snapshot."""
-    restorer = Restorer()
-    for chunk in chunks_of(store):
-        restorer.feed(chunk)
-    return restorer.finish()
+    return Store.restore(chunks_of(store))

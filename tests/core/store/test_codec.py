@@ -141,10 +141,7 @@ def test_stores_fed_the_same_log_stay_equal(seed: int) -> None:
 
 
 def restore(chunks: list[bytes]) -> Store:
-    restorer = Restorer()
-    for chunk in chunks:
-        restorer.feed(chunk)
-    return restorer.finish()
+    return Store.restore(chunks)
 
 
 @pytest.mark.parametrize("missing", range(5))

@@ -10,10 +10,10 @@ import bcrypt
 import pytest
 
 from kvraft.core.auth.limits import MAX_PASSWORD_JOBS_PER_OWNER
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.node import File
 from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
 from kvraft.server.api import password as passwords_module
 from kvraft.server.api.access import Credentials, parse_basic
 from kvraft.server.api.keys import START_WAIT_S
@@ -589,10 +589,7 @@ def test_a_received_snapshot_may_switch_it_on(wire, client):
     assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
     other = FakeService()
     protect(other)
-    restorer = Restorer()
-    for chunk in other.store.snapshot().chunks(100):
-        restorer.feed(chunk)
-    old, wire.service.store = wire.service.store, restorer.finish()
+    old, wire.service.store = wire.service.store, Store.restore(other.store.snapshot().chunks(100))
     wire.service.store.take_over(old)
     assert answer(client.ask(get(b"/v2/keys/a"))).status == 401
 

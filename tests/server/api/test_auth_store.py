@@ -11,8 +11,8 @@ import pytest
 from kvraft.core.auth import model
 from kvraft.core.auth.model import Access, AuthError, Role, User
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
 from kvraft.server.api import auth_store as module
 from kvraft.server.api.auth_store import Busy
 from tests.core.auth.members import Log, Member
@@ -25,10 +25,7 @@ def member() -> Member:
 
 def take_over(member: Member) -> None:
     """Put a restored copy in the place of the store, as a received snapshot does."""
-    restorer = Restorer()
-    for chunk in member.store.snapshot().chunks(100):
-        restorer.feed(chunk)
-    old, member.store = member.store, restorer.finish()
+    old, member.store = member.store, Store.restore(member.store.snapshot().chunks(100))
     member.store.take_over(old)
 
 

@@ -18,12 +18,11 @@ import pytest
 
 from kvraft.core.auth.model import User, stored_user, user_record, user_record_json
 from kvraft.core.replica.replica import TIMED_OUT
-from kvraft.core.storage import PosixFiles, Storage
-from kvraft.core.storage import datadir_status as datadir_status
+from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import open_state
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.lib.program.process import StartRefused
 from kvraft.server import backup
@@ -63,10 +62,9 @@ def store_of(path):
     """The store in the snapshot that a directory begins with."""
     files = PosixFiles()
     found = datadir_status.read(files, str(path))
-    restorer = Restorer()
-    for chunk in datadir_status.read_snapshot(files, str(path), found.identity, found.snapshot):
-        restorer.feed(chunk)
-    return restorer.finish()
+    return Store.restore(
+        datadir_status.read_snapshot(files, str(path), found.identity, found.snapshot)
+    )
 
 
 def flipped(data, place):
