@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
 from kvraft.tools.dev.console import QUIT, CommandResult, Console
 from kvraft.tools.dev.keyboard import Keyboard
-from kvraft.tools.dev.screen import Editor
+from kvraft.tools.dev.terminal import Editor
 
 if TYPE_CHECKING:
     from kvraft.testing.control import AsyncCluster
-    from kvraft.tools.dev.screen import Screen
+    from kvraft.tools.dev.terminal import Screen
 
 LINE_MAX_BYTES: Final = 1 << 20  # of a command from a pipe; larger values can be set over HTTP
 

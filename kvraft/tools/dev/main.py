@@ -26,7 +26,6 @@ from kvraft.lib.program.process import StartRefused
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev.console import status
 from kvraft.tools.dev.frontends import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend
-from kvraft.tools.dev.screen import Screen
 from kvraft.tools.dev.settings import (
     DEFAULT_NODES,
     DevSettings,
@@ -35,6 +34,7 @@ from kvraft.tools.dev.settings import (
     parse,
     port_is_free,
 )
+from kvraft.tools.dev.terminal import Screen
 
 TICK_MS: Final = 50
 """Elections within a second, and hardly any work while the cluster is idle."""

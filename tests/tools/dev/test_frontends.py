@@ -14,9 +14,9 @@ import pytest
 from kvraft.testing.control import AsyncCluster
 from kvraft.tools.dev import frontends
 from kvraft.tools.dev.frontends import PipeFrontend, TerminalFrontend
-from kvraft.tools.dev.screen import Screen
+from kvraft.tools.dev.terminal import Screen
 from tests.support.loops import until
-from tests.tools.dev.test_screen import Terminal
+from tests.tools.dev.test_terminal import Terminal
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvraft.tools.dev.screen import HISTORY_LINES, Editor, Screen, window
+from kvraft.tools.dev.terminal import HISTORY_LINES, Editor, Screen, window
 
 
 class Terminal(io.StringIO):
