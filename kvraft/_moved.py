@@ -292,6 +292,7 @@ MOVED = {
     "kvraft.tools.checkdisk": "kvraft.tools.admin.check",
     "kvraft.tools.commands": "kvraft.tools.admin.commands",
     "kvraft.tools.dev.editor": "kvraft.tools.dev.terminal",
+    "kvraft.tools.dev.keyboard": "kvraft.tools.dev.terminal",
     "kvraft.tools.dev.keys": "kvraft.tools.dev.console",
     "kvraft.tools.dev.limits": "kvraft.tools.dev.frontends",
     "kvraft.tools.dev.ports": "kvraft.tools.dev.settings",

@@ -12,8 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
 from kvraft.tools.dev.console import QUIT, CommandResult, Console
-from kvraft.tools.dev.keyboard import Keyboard
-from kvraft.tools.dev.terminal import Editor
+from kvraft.tools.dev.terminal import Editor, Keyboard
 
 if TYPE_CHECKING:
     from kvraft.testing.control import AsyncCluster
