@@ -279,6 +279,54 @@ def a_deleted_tree_leaves_something_behind(evidence: Evidence) -> None:
     look.tree[look.node_path + b"/orphan"] = (b"1", 1)
 
 
+# --- directories -------------------------------------------------------------------------
+
+SUBTREE = b"/c/tree/s000000"  # contains one key from index 67 on
+
+
+def subtree_read(evidence: Evidence) -> Operation:
+    return next(o for o in evidence.operations if o.tree and o.node_path == SUBTREE)
+
+
+def subtree_update(evidence: Evidence) -> Operation:
+    return next(o for o in writes(evidence, Op.UPDATE) if o.node_path.startswith(SUBTREE))
+
+
+@plant("reads", "as None, the model has")
+def a_subtree_lacks_a_key(evidence: Evidence) -> None:
+    subtree_read(evidence).tree = {}
+
+
+@plant("reads", "as (b'something else'")
+def a_subtree_shows_another_value(evidence: Evidence) -> None:
+    read = subtree_read(evidence)
+    read.tree = {path: (b"something else", index) for path, (_, index) in read.tree.items()}
+
+
+@plant("reads", "the key exists")
+def a_subtree_is_gone(evidence: Evidence) -> None:
+    read = subtree_read(evidence)
+    read.outcome, read.error, read.tree = Outcome.REFUSED, "KEY_NOT_FOUND", None
+
+
+@plant("reads", "the model has (None")
+def a_key_has_no_directory_above_it(evidence: Evidence) -> None:
+    del next(o for o in evidence.operations if o.node_path == b"/c/tree").tree[SUBTREE]
+
+
+@plant("replay", "DIRECTORY_NOT_EMPTY")
+def a_directory_is_deleted_although_not_empty(evidence: Evidence) -> None:
+    subtree_update(evidence).request = Request(Op.DELETE, SUBTREE, directory=True)
+
+
+@plant("replay", "the model says Change")
+def a_recursive_delete_is_rejected(evidence: Evidence) -> None:
+    rejected = copy.copy(subtree_update(evidence))
+    rejected.request = Request(Op.DELETE, SUBTREE, directory=True, recursive=True)
+    rejected.outcome, rejected.error = Outcome.REFUSED, "KEY_NOT_FOUND"
+    evidence.operations.append(rejected)
+
+
 # --- watchers of everything -------------------------------------------------------------
 
 
@@ -324,6 +372,12 @@ def a_watch_leaves_an_event_out(evidence: Evidence) -> None:
 def a_watch_shows_an_event_twice(evidence: Evidence) -> None:
     events = busy_stream(evidence).events
     events.insert(1, events[0])
+
+
+@plant("watches", "owed is Change")
+def a_watch_shows_an_event_before_its_first_index(evidence: Evidence) -> None:
+    watch = busy_stream(evidence)
+    watch.first_index = watch.events[0].index + 1
 
 
 @plant("watches", "never delivered")
@@ -390,6 +444,35 @@ def a_key_without_a_ttl_expires(evidence: Evidence) -> None:
     index = middle(expiries(evidence)).document["prevNode"]["modifiedIndex"]
     setter = next(o for o in evidence.operations if o.index == index and o.request is not None)
     setter.request = request_of(setter)._replace(ttl_seconds=None)
+
+
+def expire_in_the_end(evidence: Evidence, key: str) -> None:
+    """Replace the last expiry by one of this key."""
+    last = max(seen.change_index for seen in expiries(evidence))
+    for _, _, seen in everywhere(evidence, last):
+        seen.document["node"]["key"] = key
+
+
+@plant("replay", "the model refuses what watchers saw")
+def a_key_expires_twice(evidence: Evidence) -> None:
+    expire_in_the_end(evidence, expiries(evidence)[0].key.decode())
+
+
+@plant("replay", "the model refuses what watchers saw")
+def a_key_expires_that_nobody_created(evidence: Evidence) -> None:
+    expire_in_the_end(evidence, "/c/ttl/nobody")
+
+
+@plant("watchers", "left out")
+def one_member_does_not_report_an_expiry(evidence: Evidence) -> None:
+    session, place, _ = next(everywhere(evidence, expiries(evidence)[0].change_index))
+    del session.events[place]
+
+
+@plant("replay", "KEY_NOT_FOUND")
+def a_key_is_updated_after_its_expiry(evidence: Evidence) -> None:
+    last = max(writes(evidence), key=lambda operation: operation.index)
+    last.request = Request(Op.UPDATE, expiries(evidence)[0].key, b"late", ttl_seconds=1)
 
 
 # --- the end ---------------------------------------------------------------------------
