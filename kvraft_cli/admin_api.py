@@ -10,32 +10,23 @@ import json
 import posixpath
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.client.codec import MEMBERS, MemberRecord, list_of, member_of, text_of
 from kvraft.lib.cli.errors import RequestError, bare_failure, require_utf8
-from kvraft.lib.cli.http import JSON
 from kvraft.lib.go.gojson import syntax_error
+from kvraft.lib.http.message import JSON
 from kvraft_cli.output import go_string
 
 if TYPE_CHECKING:
-    from kvraft.lib.cli.http import Response
+    from kvraft.lib.http.message import Response
     from kvraft_cli.session import Session
 
-MEMBERS: Final = "/v2/members"
 ANY_STATUS: Final = range(600)
 
 
 class AdminError(RequestError):
     """The server refused, or cannot be understood; the text is for the user."""
-
-
-class Member(NamedTuple):
-    """One member as the cluster lists it; one without a name has not been started."""
-
-    id: str
-    name: str
-    peer_urls: Sequence[str]
-    client_urls: Sequence[str]
 
 
 @contextmanager
@@ -74,16 +65,10 @@ def request(
     raise AdminError(f"unexpected status code {response.status}")
 
 
-def members(api: Session, *, limited: bool = True) -> list[Member]:
+def members(api: Session, *, limited: bool = True) -> list[MemberRecord]:
     """All members, in the order of the server; within the total time if that is `limited`."""
     response = request(api, "GET", MEMBERS, explained=(), limited=limited)
     return [member_of(item) for item in list_of(document_of(response), "members")]
-
-
-def member_of(document: Any) -> Member:
-    urls = (list(map(str, list_of(document, name))) for name in ("peerURLs", "clientURLs"))
-    fields = document if isinstance(document, dict) else {}
-    return Member(text_of(fields, "id"), text_of(fields, "name"), *urls)
 
 
 def path_of(parent: str, name: str) -> str:
@@ -110,15 +95,3 @@ def document_of(response: Response) -> dict[str, Any]:
         raise AdminError(reason)
     document = json.loads(text)
     return document if isinstance(document, dict) else {}
-
-
-def list_of(document: Any, name: str) -> list[Any]:
-    items = document.get(name) if isinstance(document, dict) else None
-    return items if isinstance(items, list) else []
-
-
-def text_of(document: Any, name: str) -> str:
-    """A text field; servers before 2.1 listed bare names instead of documents."""
-    if isinstance(document, dict):
-        document = document.get(name)
-    return document if isinstance(document, str) else ""

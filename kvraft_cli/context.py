@@ -7,12 +7,11 @@ synchronisation. The order in which these may fail is etcdctl's: endpoints, file
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, Final, TextIO
 
 from kvraft.client import options
 from kvraft.lib.cli.errors import ConfigError
 from kvraft.lib.cli.flags import Flags
-from kvraft_cli.limits import MAX_CONNECT_S
 
 if TYPE_CHECKING:
     import ssl
@@ -22,6 +21,8 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.tls import TlsFiles
     from kvraft.lib.cli.url import Url
     from kvraft_cli.session import Session
+
+MAX_CONNECT_S: Final = 30  # for one connection, unless a flag sets less; the same as etcdctl
 
 
 class Context:

@@ -37,9 +37,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, Type
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
 from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
+from kvraft.lib.cli.flags import Command
 from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.go.durations import parse_seconds
-from kvraft_cli.table import PROGRAM, Command
+from kvraft_cli.table import PROGRAM
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
@@ -215,18 +216,7 @@ def add_seconds(
     parse: Callable[[str], float] = parse_seconds,
 ) -> None:
     """Add a flag whose value is a duration; pass `parse_whole` if it becomes a TTL."""
-
-    def read(text: str) -> float:
-        wanted = f"{text!r} has to be seconds, at least {lowest:g}"
-        try:
-            value = parse(text)
-        except ValueError as error:
-            raise ArgumentTypeError(f"{wanted} ({error})") from None
-        if value < lowest:
-            raise ArgumentTypeError(wanted)
-        return value
-
-    add_value(parser, name, "DURATION", text, read, default)
+    add_value(parser, name, "DURATION", text, seconds(lowest, parse), default)
 
 
 def add_prefix(parser: Parser) -> None:
@@ -249,6 +239,26 @@ def add_side(parser: Parser, side: str) -> None:
     add_value(group, f"--{side}-ca-file", "FILE", f"CA of the {side}'s certificate")
     add_value(group, f"--{side}-cert-file", "FILE", "certificate to show it")
     add_value(group, f"--{side}-key-file", "FILE", "key of that certificate")
+
+
+def seconds(
+    lowest: float,
+    parse: Callable[[str], float] = parse_seconds,
+    invalid: str = "{text!r} has to be seconds, at least {lowest:g} ({error})",
+    too_short: str = "{text!r} has to be seconds, at least {lowest:g}",
+) -> Callable[[str], float]:
+    """A parser of durations for `add_value`, with the templates of its two error messages."""
+
+    def read(text: str) -> float:
+        try:
+            value = parse(text)
+        except ValueError as error:
+            raise ArgumentTypeError(invalid.format(text=text, lowest=lowest, error=error)) from None
+        if value < lowest:
+            raise ArgumentTypeError(too_short.format(text=text, lowest=lowest))
+        return value
+
+    return read
 
 
 def integer(lowest: int, what: str, highest: float = math.inf) -> Callable[[str], int]:

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvraft.lib.cli.flags import BOOL, LIST, Flag
-from kvraft_cli.table import GLOBAL_FLAGS, HELP, PROGRAM, SUMMARY, VERSION, Command, Group
+from kvraft.lib.cli.flags import BOOL, HELP, LIST, Command, Flag
+from kvraft_cli.table import GLOBAL_FLAGS, PROGRAM, SUMMARY, VERSION, Group
 
 TAB: Final = 8
 INDENT: Final = "   "

@@ -22,10 +22,11 @@ from kvraft.lib.cli.errors import (
     Topic,
     Usage,
 )
-from kvraft.lib.cli.flags import BOOL, is_flag, parse
+from kvraft.lib.cli.flags import BOOL, HELP, Command, parse
+from kvraft.lib.go.flag import is_flag
 from kvraft.lib.quoting import without_credentials
 from kvraft_cli.help_text import aligned
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, Command, Group
+from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
 
 _BY_CODE = {
     100: f"`{PROGRAM} ls DIRECTORY` shows what there is",

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from kvraft.client.http import basic
+from kvraft.lib.http.message import MAX_RESPONSE_BYTES
 from kvraft.lib.net.addresses import host_header, path_prefix
-from kvraft_cli.limits import MAX_ANSWER_BYTES
 
 if TYPE_CHECKING:
-    from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
+    from kvraft.lib.http.connection import Connection
+    from kvraft.lib.http.message import ConnectError, ConnectionLost
     from kvraft.lib.http.pool import Pool
 
 KINDS: Final = ("put", "get", "quorum", "watch")
@@ -177,7 +178,7 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
 async def version(server: Server, limit_s: float) -> None:
     """Ask for something small. Raises Unreachable or Broken."""
     request = get(server, "/version")
-    await server.pool.exchange(server.url, request, limit_s=limit_s, max_bytes=MAX_ANSWER_BYTES)
+    await server.pool.exchange(server.url, request, limit_s=limit_s, max_bytes=MAX_RESPONSE_BYTES)
 
 
 async def run_loop(

@@ -10,12 +10,11 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
 from kvraft.lib.cli.errors import SUCCESS, Failure, Topic, Usage
-from kvraft.lib.cli.flags import Flags, Parsed, parse, rearrange
+from kvraft.lib.cli.flags import HELP, Command, Flags, Parsed, parse, rearrange
 from kvraft.lib.cli.process import run_and_exit
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, HELP, PROGRAM, VERSION, Command, Group
+from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, VERSION, Group
 
 if TYPE_CHECKING:
-    from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
 
 
@@ -121,10 +120,8 @@ def _run_command(
 
         return extra_command.run(command, make_context(flags), words)
     parsed = _parse_command(command, group, words)
-    module, _, function = command.run.partition(":")
-    # `importlib` would be loaded for this alone.
-    loaded = __import__(f"kvraft_cli.commands.{module}", fromlist=(function,))
-    code: int = getattr(loaded, function)(make_context(flags), parsed.flags, parsed.arguments)
+    function = command.load("kvraft_cli.commands")
+    code: int = function(make_context(flags), parsed.flags, parsed.arguments)
     return code
 
 

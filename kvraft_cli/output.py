@@ -11,7 +11,7 @@ import re
 import time
 from typing import Final
 
-from kvraft_cli.answers import Answer, Node
+from kvraft.client.codec import KeysResponse, Node
 
 FORMATS: Final = ("simple", "extended", "json")
 
@@ -30,7 +30,7 @@ def _escape(found: re.Match[str]) -> str:
     return _NAMED.get(character) or f"\\u{ord(character):04x}"
 
 
-def rendered(result: Answer, format_: str) -> str | None:
+def rendered(result: KeysResponse, format_: str) -> str | None:
     """The text for stdout; None if there is no such format."""
     if format_ == "simple":
         return _simple(result)
@@ -45,13 +45,13 @@ def unsupported(format_: str) -> str:
     return f"Unsupported output format: {format_}\n"
 
 
-def _simple(result: Answer) -> str:
+def _simple(result: KeysResponse) -> str:
     if result.action != "delete":
         return result.node.value + "\n"
     return f"PrevNode.Value: {result.prev_node.value if result.prev_node else ''}\n"
 
 
-def _extended(result: Answer) -> str:
+def _extended(result: KeysResponse) -> str:
     node, prev = result.node, result.prev_node
     lines = [
         f"Key: {node.key}",
@@ -65,7 +65,7 @@ def _extended(result: Answer) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _json(result: Answer) -> str:
+def _json(result: KeysResponse) -> str:
     prev = "null" if result.prev_node is None else _json_node(result.prev_node)
     node = _json_node(result.node)
     return f'{{"action":{go_string(result.action)},"node":{node},"prevNode":{prev}}}'

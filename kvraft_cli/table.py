@@ -1,36 +1,18 @@
-"""All commands: names, summaries, flags, and where the code of each is.
+"""The table of kvraftctl's commands, in the order of the help; their code is in `commands/`.
 
-Pure data. The code of a command is imported when it is run, so that a `get` does not pay for
-`backup`. The order is that of the help.
+Those in `COMMANDS` have etcdctl's flags, help and errors.
 """
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
 import sys
 from typing import Final, NamedTuple
 
-from kvraft.lib.cli.flags import BOOL, DURATION, INT, LIST, STRING, TTL, Flag
+from kvraft.lib.cli.flags import BOOL, DURATION, HELP, INT, LIST, STRING, TTL, Command, Flag
 
 # Linked as etcdctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "etcdctl" if sys.argv[0].rpartition("/")[2] == "etcdctl" else "kvraftctl"
 VERSION: Final = "2.3.8"  # the etcdctl that the commands are compatible with
 SUMMARY: Final = "the command line client of a v2 key-value store"
-
-
-class Command(NamedTuple):
-    """One command. `run` names its function: `module:function` under `kvraft_cli.commands`.
-
-    Those in COMMANDS keep to etcdctl in their flags, help and errors. They are called as
-    `function(context, flags, arguments)`, and return the exit code. A new command belongs to EXTRA:
-    `kvraft_cli.extra_command` says what its module consists of.
-    """
-
-    name: str
-    run: str
-    summary: str
-    arguments: str = ""
-    flags: tuple[Flag, ...] = ()
-    description: str = ""
-    verbatim: bool = False  # what stands behind `--` is a command line of its own
 
 
 class Group(NamedTuple):
@@ -41,7 +23,6 @@ class Group(NamedTuple):
     commands: tuple[Command, ...]
 
 
-HELP: Final = Flag(("help", "h"), BOOL, "show help")
 GLOBAL_FLAGS: Final = (
     Flag(("debug",), BOOL, "print each request as a cURL command"),
     Flag(("no-sync",), BOOL, "do not ask the cluster for its endpoints before the request"),
@@ -259,7 +240,8 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
 )
 
 
-# The commands that etcdctl does not have. Its help does not show them.
+# The commands that etcdctl does not have, which its help omits. A new command belongs here;
+# `extra_command.py` describes its module.
 EXTRA: Final = (
     Command("export", "export:run", "write keys to a file, as JSON lines"),
     Command("import-json", "import_json:run", "write the keys of an export"),

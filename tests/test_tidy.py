@@ -32,7 +32,8 @@ EVALUATED: Final = frozenset(
     for name in (
         "kvraft/lib/cli/url.py",
         "kvraft/lib/cli/flags.py",
-        "kvraft_cli/answers.py",
+        "kvraft/client/codec.py",
+        "kvraft/lib/http/message.py",
         "kvraft_cli/table.py",
     )
 )

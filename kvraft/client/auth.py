@@ -6,17 +6,15 @@ prefixes that end in `*`. (etcd-2.3.8.md, section 22.)
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from kvraft.client import requests, responses
+from kvraft.client.codec import AUTH_ENABLE, ROLES, USERS, list_of, role_of, user_of
 from kvraft.client.errors import AuthError
 from kvraft.client.requests import Request, name_target
 from kvraft.client.responses import ApiResponse, parsing
 
-_ENABLE: Final = "/v2/auth/enable"
-_USERS: Final = "/v2/auth/users"
-_ROLES: Final = "/v2/auth/roles"
 _ROUTE: Final = "auth"
 
 
@@ -43,25 +41,25 @@ class Auth:
 
     async def is_enabled(self) -> bool:
         """Whether requests need credentials."""
-        return (await self._read(_ENABLE)).get("enabled") is True
+        return (await self._read(AUTH_ENABLE)).get("enabled") is True
 
     async def enable(self) -> None:
         """Switch authentication on; there has to be a user root."""
-        await self._change("PUT", _ENABLE)
+        await self._change("PUT", AUTH_ENABLE)
 
     async def disable(self) -> None:
         """Switch authentication off."""
-        await self._change("DELETE", _ENABLE)
+        await self._change("DELETE", AUTH_ENABLE)
 
     # --- users --------------------------------------------------------------------------
 
     async def users(self) -> list[UserRecord]:
         """All users in order of their names."""
-        return [_user(item) for item in _objects((await self._read(_USERS)).get("users"))]
+        return [_user(item) for item in _objects(await self._read(USERS), "users")]
 
     async def user(self, name: str) -> UserRecord:
         """One user."""
-        return _user(await self._read(name_target(_USERS, name)))
+        return _user(await self._read(name_target(USERS, name)))
 
     async def add_user(self, name: str, password: str, roles: Sequence[str] = ()) -> None:
         """Create a user. Raises AuthError if there is one of that name; its password stays.
@@ -75,12 +73,12 @@ class Auth:
             document["roles"] = _names(roles)
         elif await self._exists(name):
             raise AuthError(0, f"auth: User {name} already exists.")
-        request = requests.change("PUT", name_target(_USERS, name), document, new=True)
+        request = requests.change("PUT", name_target(USERS, name), document, new=True)
         responses.check_accepted(await self._call(request), _ROUTE)
 
     async def remove_user(self, name: str) -> None:
         """Delete a user."""
-        await self._change("DELETE", name_target(_USERS, name))
+        await self._change("DELETE", name_target(USERS, name))
 
     async def set_password(self, name: str, password: str) -> None:
         """Change a password.
@@ -89,20 +87,20 @@ class Auth:
         """
         if not await self._exists(name):
             raise AuthError(0, f"auth: User {name} does not exist.")
-        await self._change("PUT", name_target(_USERS, name), {"user": name, "password": password})
+        await self._change("PUT", name_target(USERS, name), {"user": name, "password": password})
 
     async def grant_roles(self, name: str, roles: Sequence[str]) -> UserRecord:
         """Give a user further roles."""
         document = {"user": name, "grant": _names(roles)}
-        return _user(await self._put(name_target(_USERS, name), document))
+        return _user(await self._put(name_target(USERS, name), document))
 
     async def revoke_roles(self, name: str, roles: Sequence[str]) -> UserRecord:
         """Take roles from a user."""
         document = {"user": name, "revoke": _names(roles)}
-        return _user(await self._put(name_target(_USERS, name), document))
+        return _user(await self._put(name_target(USERS, name), document))
 
     async def _exists(self, name: str) -> bool:
-        response = await self._call(requests.read(name_target(_USERS, name), 404))
+        response = await self._call(requests.read(name_target(USERS, name), 404))
         if response.status == 404:
             # The status is also 404 for a user that exists, if one of its roles was removed.
             return responses.error_of(response, _ROUTE).message.startswith("auth: Role ")
@@ -113,36 +111,36 @@ class Auth:
 
     async def roles(self) -> list[RoleRecord]:
         """All roles in order of their names."""
-        return [_role(item) for item in _objects((await self._read(_ROLES)).get("roles"))]
+        return [_role(item) for item in _objects(await self._read(ROLES), "roles")]
 
     async def role(self, name: str) -> RoleRecord:
         """One role."""
-        return _role(await self._read(name_target(_ROLES, name)))
+        return _role(await self._read(name_target(ROLES, name)))
 
     async def add_role(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
         """Create a role."""
         document = {"role": name, "permissions": _permissions(read, write)}
-        return _role(await self._put(name_target(_ROLES, name), document))
+        return _role(await self._put(name_target(ROLES, name), document))
 
     async def remove_role(self, name: str) -> None:
         """Delete a role; users keep its name."""
-        await self._change("DELETE", name_target(_ROLES, name))
+        await self._change("DELETE", name_target(ROLES, name))
 
     async def grant(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
         """Add patterns to a role."""
         document = {"role": name, "grant": _permissions(read, write)}
-        return _role(await self._put(name_target(_ROLES, name), document))
+        return _role(await self._put(name_target(ROLES, name), document))
 
     async def revoke(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
         """Take patterns from a role."""
         document = {"role": name, "revoke": _permissions(read, write)}
-        return _role(await self._put(name_target(_ROLES, name), document))
+        return _role(await self._put(name_target(ROLES, name), document))
 
     # --- calls --------------------------------------------------------------------------
 
@@ -172,27 +170,13 @@ def _permissions(read: Sequence[str], write: Sequence[str]) -> dict[str, object]
     return {"kv": {"read": _names(read), "write": _names(write)}}
 
 
-def _objects(value: object) -> list[Mapping[str, Any]]:
-    items = value if isinstance(value, list) else []
-    return [item for item in items if isinstance(item, dict)]
+def _objects(document: object, name: str) -> list[object]:
+    return [item for item in list_of(document, name) if isinstance(item, dict)]
 
 
-def _user(document: Mapping[str, Any]) -> UserRecord:
-    """A user; its roles come as names, or as documents."""
-    roles = document.get("roles")
-    names = [
-        str(role.get("role", "") if isinstance(role, dict) else role)
-        for role in (roles if isinstance(roles, list) else ())
-    ]
-    return UserRecord(str(document.get("user", "")), tuple(names))
+def _user(document: object) -> UserRecord:
+    return UserRecord(*user_of(document))
 
 
-def _role(document: Mapping[str, Any]) -> RoleRecord:
-    kv = _inner(_inner(document, "permissions"), "kv")
-    name = str(document.get("role", ""))
-    return RoleRecord(name, responses.texts(kv.get("read")), responses.texts(kv.get("write")))
-
-
-def _inner(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    value = document.get(name)
-    return value if isinstance(value, dict) else {}
+def _role(document: object) -> RoleRecord:
+    return RoleRecord(*role_of(document))

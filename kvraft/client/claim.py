@@ -28,10 +28,9 @@ from kvraft.client.errors import (
 )
 from kvraft.client.held_lock import Exclusive
 from kvraft.client.lease import Lease
-from kvraft.client.limits import QUEUE_LEAVE_S, QUEUE_PAUSE_S
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import Clock, boot_time
+from kvraft.client.refresher import QUEUE_LEAVE_S, QUEUE_PAUSE_S, Clock, boot_time
 from kvraft.client.requests import stored_key
 
 Outranks = Callable[[str], bool]

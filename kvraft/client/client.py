@@ -23,13 +23,12 @@ from weakref import WeakSet
 
 from kvraft.client import requests, responses
 from kvraft.client.auth import Auth
-from kvraft.client.codec import without_downgrades
-from kvraft.client.dispatch import Dispatcher, Timeouts
+from kvraft.client.codec import MEMBERS, without_downgrades
+from kvraft.client.dispatch import ROUNDS, Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints, normal_url, origin_of
 from kvraft.client.errors import ClientError, ReadFailed, fork_problem, reject_fork
 from kvraft.client.http import Http, basic
 from kvraft.client.key_methods import KeyMethods
-from kvraft.client.limits import ROUNDS, SYNC_INTERVAL_S
 from kvraft.client.model import MemberRecord, Result
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
@@ -40,6 +39,8 @@ if TYPE_CHECKING:
     import aiohttp
 
     from kvraft.lib.http.pool import Dial
+
+SYNC_INTERVAL_S: Final = 60  # members change rarely; an old list still contains one of them
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 
@@ -143,7 +144,7 @@ class Client(KeyMethods):
         """
         request = requests.get(key, recursive=True, quorum=True)._replace(receiver=receiver)
         response = await self._call(request)
-        responses.check_accepted(response, "")
+        responses.check_accepted(response)
         return response.etcd_index()
 
     def watch(
@@ -189,13 +190,13 @@ class Client(KeyMethods):
 
     async def members(self) -> list[MemberRecord]:
         """All members of the cluster, as one of them knows it."""
-        response = await self._call(requests.read("/v2/members"))
+        response = await self._call(requests.read(MEMBERS))
         with parsing(response):
             return responses.members_of(responses.document_of(response, "members"))
 
     async def leader(self) -> MemberRecord | None:
         """The member that leads; None while there is none."""
-        response = await self._call(requests.read("/v2/members/leader", 503))
+        response = await self._call(requests.read(f"{MEMBERS}/leader", 503))
         if response.status == 503:
             return None
         with parsing(response):
@@ -204,20 +205,20 @@ class Client(KeyMethods):
     async def add_member(self, peer_urls: str | Sequence[str]) -> MemberRecord:
         """Add a member that will be reached at these peer URLs. Raises MembershipError."""
         document = {"peerURLs": requests.url_list(peer_urls)}
-        response = await self._call(requests.change("POST", "/v2/members", document))
+        response = await self._call(requests.change("POST", MEMBERS, document))
         with parsing(response, changes=True):
             return responses.member_of(responses.document_of(response, "members"))
 
     async def update_member(self, id: str, peer_urls: str | Sequence[str]) -> None:  # noqa: A002
         """Replace the peer URLs of a member. Raises MembershipError."""
-        target = requests.name_target("/v2/members", id)
+        target = requests.name_target(MEMBERS, id)
         document = {"peerURLs": requests.url_list(peer_urls)}
         response = await self._call(requests.change("PUT", target, document))
         responses.check_accepted(response, "members")
 
     async def remove_member(self, id: str) -> None:  # noqa: A002
         """Remove a member for good. Raises MembershipError."""
-        target = requests.name_target("/v2/members", id)
+        target = requests.name_target(MEMBERS, id)
         responses.check_accepted(await self._call(requests.change("DELETE", target)), "members")
 
     # --- the servers themselves ---------------------------------------------------------
@@ -304,7 +305,7 @@ class Client(KeyMethods):
         return await self._sync(ROUNDS)
 
     async def _sync(self, rounds: int) -> list[str]:
-        response = await self._open().call(requests.read("/v2/members"), rounds=rounds)
+        response = await self._open().call(requests.read(MEMBERS), rounds=rounds)
         with parsing(response):
             members = responses.members_of(responses.document_of(response, "members"))
         found = []

@@ -10,14 +10,16 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.client.endpoints import Endpoints, share_s, summary
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import AttemptFailed, Http
-from kvraft.client.limits import ROUND_PAUSE_S, ROUNDS
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse, Disposition, classify
+
+ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
+ROUND_PAUSE_S: Final = 0.1  # before the second round; doubles for each further one
 
 
 class Timeouts(NamedTuple):

@@ -30,9 +30,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Sequence
+from typing import Final
 from urllib.parse import urlsplit
 
-from kvraft.client.limits import BACKOFF_MAX_S, BACKOFF_MIN_S, MIN_SHARE_S
+BACKOFF_MIN_S: Final = 0.5  # an endpoint that failed is not tried first for this long
+BACKOFF_MAX_S: Final = 30  # or for this long, if it keeps failing
+MIN_SHARE_S: Final = 0.5  # of the remaining time, for one endpoint of many: quorum reads need it
 
 
 def normal_url(text: str) -> str:

@@ -27,6 +27,8 @@ from typing import Final
 
 from kvraft.errors import KvraftError
 
+SHOWN_BYTES: Final = 200  # of an invalid response or value, quoted in an error message
+
 
 class ClientError(KvraftError):
     """Anything a client raises on purpose."""

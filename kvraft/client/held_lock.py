@@ -19,9 +19,10 @@ from kvraft.client.errors import (
     fork_problem,
     reject_fork,
 )
-from kvraft.client.limits import QUEUE_PAUSE_S, QUEUE_WARN_S
 from kvraft.client.lock_queue import index_of
-from kvraft.client.refresher import Holdings
+from kvraft.client.refresher import QUEUE_PAUSE_S, Holdings
+
+QUEUE_WARN_S: Final = 60  # between warnings while a lock cannot reach the cluster
 
 INTERRUPTED: Final = "the place was lost"  # message of the cancellation
 

@@ -7,7 +7,6 @@ Must not know other endpoints.
 from __future__ import annotations
 
 import asyncio
-import base64
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,20 +14,29 @@ from functools import lru_cache
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from kvraft.client.codec import has_password, is_downgrade
-from kvraft.client.limits import LOOKUP_S, MAX_ORIGINS, MAX_REDIRECTS, MAX_RESPONSE_BYTES
+from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse
-from kvraft.lib.http.connection import ConnectError, ConnectionLost
-from kvraft.lib.http.pool import Dial, Pool, Response, Stream
+from kvraft.lib.http.message import (
+    MAX_RESPONSE_BYTES,
+    ConnectError,
+    ConnectionLost,
+    Response,
+    basic_auth,
+    encode_request,
+)
+from kvraft.lib.http.pool import Dial, Pool, Stream
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.tls import default_context, is_certificate_rejected, is_not_tls, remote_alert
 
+MAX_REDIRECTS: Final = 5  # of one request; a proxy or standby needs one
+MAX_ORIGINS: Final = 64  # servers whose Host header is cached; a cluster has a few
+LOOKUP_S: Final = 10  # for new names, before a call's timeout starts: one dead name server
+
 _SEE_OTHER: Final = 303
-_REDIRECTS: Final = frozenset((301, 302, _SEE_OTHER, 307, 308))
-_COMMON_HEADERS: Final = "User-Agent: kvraft\r\nAccept: */*\r\n"
+_COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
 _PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # what stays as it is in the path of an endpoint
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
@@ -132,7 +140,7 @@ class Http:
                 head = await send(origin, self._message(origin, target, request, with_credentials))
             except (ConnectError, ConnectionLost) as error:
                 raise _failed(error) from error
-            if head.status not in _REDIRECTS or not (location := head.headers.get("Location")):
+            if head.status not in REDIRECTS or not (location := head.headers.get("Location")):
                 return head
             if isinstance(head, Stream):
                 head.close()
@@ -151,19 +159,14 @@ class Http:
         raise AttemptFailed(f"more than {MAX_REDIRECTS} redirects", sent=False)
 
     def _message(self, origin: str, target: str, request: Request, with_credentials: bool) -> bytes:
-        lines = [
-            f"{request.method} {target} HTTP/1.1\r\nHost: {_host(origin)}\r\n{_COMMON_HEADERS}"
-        ]
+        headers = [("Host", _host(origin)), *_COMMON_HEADERS]
         if with_credentials and self._authorization and self._trusted(origin):
-            lines.append(f"Authorization: {self._authorization}\r\n")
-        lines += [f"{name}: {value}\r\n" for name, value in request.headers]
+            headers.append(("Authorization", self._authorization))
+        headers += request.headers
         if request.content_type:
-            lines.append(f"Content-Type: {request.content_type}\r\n")
-        body = request.body or b""
-        if body or request.method not in ("GET", "HEAD"):
-            lines.append(f"Content-Length: {len(body)}\r\n")
-        lines.append("\r\n")
-        return "".join(lines).encode("latin-1") + body
+            headers.append(("Content-Type", request.content_type))
+        body = request.body or (None if request.method in ("GET", "HEAD") else b"")
+        return encode_request(request.method, target, headers, body)
 
 
 def _parts(url: str) -> tuple[str, str]:
@@ -179,7 +182,7 @@ def basic(username: str, password: str) -> str:
     """The value of an Authorization header. Raises ValueError for a colon in the name."""
     if ":" in username:
         raise ValueError("a user name cannot hold a colon")
-    return "Basic " + base64.b64encode(f"{username}:{password}".encode()).decode("ascii")
+    return basic_auth(f"{username}:{password}", errors="strict")
 
 
 def _failed(error: ConnectError | ConnectionLost) -> AttemptFailed:

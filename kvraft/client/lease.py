@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Self
+from typing import Final, Self
 
 from kvraft.client.errors import (
     ClientError,
@@ -23,11 +23,20 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
-from kvraft.client.limits import KEEP_MIN_PAUSE_S, KEEP_TRIES_PER_TTL, LEASE_PARALLEL, QUEUE_LEAVE_S
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import Clock, Holdings, boot_time, check_ttl
+from kvraft.client.refresher import (
+    KEEP_MIN_PAUSE_S,
+    KEEP_TRIES_PER_TTL,
+    QUEUE_LEAVE_S,
+    Clock,
+    Holdings,
+    boot_time,
+    check_ttl,
+)
 from kvraft.client.requests import Value, stored_key, value_bytes
+
+LEASE_PARALLEL: Final = 8  # concurrent requests of one lease: they come in a burst, thrice a TTL
 
 log = logging.getLogger(__name__)
 

@@ -27,10 +27,9 @@ from kvraft.client.errors import (
     KeyNotFound,
     OutcomeUnknown,
 )
-from kvraft.client.limits import QUEUE_LEAVE_S, QUEUE_PAUSE_S
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import Clock, Refresher, check_ttl
+from kvraft.client.refresher import QUEUE_LEAVE_S, QUEUE_PAUSE_S, Clock, Refresher, check_ttl
 from kvraft.client.requests import stored_key
 
 DIGITS: Final = 20  # of the name of an in-order key

@@ -12,13 +12,14 @@ import contextlib
 import json
 import os
 from collections.abc import ItemsView, Iterator, Mapping
-from typing import Any, Self
+from typing import Any, Final, Self
 
-from kvraft.client.errors import KeyExists, KeyNotFound, MappingTimeout, fork_problem
-from kvraft.client.limits import MAPPING_SEE_S, SHOWN_BYTES
+from kvraft.client.errors import SHOWN_BYTES, KeyExists, KeyNotFound, MappingTimeout, fork_problem
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
+
+MAPPING_SEE_S: Final = 0.5  # for the watch to show a write; a healthy member takes milliseconds
 
 
 class SharedMapping(Mapping[str, Any]):

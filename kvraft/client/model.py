@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
+
+from kvraft.client.codec import MemberRecord as MemberRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,12 +97,3 @@ class Resync:
     node: KeyNode | None
     index: int
     reason: str
-
-
-class MemberRecord(NamedTuple):
-    """A member of the cluster as the members routes show it; `id` in hexadecimal."""
-
-    id: str
-    name: str
-    peer_urls: tuple[str, ...]
-    client_urls: tuple[str, ...]

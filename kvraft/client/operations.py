@@ -12,9 +12,12 @@ from typing import Final, Protocol, Self
 from weakref import WeakKeyDictionary
 
 from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
-from kvraft.client.limits import REWRITE_PAUSE_MAX_S, REWRITE_PAUSE_MIN_S, REWRITE_TRIES
 from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.requests import Value
+
+REWRITE_TRIES: Final = 50  # with the pauses below, about 10 s of losing to other writers
+REWRITE_PAUSE_MIN_S: Final = 0.01  # about one read and one write; doubles with each conflict
+REWRITE_PAUSE_MAX_S: Final = 0.5  # spreads out a hundred writers of one key
 
 
 class Watching(Protocol):

@@ -15,11 +15,15 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvraft.client.errors import ClientError, KeyNotFound
-from kvraft.client.limits import KEEP_MIN_PAUSE_S, KEEP_TRIES_PER_TTL
 from kvraft.client.operations import KeyOperations
+
+KEEP_TRIES_PER_TTL: Final = 3  # refreshes per TTL: two may fail before the key is lost
+KEEP_MIN_PAUSE_S: Final = 0.1  # before a failed refresh is retried; matters for TTLs of a second
+QUEUE_PAUSE_S: Final = 0.2  # between retries in an outage; waiters must not hammer the servers
+QUEUE_LEAVE_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
 
 Clock = Callable[[], float]
 

@@ -14,12 +14,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
-KEYS: Final = "/v2/keys"
-FORM: Final = "application/x-www-form-urlencoded"
-JSON: Final = "application/json"
+from kvraft.client.codec import KEYS, NEW_ONLY
+from kvraft.lib.http.message import FORM, JSON
+
 STREAM_HEADER: Final = "X-Kvraft-Stream"
 COMPLETE: Final = "complete"
-NEW_ONLY: Final = (("If-None-Match", "*"),)
 
 Receiver = Callable[[bytes], None]
 Value = str | bytes

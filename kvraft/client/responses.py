@@ -28,7 +28,10 @@ from contextlib import contextmanager
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from kvraft.client import codec
+from kvraft.client.codec import INDEX_HEADER
 from kvraft.client.errors import (
+    SHOWN_BYTES,
     AuthError,
     ClientError,
     EtcdError,
@@ -38,11 +41,8 @@ from kvraft.client.errors import (
     Unauthorized,
     etcd_error,
 )
-from kvraft.client.limits import SHOWN_BYTES
 from kvraft.client.model import KeyNode, MemberRecord, Result, WatchEvent
 
-INDEX: Final = "X-Etcd-Index"
-CLUSTER: Final = "X-Etcd-Cluster-Id"
 _RAFT_INDEX: Final = "X-Raft-Index"
 _RAFT_TERM: Final = "X-Raft-Term"
 
@@ -72,7 +72,7 @@ class ApiResponse(NamedTuple):
 
     def etcd_index(self) -> int:
         """The store's index when the answer was made; 0 if it does not say."""
-        return header_number(self.headers, INDEX)
+        return header_number(self.headers, INDEX_HEADER)
 
 
 class Disposition(Enum):
@@ -135,10 +135,8 @@ def unavailable_reason(status: int, body: bytes) -> str:
 
 def _reason(status: int, body: bytes) -> tuple[int, str]:
     """The error code, 0 if there is none, and the most telling text of an answer."""
-    document = _object(body)
-    code = _int(document.get("errorCode"))
-    message = _text(document.get("message"))
-    text = _text(document.get("cause")) if code in _RAFT_CODES else ""
+    (code, message, cause, _), _ = codec.parse_error(body)
+    text = cause if code in _RAFT_CODES else ""
     if not (text or message) and (line := _first_line(body)) in _NOT_DONE:
         text = line
     return code, text or message or f"status {status}{_detail(body)}"
@@ -156,12 +154,10 @@ def _first_line(body: bytes) -> str:
 
 def error_of(response: ApiResponse, route: str = "") -> EtcdError:
     """The error that an answer stands for; `route` is where it came from."""
-    document = _object(response.body)
-    code = _int(document.get("errorCode"))
-    message = _text(document.get("message"))
-    if code:
-        cause = _text(document.get("cause"))
-        return etcd_error(code, message, cause, _int(document.get("index")))
+    error, _ = codec.parse_error(response.body)
+    if error.code:
+        return etcd_error(*error)
+    message = error.message
     if response.status == 401:
         return Unauthorized(110, message or "The request requires user authentication")
     if not message:
@@ -182,17 +178,11 @@ def error_of(response: ApiResponse, route: str = "") -> EtcdError:
 
 def result_of(response: ApiResponse) -> Result:
     """The result of an operation on keys. Raises EtcdError if it was refused, or Unreadable."""
-    if not 200 <= response.status < 300:
-        raise error_of(response)
-    document = _decode(response.body)
-    if not isinstance(document, dict) or not isinstance(document.get("node"), KeyNode):
-        raise InvalidResponse(f"not an answer of the keys API: {_excerpt(response.body)}")
+    check_accepted(response)
     headers = response.headers
     return Result(
-        _text(document.get("action")),
-        document["node"],
-        _previous(document),
-        header_number(headers, INDEX),
+        *_parse(response.body, "an answer of the keys API"),
+        header_number(headers, INDEX_HEADER),
         header_number(headers, _RAFT_INDEX),
         header_number(headers, _RAFT_TERM),
         response.status == 201,
@@ -201,60 +191,28 @@ def result_of(response: ApiResponse) -> Result:
 
 def event_of(line: bytes) -> WatchEvent:
     """One event of a watch. Raises Unreadable."""
-    document = _decode(line)
-    if not isinstance(document, dict) or not isinstance(document.get("node"), KeyNode):
-        raise InvalidResponse(f"not an event: {_excerpt(line)}")
-    node: KeyNode = document["node"]
-    action = _text(document.get("action"))
-    return WatchEvent(action, node, _previous(document), node.modified_index)
+    action, node, previous = _parse(line, "an event")
+    return WatchEvent(action, node, previous, node.modified_index)
 
 
-def _previous(document: dict[str, Any]) -> KeyNode | None:
-    previous = document.get("prevNode")
-    return previous if isinstance(previous, KeyNode) else None
-
-
-def _decode(text: bytes) -> Any:
-    """JSON whose innermost objects have become nodes.
-
-    The decoder hands over each object when it is complete, children first, so that deep trees
-    need no recursion of ours.
-    """
+def _parse(body: bytes, what: str) -> tuple[str, KeyNode, KeyNode | None]:
     try:
-        return _DECODER.decode(text.decode("utf-8", "replace"))
-    except (ValueError, TypeError, RecursionError) as error:
-        raise InvalidResponse(f"{type(error).__name__} in {_excerpt(text)}") from error
+        parsed = _KEY_NODES.parse(body)
+    except (ValueError, RecursionError) as error:
+        raise InvalidResponse(f"{type(error).__name__} in {_excerpt(body)}") from error
+    if parsed is None or parsed[0] is None:
+        raise InvalidResponse(f"not {what}: {_excerpt(body)}")
+    return parsed[0], parsed[1], parsed[2]
 
 
-def _node(fields: dict[str, Any]) -> object:
-    """A node, or the object itself if it is the document around one."""
-    if "action" in fields:
-        return fields
-    key, value, ttl = fields.get("key", "/"), fields.get("value"), fields.get("ttl")
-    created, modified = fields.get("createdIndex", 0), fields.get("modifiedIndex", 0)
-    children = fields.get("nodes") or ()
-    if not (
-        isinstance(key, str)
-        and (value is None or isinstance(value, str))
-        and (ttl is None or isinstance(ttl, int))
-        and isinstance(created, int)
-        and isinstance(modified, int)
-        and all(isinstance(child, KeyNode) for child in children)
-    ):
-        raise ValueError("a node has a field of the wrong type")
-    return KeyNode(
-        key,
-        value,
-        fields.get("dir") is True,
-        created,
-        modified,
-        ttl,
-        _text(fields.get("expiration")) or None,
-        tuple(children),
-    )
+def _key_node(*fields: Any) -> KeyNode:
+    key, value, is_dir, created, modified, ttl, expiration, nodes = fields
+    key = "/" if key is None else key  # the root has no key
+    indices = created or 0, modified or 0
+    return KeyNode(key, value, bool(is_dir), *indices, ttl, expiration or None, tuple(nodes or ()))
 
 
-_DECODER: Final = json.JSONDecoder(object_hook=_node)
+_KEY_NODES: Final = codec.NodeParser(KeyNode, _key_node)
 
 
 def _excerpt(text: bytes) -> str:
@@ -266,8 +224,7 @@ def _excerpt(text: bytes) -> str:
 
 def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
     """The JSON object of an answer. Raises EtcdError if it was refused, or Unreadable."""
-    if not 200 <= response.status < 300:
-        raise error_of(response, route)
+    check_accepted(response, route)
     try:
         document = json.loads(response.body)
     except (ValueError, RecursionError) as error:
@@ -277,7 +234,7 @@ def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
     return document
 
 
-def check_accepted(response: ApiResponse, route: str) -> None:
+def check_accepted(response: ApiResponse, route: str = "") -> None:
     """Check a change whose answer has no content. Raises EtcdError."""
     if not 200 <= response.status < 300:
         raise error_of(response, route)
@@ -287,12 +244,7 @@ def member_of(document: object) -> MemberRecord:
     """One member. Raises Unreadable."""
     if not isinstance(document, dict):
         raise InvalidResponse(f"not a member: {document!r}")
-    return MemberRecord(
-        _text(document.get("id")),
-        _text(document.get("name")),
-        texts(document.get("peerURLs")),
-        texts(document.get("clientURLs")),
-    )
+    return codec.member_of(document)
 
 
 def members_of(document: Mapping[str, Any]) -> list[MemberRecord]:
@@ -303,30 +255,5 @@ def members_of(document: Mapping[str, Any]) -> list[MemberRecord]:
     return [member_of(member) for member in members]
 
 
-def texts(value: object) -> tuple[str, ...]:
-    """The texts of a list; null is an empty one."""
-    return tuple(item for item in value if isinstance(item, str)) if isinstance(value, list) else ()
-
-
 def is_healthy(response: ApiResponse) -> bool:
-    """Whether `/health` says true: old servers write a boolean, later ones a string."""
-    if response.status != 200:
-        return False
-    health = _object(response.body).get("health")
-    return health is True or health == "true"
-
-
-def _object(body: bytes) -> dict[str, Any]:
-    try:
-        document = json.loads(body)
-    except (ValueError, RecursionError):
-        return {}
-    return document if isinstance(document, dict) else {}
-
-
-def _int(value: object) -> int:
-    return value if isinstance(value, int) and not isinstance(value, bool) else 0
-
-
-def _text(value: object) -> str:
-    return value if isinstance(value, str) else ""
+    return response.status == 200 and codec.is_healthy(codec.object_of(response.body))

@@ -25,6 +25,7 @@ from operator import itemgetter
 from typing import NamedTuple, Self
 from urllib.parse import parse_qsl, unquote
 
+from kvraft.client.codec import KEYS
 from kvraft.client.errors import (
     CompareFailed,
     DidNotHappen,
@@ -35,7 +36,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
-from kvraft.client.requests import KEYS, Request, Value
+from kvraft.client.requests import Request, Value
 from kvraft.testing.virtual import now
 
 LATENCY_S = 0.01

@@ -9,16 +9,23 @@ import posixpath
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.client.codec import (
+    AUTH_ENABLE,
+    NEW_ONLY,
+    ROLES,
+    USERS,
+    names_of,
+    role_of,
+    user_of,
+)
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft_cli.admin_api import (
     ANY_STATUS,
     AdminError,
     bare_failures,
     document_of,
-    list_of,
     path_of,
     request,
-    text_of,
 )
 from kvraft_cli.terminal import read_password
 
@@ -29,8 +36,6 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.session import Session
 
-USERS: Final = "/v2/auth/users"
-ROLES: Final = "/v2/auth/roles"
 DONE: Final = (200, 201)
 
 
@@ -57,8 +62,8 @@ def _list(
     if arguments:
         raise Failure("No arguments accepted\n", BAD_ARGUMENTS)
     response = request(_session(context), "GET", f"/v2/auth/{kind}s", explained=explained)
-    for item in list_of(document_of(response), f"{kind}s"):
-        context.stdout.write(f"{text_of(item, kind)}\n")
+    for name in names_of(document_of(response), kind):
+        context.stdout.write(f"{name}\n")
     return SUCCESS
 
 
@@ -114,8 +119,7 @@ def add_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure(f"User {name} already exists\n", BAD_ARGUMENTS)
     if not colon:
         password = _new_password(context, api)
-    # kvraft then refuses to change a user who exists; etcd does not look at the header.
-    _put_user(api, name, password=password, headers=(("If-None-Match", "*"),))
+    _put_user(api, name, password=password, headers=NEW_ONLY)
     context.stdout.write(f"User {name} created\n")
     return SUCCESS
 
@@ -134,11 +138,10 @@ def _user_exists(api: Session, name: str) -> bool:
 @bare_failures()
 def get_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     name = _single(arguments, "username")
-    user = _user(_session(context), name)
-    roles = [text_of(item, "role") for item in list_of(user, "roles")]
+    name, roles = user_of(_user(_session(context), name))
     # the original has one space too many for each role, and scripts compare bytes
     spaces = " " * len(roles)
-    context.stdout.write(f"User: {text_of(user, 'user')}\nRoles: {spaces}{' '.join(roles)}\n")
+    context.stdout.write(f"User: {name}\nRoles: {spaces}{' '.join(roles)}\n")
     return SUCCESS
 
 
@@ -160,7 +163,7 @@ def _change_user(context: Context, flags: Flags, arguments: Sequence[str], chang
     name = _single(arguments, "username")
     api = _session(context)
     _user(api, name)
-    _put_user(api, name, change={change: roles})
+    _put_user(api, name, change={change: list(roles)})
     context.stdout.write(f"User {name} updated\n")
     return SUCCESS
 
@@ -172,13 +175,9 @@ revoke_roles: Final = partial(_change_user, change="revoke")
 # --- roles ------------------------------------------------------------------------------
 
 
-def _role(api: Session, name: str) -> tuple[str, list[str], list[str]]:
+def _role(api: Session, name: str) -> tuple[str, Sequence[str], Sequence[str]]:
     """The name of a role, and the paths that it lets users read and write."""
-    role = document_of(request(api, "GET", path_of(ROLES, name)))
-    permissions = role.get("permissions")
-    paths = permissions.get("kv") if isinstance(permissions, dict) else None
-    read, write = (list(map(str, list_of(paths, kind))) for kind in ("read", "write"))
-    return text_of(role, "role"), read, write
+    return role_of(document_of(request(api, "GET", path_of(ROLES, name))))
 
 
 def _put_role(api: Session, name: str, **change: object) -> None:
@@ -250,7 +249,7 @@ def _switch(context: Context, flags: Flags, arguments: Sequence[str], *, on: boo
     hint = ""
     if on and context.stderr.isatty():
         hint = _hint_for_guest(api)  # once auth is on, only an administrator may ask
-    request(api, "PUT" if on else "DELETE", "/v2/auth/enable", good=DONE)
+    request(api, "PUT" if on else "DELETE", AUTH_ENABLE, good=DONE)
     context.stdout.write(f"Authentication {'Enabled' if on else 'Disabled'}\n")
     context.stdout.flush()
     context.stderr.write(hint)

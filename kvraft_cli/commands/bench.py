@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
-from kvraft.lib.http.connection import ConnectError, ConnectionLost
-from kvraft_cli import limits
+from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft_cli.extra_command import (
     DIFFERENT,
     CommandFailed,
@@ -54,6 +53,10 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
 
+MAX_CONNECTIONS: Final = 10_000  # a server accepts 16,384, and one address has 28,000 ports
+MAX_KEYS: Final = 1_000_000  # a server needs about 400 bytes for each
+MAX_VALUE_BYTES: Final = 1 << 20  # a tenth of the largest request that a server accepts
+
 EPILOG: Final = """\
 It writes: below a directory of its own, which it removes in the end (not if it is killed). On a
 server that others use, it takes their time. Connections are spread over all members; each sends a
@@ -87,9 +90,9 @@ def add_arguments(parser: Parser) -> None:
     kinds = f"what to measure, in this order ({','.join(KINDS)})"
     add_value(parser, "--kinds", "LIST", kinds, _kinds, list(KINDS))
     for names, default, highest, text in (
-        ("-c --connections", 32, limits.BENCH_MAX_CONNECTIONS, "connections, and watches (32)"),
-        ("--keys", 1000, limits.BENCH_MAX_KEYS, "different keys (1000)"),
-        ("--value-bytes", 100, limits.BENCH_MAX_VALUE_BYTES, "length of a value (100)"),
+        ("-c --connections", 32, MAX_CONNECTIONS, "connections, and watches (32)"),
+        ("--keys", 1000, MAX_KEYS, "different keys (1000)"),
+        ("--value-bytes", 100, MAX_VALUE_BYTES, "length of a value (100)"),
     ):
         add_value(parser, names, "N", text, integer(1, "a number", highest), default)
     add_seconds(parser, "--seconds", 5.0, "how long each kind runs (5)")

@@ -10,6 +10,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from kvraft.client.codec import is_healthy
 from kvraft.lib.cli.errors import (
     SERVER_ERROR,
     SUCCESS,
@@ -23,17 +24,18 @@ from kvraft.lib.cli.errors import (
 from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
 from kvraft_cli.admin_api import document_of, members
-from kvraft_cli.answers import health_reason
 from kvraft_cli.commands.watch import end_on_interrupt
-from kvraft_cli.limits import HEALTH_TIMEOUT_S
+from kvraft_cli.session import health_reason
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from kvraft.client.codec import MemberRecord
     from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.cli.http import Response
-    from kvraft_cli.admin_api import Member
+    from kvraft.lib.http.message import Response
     from kvraft_cli.context import Context
+
+HEALTH_TIMEOUT_S: Final = 30  # for one member; a hung member must not block the other checks
 
 _PAUSE_S: Final = 10
 
@@ -56,7 +58,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         time.sleep(_PAUSE_S)
 
 
-def _round(context: Context, members: Sequence[Member]) -> bool:
+def _round(context: Context, members: Sequence[MemberRecord]) -> bool:
     """Ask all members; one healthy member makes a healthy cluster."""
     healthy = [_check(context, member) for member in members]
     well = any(healthy)
@@ -64,14 +66,14 @@ def _round(context: Context, members: Sequence[Member]) -> bool:
     return well
 
 
-def _check(context: Context, member: Member) -> bool:
+def _check(context: Context, member: MemberRecord) -> bool:
     """Print the health of one member, or why there is no answer. Returns whether it is healthy."""
     say = context.stdout.write
     failures: list[Exception] = []
     for url in _urls(context, member, failures):
         try:
             response = _request(context, f"{url}/health")
-            healthy = is_healthy(response)
+            healthy = is_healthy(document_of(response))
         except (RequestError, ValueError) as error:
             say(f"failed to check the health of member {member.id} on {url}: {error}\n")
             failures.append(error)
@@ -89,7 +91,7 @@ def _check(context: Context, member: Member) -> bool:
     return False
 
 
-def _urls(context: Context, member: Member, failures: Sequence[Exception]) -> Iterator[str]:
+def _urls(context: Context, member: MemberRecord, failures: Sequence[Exception]) -> Iterator[str]:
     """The member's own URLs. If there was no connection to any, also a given endpoint that leads to
     it: a member may advertise a name that cannot be looked up from here."""
     yield from member.client_urls
@@ -108,9 +110,3 @@ def _request(context: Context, url: str) -> Response:
         return transport.exchange("GET", parse_url(url), header_timeout_s=HEALTH_TIMEOUT_S)
     except TransportError as error:
         raise TransportError(f"Get {url}: {error}", dialing=error.dialing) from error
-
-
-def is_healthy(response: Response) -> bool:
-    """`health` is true as a word or as a boolean. Raises AdminError for an answer without JSON."""
-    health = document_of(response).get("health")
-    return health is True or health == "true"

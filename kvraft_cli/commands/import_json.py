@@ -37,7 +37,6 @@ from kvraft_cli.extra_command import (
     print_line,
     shortened,
 )
-from kvraft_cli.limits import LOAD_MAX_WRITES, LOAD_WRITES, PIECE_BYTES
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import BadExport, ExportHead, read
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
@@ -46,6 +45,10 @@ from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
+
+LOAD_WRITES: Final = 128  # concurrent writes by default: more do not share more fsyncs
+LOAD_MAX_WRITES: Final = 1024  # the most that --concurrency accepts: more only queue at the leader
+PIECE_BYTES: Final = 1 << 16  # of a file that is transcoded while it is read
 
 ExistingKeys: TypeAlias = dict[str, str | None]
 """What a server holds under the wanted keys: values, None for directories."""

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from kvraft.client.codec import write_form
 from kvraft.lib.cli.errors import (
     BAD_ARGUMENTS,
     SERVER_ERROR,
@@ -21,10 +22,6 @@ from kvraft.lib.cli.errors import (
     RequestError,
     require_utf8,
 )
-from kvraft.lib.cli.http import FORM
-from kvraft.lib.cli.url import encode_form
-from kvraft_cli.answers import read_answer
-from kvraft_cli.commands.keys import PREFIX
 from kvraft_cli.output import stamped
 from kvraft_cli.snapshot_04 import Directory, Key, LookupFailed, Snapshot
 from kvraft_cli.table import PROGRAM
@@ -135,12 +132,7 @@ def _writer(session: Session) -> Write:
     """Writes keys over connections of its own."""
 
     def write(key: Key) -> None:
-        fields = [("value", key.value)]
-        if key.ttl_s > 0:
-            fields.insert(0, ("ttl", str(key.ttl_s)))
-        body = encode_form(fields).encode("ascii")
-        response = session.request("PUT", PREFIX + key.path, body, FORM, limited=False)
-        read_answer(response.status, "", response.body)
+        session.request_key("PUT", key.path, [], write_form(key.value, key.ttl_s), limited=False)
 
     return write
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from kvraft.client.codec import KeysResponse, Pairs, read_query, write_form
 from kvraft.lib.cli.errors import (
     BAD_ARGUMENTS,
     SUCCESS,
@@ -18,17 +19,13 @@ from kvraft.lib.cli.errors import (
     require_utf8,
 )
 from kvraft.lib.cli.flags import Flags
-from kvraft.lib.cli.http import FORM
-from kvraft.lib.cli.url import encode_form
-from kvraft_cli.answers import Answer, read_answer
 from kvraft_cli.context import Context
-from kvraft_cli.limits import MAX_STDIN_BYTES
 from kvraft_cli.output import rendered, unsupported
 from kvraft_cli.session import Session
 
-Pairs = list[tuple[str, str]]
+MAX_STDIN_BYTES: Final = 64 << 20  # of a value; servers accept less, and stdin may be endless
 
-PREFIX = "/v2/keys"
+
 _UINT64 = (1 << 64) - 1
 
 
@@ -100,22 +97,11 @@ def _condition(flags: Flags, index_flag: str, value_flag: str) -> Pairs:
     return query
 
 
-def _ttl(flags: Flags) -> Pairs:
-    ttl = flags.number("ttl")
-    return [("ttl", str(ttl))] if ttl > 0 else []
-
-
 def reading(flags: Flags, *, recursive: bool) -> Pairs:
     """The parameters of a request that reads."""
-    return [
-        ("quorum", _truth(flags.boolean("quorum"))),
-        ("recursive", _truth(recursive)),
-        ("sorted", _truth(flags.boolean("sort"))),
-    ]
-
-
-def _truth(value: bool) -> str:
-    return "true" if value else "false"
+    return read_query(
+        quorum=flags.boolean("quorum"), recursive=recursive, sort=flags.boolean("sort")
+    )
 
 
 def _write(
@@ -130,14 +116,14 @@ def _write(
     key, value = _key(arguments), _value(context, arguments, command)
     require_utf8(key, "the key")
     require_utf8(value, "the value")
-    form = encode_form([*_ttl(flags), ("value", value)])
+    form = write_form(value, flags.number("ttl"))
     return _print(context, _request(api, method, key, query, form))
 
 
 def _directory(context: Context, flags: Flags, arguments: list[str], query: Pairs) -> int:
     api = context.api
     key = require_utf8(_key(arguments), "the key")
-    _request(api, "PUT", key, [("dir", "true"), *query], encode_form(_ttl(flags)))
+    _request(api, "PUT", key, [("dir", "true"), *query], write_form(None, flags.number("ttl")))
     return SUCCESS
 
 
@@ -152,25 +138,14 @@ def _remove(context: Context, api: Session, key: str, query: Pairs) -> int:
     return SUCCESS if result.node.dir else _print(context, result)
 
 
-def path_of(key: str) -> str:
-    return f"{PREFIX}/{key.removeprefix('/')}" if key else PREFIX
-
-
-def _request(api: Session, method: str, key: str, query: Pairs, form: str | None) -> Answer:
+def _request(api: Session, method: str, key: str, query: Pairs, form: Pairs | None) -> KeysResponse:
     try:
-        response = api.request(
-            method,
-            path_of(key),
-            None if form is None else form.encode(),
-            None if form is None else FORM,
-            query=query,
-        )
-        return read_answer(response.status, response.headers.get("x-etcd-index", ""), response.body)
+        return api.request_key(method, key, query, form)
     except RequestError as error:
         raise command_failure(error) from None
 
 
-def _print(context: Context, result: Answer) -> int:
+def _print(context: Context, result: KeysResponse) -> int:
     text = rendered(result, context.output)
     if text is None:
         context.stderr.write(unsupported(context.output))

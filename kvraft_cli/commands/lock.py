@@ -12,17 +12,16 @@ import math
 import os
 import signal
 import socket
-from argparse import ArgumentTypeError
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
-from kvraft.client.limits import QUEUE_PAUSE_S
 from kvraft.client.lock import LOCKS
 from kvraft.client.lock_queue import queued
 from kvraft.client.operations import rewrite
-from kvraft.lib.go.durations import parse_seconds
+from kvraft.client.refresher import QUEUE_PAUSE_S
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 from kvraft.lib.program.supervisor import (
@@ -40,14 +39,18 @@ from kvraft_cli.extra_command import (
     add_value,
     parse_key,
     print_line,
+    seconds,
 )
-from kvraft_cli.limits import LOCK_END_SHARE, LOCK_KILL_SHARE, LOCK_LOST_GRACE_S
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.held_lock import Exclusive
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
+
+LOCK_END_SHARE: Final = 6  # of a lock's TTL, for the command to exit before others get the lock
+LOCK_KILL_SHARE: Final = 30  # of a lock's TTL, for SIGKILL to take effect before others get it
+LOCK_LOST_GRACE_S: Final = 2  # until SIGKILL if the key was deleted: the next holder may be running
 
 EPILOG: Final = """\
 COMMAND starts once the lock is acquired, and the lock is held until all of its processes are gone.
@@ -65,6 +68,11 @@ is reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
 HELD: Final = 75
 LOST: Final = 76
 _NAME: Final = "kvraftctl lock"
+_at_least: Final = partial(
+    seconds,
+    invalid="invalid value {text!r}: {error}",
+    too_short="invalid value {text!r}: expected at least {lowest:g}s",
+)
 
 
 def add_arguments(parser: Parser) -> None:
@@ -74,32 +82,21 @@ def add_arguments(parser: Parser) -> None:
     waiting = parser.add_mutually_exclusive_group()
     at_once = "do not wait if the lock is taken"
     waiting.add_argument("--try", dest="wait", action="store_const", const=0, help=at_once)
-    add_value(waiting, "--wait", "DURATION", "wait at most this long (default: no limit)", _seconds)
+    add_value(
+        waiting, "--wait", "DURATION", "wait at most this long (default: no limit)", _at_least(0)
+    )
     period = "do nothing if COMMAND has started on any machine within this time, such as 1h"
     add_value(parser, "--once-per", "DURATION", period, duration)
     add_value(parser, "--claim", "VALUE", "lock the key NAME itself, and set it to this value")
     ttl = "time until the lock of a machine that is down expires (default: 30s)"
-    add_value(parser, "--ttl", "DURATION", ttl, _ttl, 30)
+    add_value(parser, "--ttl", "DURATION", ttl, partial(duration, lowest=1), 30)
     grace = f"time from SIGTERM to SIGKILL (default: {GRACE_S:g}s)"
-    add_value(parser, "--kill-after", "DURATION", grace, _seconds, GRACE_S)
+    add_value(parser, "--kill-after", "DURATION", grace, _at_least(0), GRACE_S)
 
 
-def _seconds(text: str) -> float:
-    try:
-        return parse_seconds(text)
-    except ValueError as error:
-        raise ArgumentTypeError(f"invalid value {text!r}: {error}") from None
-
-
-def duration(text: str) -> int:
+def duration(text: str, lowest: float = 0) -> int:
     """A duration for the TTL of a key, which is a whole number of seconds."""
-    return max(1, math.ceil(_seconds(text)))
-
-
-def _ttl(text: str) -> int:
-    if _seconds(text) < 1:
-        raise ArgumentTypeError(f"invalid value {text!r}: expected at least 1s")
-    return duration(text)
+    return max(1, math.ceil(_at_least(lowest)(text)))
 
 
 async def run(context: Context, settings: Settings) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kvraft.client.codec import valid_text
 from kvraft.lib.cli.errors import (
     EMPTY_BODY,
     INVALID_JSON,
@@ -17,15 +18,15 @@ from kvraft.lib.cli.errors import (
     command_failure,
 )
 from kvraft.lib.cli.sanitize import on_one_line
-from kvraft_cli.answers import EmptyBody, read_answer, whole_text
-from kvraft_cli.commands.keys import path_of, reading
+from kvraft_cli.commands.keys import reading
 from kvraft_cli.json_stream import CLOSES, NotStreamable, Reader, unescape
+from kvraft_cli.session import EmptyBody, key_path, read_result
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kvraft.lib.cli.flags import Flags
-    from kvraft.lib.cli.http import Receive, Response
+    from kvraft.lib.http.message import Receive, Response
     from kvraft_cli.context import Context
 
 
@@ -35,7 +36,7 @@ def ls(context: Context, flags: Flags, arguments: list[str]) -> int:
     listing = _Listing(context, flags.boolean("p"))
     query = reading(flags, recursive=flags.boolean("recursive"))
     try:
-        listing.end(api.request("GET", path_of(key), query=query, receiver=listing.begin))
+        listing.end(api.request("GET", key_path(key), query=query, receiver=listing.begin))
     except RequestError as error:
         raise command_failure(error) from None
     return SUCCESS
@@ -63,7 +64,7 @@ class _Listing:
     def end(self, response: Response) -> None:
         """Raises RequestError if the answer was no listing."""
         if response.status not in (200, 201):
-            read_answer(response.status, "", response.body)
+            read_result(response.status, "", response.body)
         if not self._received:
             raise EmptyBody(EMPTY_BODY)
         try:
@@ -92,7 +93,7 @@ class _Listing:
                     continue
             name = key or ""
             if "\\" in name:
-                name = whole_text(unescape(name))
+                name = valid_text(unescape(name))
             if self._terminal:
                 name = on_one_line(name)
             yield f"{name}/\n" if directory and self._mark else f"{name}\n"

@@ -4,19 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kvraft.client.codec import MEMBERS, MemberRecord, member_of
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft.lib.net.urls import UrlError, parse_urls
 from kvraft.lib.quoting import quote
-from kvraft_cli.admin_api import (
-    MEMBERS,
-    Member,
-    bare_failures,
-    document_of,
-    member_of,
-    members,
-    path_of,
-    request,
-)
+from kvraft_cli.admin_api import bare_failures, document_of, members, path_of, request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -118,7 +110,7 @@ def _failure(text: str, reason: RequestError) -> Failure:
     return Failure(text, BAD_ARGUMENTS, reason)
 
 
-def _line(member: Member, leader_id: str) -> str:
+def _line(member: MemberRecord, leader_id: str) -> str:
     peer_urls = ",".join(member.peer_urls)
     if not member.name:
         return f"{member.id}[unstarted]: peerURLs={peer_urls}\n"
@@ -130,7 +122,7 @@ def _line(member: Member, leader_id: str) -> str:
     )
 
 
-def _settings(name: str, new_id: str, members: Iterable[Member]) -> str:
+def _settings(name: str, new_id: str, members: Iterable[MemberRecord]) -> str:
     """The variables that the new member is started with, for a shell to read."""
     cluster = ",".join(
         f"{name if member.id == new_id else member.name}={url}"
@@ -144,7 +136,7 @@ def _settings(name: str, new_id: str, members: Iterable[Member]) -> str:
     )
 
 
-def _meant(member: Member) -> str:
+def _meant(member: MemberRecord) -> str:
     return (
         f"Found a member named {member.name}; if this is correct, please use its ID, eg:\n"
         f"\tetcdctl member remove {member.id}\n"

@@ -7,12 +7,12 @@ import json
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.client.codec import object_of
 from kvraft.client.errors import ClientError
-from kvraft.lib.http.connection import ConnectError, ConnectionLost
+from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost, encode_request
 from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft.lib.quoting import visible
 from kvraft_cli.extra_command import Parser, Settings, add_seconds, add_switch, connect, pool_of
-from kvraft_cli.limits import MAX_ANSWER_BYTES
 from kvraft_cli.member_status import (
     GAP,
     MemberRow,
@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from kvraft.client.model import MemberRecord
-    from kvraft.lib.http.pool import Pool, Response
+    from kvraft.lib.http.message import Response
+    from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
@@ -145,21 +146,16 @@ class _Panel:
     async def _document(self, url: str, path: str) -> dict[str, Any] | None:
         """The JSON object at this path; None if the member does not answer with one."""
         response = await self._get(url, path)
-        try:
-            found = None if response is None else json.loads(response.body)
-        except (ValueError, RecursionError):
-            return None
-        return found if isinstance(found, dict) else None
+        return None if response is None else object_of(response.body)
 
     async def _get(self, url: str, path: str, method: str = "GET") -> Response | None:
         try:
-            target = path_prefix(url) + path
-            request = f"{method} {target} HTTP/1.1\r\nHost: {host_header(url)}\r\n\r\n"
+            request = encode_request(method, path_prefix(url) + path, [("Host", host_header(url))])
             return await self._pool.exchange(
                 url,
-                request.encode(),
+                request,
                 limit_s=REQUEST_TIMEOUT_S,
-                max_bytes=MAX_ANSWER_BYTES,
+                max_bytes=MAX_RESPONSE_BYTES,
                 head_only=method == "HEAD",
             )
         except (

@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from kvraft.client.codec import KeysResponse, wait_query
 from kvraft.lib.cli.errors import (
     BAD_ARGUMENTS,
     SUCCESS,
@@ -23,11 +24,9 @@ from kvraft.lib.cli.errors import (
     missing,
 )
 from kvraft.lib.cli.flags import Flags
-from kvraft_cli.answers import Answer, EmptyBody, read_answer
-from kvraft_cli.commands.keys import path_of
 from kvraft_cli.context import Context
 from kvraft_cli.output import rendered, unsupported
-from kvraft_cli.session import Session
+from kvraft_cli.session import EmptyBody, Session
 
 _UINT64: Final = (1 << 64) - 1
 
@@ -87,7 +86,7 @@ def key_and_command(arguments: list[str]) -> tuple[str, list[str]]:
     raise Failure("Error:  key and command to exec required\n", BAD_ARGUMENTS)
 
 
-def event_environment(result: Answer) -> dict[str, str]:
+def event_environment(result: KeysResponse) -> dict[str, str]:
     return {
         "ETCD_WATCH_ACTION": result.action,
         "ETCD_WATCH_MODIFIED_INDEX": str(result.node.modified_index),
@@ -96,18 +95,12 @@ def event_environment(result: Answer) -> dict[str, str]:
     }
 
 
-def changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[Answer]:
+def changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[KeysResponse]:
     """All changes in turn, directories included. Raises Failure when a request fails."""
     while True:
-        query = [
-            ("recursive", "true" if recursive else "false"),
-            ("wait", "true"),
-            ("waitIndex", str(index)),
-        ]
+        query = wait_query(index, recursive=recursive)
         try:
-            response = api.request("GET", path_of(key), query=query, limited=False, waits=True)
-            etcd_index = response.headers.get("x-etcd-index", "")
-            result = read_answer(response.status, etcd_index, response.body)
+            result = api.request_key("GET", key, query, limited=False, waits=True)
         except EmptyBody:
             continue
         except RequestError as error:

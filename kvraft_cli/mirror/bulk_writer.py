@@ -13,14 +13,18 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote_plus
 
+from kvraft.client.codec import KEYS
 from kvraft.client.errors import OutcomeUnknown
-from kvraft.client.requests import KEYS, key_target
+from kvraft.client.requests import key_target
 from kvraft.client.responses import Disposition, classify
-from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost
-from kvraft.lib.http.limits import MAX_ERROR_BODY_BYTES
+from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
 from kvraft_cli import load_generator
-from kvraft_cli.limits import BULK_DRAIN_S, BULK_TIMEOUT_S
 from kvraft_cli.mirror.tree import Entry
+
+BULK_TIMEOUT_S: Final = 15  # for the response to a write; etcd reports a timeout after 7 s
+BULK_WRITES: Final = 8  # concurrent writes of one worker: waiting for them costs as much as for one
+BULK_DRAIN_S: Final = 2  # for outstanding responses when the command is interrupted
 
 Outcome: TypeAlias = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""

@@ -31,7 +31,6 @@ from typing import Any, Final
 from kvraft.client.errors import ClientError, EtcdError, KeyNotFound, NotADirectory
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
-from kvraft_cli.limits import MIRROR_CHECK_SHARE, MIRROR_INDIVIDUAL_TTLS, MIRROR_WORKERS
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.bulk_writer import BulkWriter
 from kvraft_cli.mirror.model import (
@@ -57,6 +56,10 @@ from kvraft_cli.mirror.tree import (
     entry_of,
     flatten,
 )
+
+MIRROR_WORKERS: Final = 16  # concurrent requests: they share fsyncs, and leave room for clients
+MIRROR_INDIVIDUAL_TTLS: Final = 64  # with more keys that have a TTL, the whole tree is read instead
+MIRROR_CHECK_SHARE: Final = 10  # the pause after a check, in its durations: checks take 10%
 
 NEVER: Final = math.inf  # a tolerance: times are looked at elsewhere
 ROUNDING_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for two answers

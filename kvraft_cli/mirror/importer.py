@@ -11,7 +11,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client.errors import (
     ClientError,
@@ -25,15 +25,17 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import is_within
-from kvraft_cli.limits import BULK_WRITES, LOAD_AHEAD, LOAD_ATTEMPTS, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.bulk_writer import put
+from kvraft_cli.mirror.bulk_writer import BULK_WRITES, put
 from kvraft_cli.mirror.export_file import KeyRecord
-from kvraft_cli.mirror.target_writer import FIRST_BACKOFF_S
+from kvraft_cli.mirror.target_writer import FIRST_BACKOFF_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 
 if TYPE_CHECKING:
     from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
+
+LOAD_ATTEMPTS: Final = 12  # for one key: half a minute, in which a cluster elects a leader
+LOAD_AHEAD: Final = 4096  # keys that wait for their directory: far more than requests in flight
 
 
 class MissingKey(NamedTuple):

@@ -21,12 +21,14 @@ from kvraft.client.errors import (
     Unauthorized,
 )
 from kvraft.client.operations import KeyOperations
-from kvraft_cli.limits import BULK_WRITES, MIRROR_LATE_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.bulk_writer import BulkWriter, Put, put, refresh
+from kvraft_cli.mirror.bulk_writer import BULK_WRITES, BulkWriter, Put, put, refresh
 from kvraft_cli.mirror.model import Pending, Remove, Retime, Step, Write
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.tree import Entry
+
+MIRROR_MAX_BACKOFF_S: Final = 5  # between retries at an unreachable target; it is found again soon
+MIRROR_LATE_S: Final = 10  # a write without a response is applied within etcd's 7 s, or never
 
 FIRST_BACKOFF_S: Final = 0.1
 

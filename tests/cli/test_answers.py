@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.client.codec import KeysResponse, Node
 from kvraft.lib.cli.errors import ApiError, BadResponse
-from kvraft_cli.answers import Answer, EmptyBody, Node, read_answer
 from kvraft_cli.output import go_string, go_time, rendered, unsupported
+from kvraft_cli.session import EmptyBody, read_result
 
 INVALID = (
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint."
@@ -21,7 +22,7 @@ def node(key="/k", value="", **fields):
 
 
 def read(document, index="9"):
-    return read_answer(200, index, json.dumps(document).encode())
+    return read_result(200, index, json.dumps(document).encode())
 
 
 def test_a_whole_answer():
@@ -32,7 +33,7 @@ def test_a_whole_answer():
             "prevNode": node(value="old"),
         }
     )
-    assert answer == Answer(
+    assert answer == KeysResponse(
         "set",
         Node("/k", "v", False, 3, 4, 5, "2026-01-02T03:04:05.5Z", None),
         Node("/k", "old", False, 3, 4, 0, None, None),
@@ -74,15 +75,15 @@ def test_missing_fields_are_empty():
 )
 def test_invalid_answers(body):
     with pytest.raises(BadResponse) as caught:
-        read_answer(200, "1", body)
+        read_result(200, "1", body)
     assert caught.value.text == INVALID
     with pytest.raises(BadResponse):
-        read_answer(201, "many", b'{"node":{}}')
+        read_result(201, "many", b'{"node":{}}')
 
 
 def test_an_empty_success():
     with pytest.raises(EmptyBody, match="^client: response body is empty$"):
-        read_answer(200, "1", b"")
+        read_result(200, "1", b"")
 
 
 @pytest.mark.parametrize(
@@ -100,19 +101,19 @@ def test_an_empty_success():
 def test_refusals(body, text):
     for status in (400, 404, 202, 418):
         with pytest.raises(ApiError) as caught:
-            read_answer(status, "1", body)
+            read_result(status, "1", body)
         assert caught.value.text == text
 
 
 @pytest.mark.parametrize("body", [b"", b"404 page not found\n", b"[]", b'{"errorCode":"5"}', b"{"])
 def test_invalid_refusals(body):
     with pytest.raises(BadResponse) as caught:
-        read_answer(404, "1", body)
+        read_result(404, "1", body)
     assert caught.value.text == INVALID
 
 
 def test_texts_never_hold_half_characters():
-    answer = read_answer(
+    answer = read_result(
         200, "1", b'{"node":{"key":"/\\ud800","value":"\xff\\udc80\\ud83d\\ude00"}}'
     )
     assert answer.node.key == "/\ufffd"

@@ -5,7 +5,8 @@ import subprocess
 
 import pytest
 
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, Command
+from kvraft.lib.cli.flags import Command
+from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS
 from tests.cli.conftest import kvraftctl
 
 SHELLS = ("bash", "zsh", "fish")

@@ -2,8 +2,7 @@
 
 import pytest
 
-from kvraft.lib.cli.http import Response
-from kvraft_cli.commands.health import is_healthy
+from kvraft.client.codec import is_healthy, object_of
 from tests.cli.conftest import Ran, kvraftctl
 from tests.support.scripted import Stub, answer, by_path
 
@@ -39,7 +38,7 @@ def health(*says):
     ],
 )
 def test_answers_that_count_as_healthy(body, healthy):
-    assert is_healthy(Response(200, {}, body)) is healthy
+    assert is_healthy(object_of(body)) is healthy
 
 
 def test_a_member_that_takes_no_writes_says_why():

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kvraft_cli.limits import MAX_STDIN_BYTES
+from kvraft_cli.commands.keys import MAX_STDIN_BYTES
 from tests.cli.conftest import Ran, kvraftctl
 from tests.support.scripted import Seen, Stub, answer
 

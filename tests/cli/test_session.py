@@ -12,8 +12,9 @@ from kvraft.lib.cli.errors import (
     NoEndpoints,
     bare_failure,
 )
-from kvraft.lib.cli.http import FORM, Transport
+from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
+from kvraft.lib.http.message import FORM
 from kvraft_cli.session import Session
 from tests.cli.conftest import closed_url
 from tests.lib.cli.test_http import no_tls

@@ -7,9 +7,9 @@ import subprocess
 import pytest
 
 from kvraft.lib.cli.errors import Failure
-from kvraft_cli.answers import read_answer
 from kvraft_cli.commands import watch
 from kvraft_cli.commands.watch import cannot_start, event_environment, key_and_command, wait_index
+from kvraft_cli.session import read_result
 from tests.cli.test_keys import ran_against
 from tests.support.scripted import answer
 
@@ -163,7 +163,7 @@ def test_why_a_command_does_not_start():
 
 
 def test_the_variables_of_an_event():
-    found = read_answer(
+    found = read_result(
         200, "", b'{"action":"set","node":{"key":"/k","value":"v","modifiedIndex":3}}'
     )
     assert event_environment(found) == {

@@ -30,7 +30,7 @@ from tests.support.scripted import SUCCESS, Act, Scripted, Seen, breaks, head, r
 
 BODY = b'{"action":"set","node":{"key":"/a","value":"1"}}'
 
-# The server had the request, and may have carried it out. `test_answers` tests which answers mean
+# The server had the request, and may have carried it out. `test_responses` tests which answers mean
 # that, and which mean that nothing was done.
 UNCLEAR: dict[str, Act] = {
     "closes": breaks(),
@@ -138,10 +138,10 @@ def test_no_server_there(run: Run, nowhere: str) -> None:
 def no_names(monkeypatch: pytest.MonkeyPatch) -> None:
     """No host has an address, and no name server is asked."""
 
-    def ask(host: str) -> list[Any]:
+    def resolve(host: str) -> list[Any]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    monkeypatch.setattr(DNS_CACHE, "_ask", ask)
+    monkeypatch.setattr(DNS_CACHE, "_resolve", resolve)
 
 
 @pytest.mark.usefixtures("no_names")
@@ -323,7 +323,7 @@ def test_the_first_look_up_is_not_paid_by_the_call() -> None:
             assert urls == ["http://m0:1"]
             self.now_s += 5
 
-        async def ask(self, url: str, _: Request, limit_s: float) -> ApiResponse:
+        async def send(self, url: str, _: Request, limit_s: float) -> ApiResponse:
             granted.append(limit_s)
             return ApiResponse(200, {}, BODY, url)
 

@@ -8,8 +8,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.client.endpoints import Endpoints, normal_url, origin_of, share_s, summary
-from kvraft.client.limits import BACKOFF_MAX_S
+from kvraft.client.endpoints import (
+    BACKOFF_MAX_S,
+    Endpoints,
+    normal_url,
+    origin_of,
+    share_s,
+    summary,
+)
 from tests.client.conftest import InOrder
 
 A, B, C = "http://a:1", "http://b:1", "http://c:1"

@@ -14,8 +14,7 @@ from kvraft.client.errors import (
     KeyNotFound,
     LeaseLost,
 )
-from kvraft.client.lease import Lease
-from kvraft.client.limits import LEASE_PARALLEL
+from kvraft.client.lease import LEASE_PARALLEL, Lease
 from kvraft.client.model import KeyNode
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now

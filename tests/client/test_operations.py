@@ -7,8 +7,7 @@ import asyncio
 import pytest
 
 from kvraft.client.errors import ClientError, CompareFailed, OutcomeUnknown
-from kvraft.client.limits import REWRITE_TRIES
-from kvraft.client.operations import rewrite
+from kvraft.client.operations import REWRITE_TRIES, rewrite
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now
 

@@ -25,7 +25,7 @@ NAMES = (
 def chosen(*words, environ=None):
     parsed = parse(GLOBAL_FLAGS, words)
     assert parsed.error is None
-    return options.endpoints(parsed.flags.string, environ or {})[1]
+    return options.endpoints(parsed.flags.text, environ or {})[1]
 
 
 @given(st.lists(st.sampled_from(["", "set"]), min_size=6, max_size=6))

@@ -15,9 +15,8 @@ from hypothesis import strategies as st
 from kvraft import Client, KeyNode, Resync, WatchEvent
 from kvraft.client import watcher
 from kvraft.client.errors import EventIndexCleared, Unauthorized
-from kvraft.client.limits import WATCH_QUIET_MAX_S, WATCH_SETTLED_S
 from kvraft.client.tree import EventFilter
-from kvraft.client.watcher import Watch, quiet_interval_s
+from kvraft.client.watcher import WATCH_QUIET_MAX_S, WATCH_SETTLED_S, Watch, quiet_interval_s
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.node import Node
 from tests.client.conftest import InOrder

@@ -1,23 +1,20 @@
-"""Flags in Go's spelling.
+"""The commands and flags of kvraftctl and fleetctl, with the syntax of `go/flag.py`. Pure.
 
-Pure: words in, values out. One dash or two are the same; `--name value` or `--name=value`; a
-boolean takes a value only with `=`; parsing stops at the first plain word. After a command the
-words are rearranged first, by a rule of their own (`rearrange`).
+After a command of etcdctl, the words are first reordered by `rearrange`.
 """
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
 import re
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvraft.lib.go.durations import MAX_DURATION_S, parse_seconds, parse_whole, read_duration
+from kvraft.lib.go.flag import Flags as Flags
+from kvraft.lib.go.flag import FlagScanner, FlagSyntaxError, is_flag, read_boolean
 
-Value = bool | int | float | str | list[str]
-Kind = Callable[[str], Value]
+Kind = Callable[[str], object]
 """Reads a value. Raises ValueError."""
 
-_TRUE: Final = frozenset(("1", "t", "T", "true", "TRUE", "True"))
-_FALSE: Final = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 _INT: Final = r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)"
 _INT64: Final = 1 << 63
 
@@ -31,38 +28,28 @@ class Flag(NamedTuple):
     default: str = ""
 
 
-class Flags:
-    """The values of all flags of one command; each kind has its method."""
+class Command(NamedTuple):
+    """A row of a command table. `run` names its function as `module:function`.
 
-    def __init__(self, values: dict[str, Value]) -> None:
-        self._values = values
+    The function is called with the context, the flags and the arguments, and returns the exit code.
+    """
 
-    def boolean(self, name: str) -> bool:
-        value = self._values[name]
-        assert isinstance(value, bool), name
-        return value
+    name: str
+    run: str
+    summary: str
+    arguments: str = ""
+    flags: tuple[Flag, ...] = ()
+    description: str = ""
+    examples: tuple[str, ...] = ()
+    ours: bool = False  # the original program does not have it
+    verbatim: bool = False  # its arguments end with another command line, which is not parsed
 
-    def number(self, name: str) -> int:
-        """An integer, within 64 bits."""
-        value = self._values[name]
-        assert isinstance(value, int), name
-        return value
-
-    def text(self, name: str) -> str:
-        value = self._values[name]
-        assert isinstance(value, str), name
-        return value
-
-    def items(self, name: str) -> list[str]:
-        """Every value of a flag that may be repeated, in order."""
-        value = self._values[name]
-        assert isinstance(value, list), name
-        return value
-
-    def seconds(self, name: str) -> float:
-        value = self._values[name]
-        assert isinstance(value, float), name
-        return value
+    def load(self, package: str) -> Callable[..., Any]:
+        """Import the function only now, so that a command does not pay for the others."""
+        module, _, name = self.run.partition(":")
+        loaded = __import__(f"{package}.{module}", fromlist=(name,))  # saves loading `importlib`
+        function: Callable[..., Any] = getattr(loaded, name)
+        return function
 
 
 class Parsed(NamedTuple):
@@ -106,27 +93,15 @@ def parse_ttl(text: str) -> int:
     return parse_whole(text) if re.fullmatch(r"[0-9.][^xX]*[smhd]", text) else parse_int(text)
 
 
-def parse_bool(text: str) -> bool:
-    """Raises ValueError unless the text is one of Go's spellings."""
-    if text in _TRUE:
-        return True
-    if text in _FALSE:
-        return False
-    raise ValueError(f"no boolean: {text}")
-
-
-BOOL: Final = parse_bool
+BOOL: Final = read_boolean
 INT: Final = parse_int
 DURATION: Final = parse_duration  # for etcdctl's flags, which reject a number without a unit
 SECONDS: Final = parse_seconds
 TTL: Final = parse_ttl
 STRING: Final = str
-LIST: Final = list  # collects the values
+LIST: Final = tuple  # collects the values of a repeated flag
 
-
-def is_flag(word: str) -> bool:
-    """A single dash is an argument."""
-    return len(word) > 1 and word[0] == "-"
+HELP: Final = Flag(("help", "h"), BOOL, "show help")
 
 
 def parse(flags: Sequence[Flag], words: Sequence[str], *, anywhere: bool = False) -> Parsed:
@@ -135,51 +110,27 @@ def parse(flags: Sequence[Flag], words: Sequence[str], *, anywhere: bool = False
     With `anywhere` they may also stand between and behind the arguments.
     """
     known = {name: flag for flag in flags for name in flag.names}
-    values: dict[str, Value] = {
+    values: dict[str, object] = {
         flag.names[0]: flag.kind(flag.default or ("false" if flag.kind is BOOL else ""))
         for flag in flags
     }
     seen: set[str] = set()
     error = None
-    arguments: list[str] = []
-    position = 0
-    while position < len(words) and (anywhere or is_flag(words[position])):
-        word = words[position]
-        position += 1
-        if not is_flag(word):
-            arguments.append(word)
-            continue
-        if word == "--":
-            break
-        name, has_value, value = word[2 if word[1] == "-" else 1 :].partition("=")
-        flag = known.get(name)
-        if not name or name[0] == "-":
-            error = f"bad flag syntax: {word}"
-            break
-        if flag is None:
-            error = f"flag provided but not defined: -{name}"
-            break
-        if not has_value:
-            if flag.kind is BOOL:
-                value = "true"
-            elif position < len(words):
-                value = words[position]
-                position += 1
-            else:
-                error = f"flag needs an argument: -{name}"
-                break
-        try:
+    is_boolean = {name: flag.kind is BOOL for name, flag in known.items()}
+    scanner = FlagScanner(words, is_boolean, anywhere=anywhere)
+    try:
+        for name, text in scanner:
+            flag = known[name]
             earlier = values[flag.names[0]]
-            if isinstance(earlier, list):
-                earlier.append(value)
-            else:
-                values[flag.names[0]] = flag.kind(value)
-        except ValueError:
-            error = f"invalid value for flag -{name}"
-            break
-        seen.add(name)
-    arguments += words[position:]
-    return Parsed(Flags(values), arguments, error, _two_forms(flags, seen))
+            values[flag.names[0]] = (
+                (*earlier, text) if isinstance(earlier, tuple) else flag.kind(text)
+            )
+            seen.add(name)
+    except FlagSyntaxError as invalid:
+        error = str(invalid)
+    except ValueError:
+        error = f"invalid value for flag -{name}"
+    return Parsed(Flags(values), scanner.arguments, error, _two_forms(flags, seen))
 
 
 def _two_forms(flags: Sequence[Flag], seen: set[str]) -> str | None:

@@ -11,37 +11,32 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
 from kvraft.lib.cli.url import MAX_PORT, Url
 from kvraft.lib.http.blocking import Connection, addresses_of, connect, reason, start_tls
-from kvraft.lib.http.message import ConnectError, ConnectionLost, Headers, ReadTimeout, end_to_end
-from kvraft.lib.net.limits import NAME_FRESH_S
-from kvraft_cli.limits import MAX_ANSWER_BYTES
+from kvraft.lib.http.message import (
+    MAX_RESPONSE_BYTES,
+    ConnectError,
+    ConnectionLost,
+    ReadTimeout,
+    Receive,
+    Response,
+    basic_auth,
+    encode_request,
+)
+from kvraft.lib.net.blocking import NAME_FRESH_S
 
 if TYPE_CHECKING:
     import ssl
 
     from aiohappyeyeballs import AddrInfoType
 
-FORM = "application/x-www-form-urlencoded"
-JSON = "application/json"
-
 
 Dial = Callable[[float | None], socket.socket]
 """Makes a connection within so many seconds. Raises Unreachable."""
-
-Receive = Callable[[bytes], object]
-_NOT_GOOD: Final = 300  # the first status that does not bring what was asked for
-
-
-class Response:
-    def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
-        self.status = status
-        self.headers = headers
-        self.body = body
 
 
 class Transport:
@@ -97,18 +92,20 @@ class Transport:
         _check(url)
         if deadline is not None and self.now_s() >= deadline:
             raise DeadlineExceeded
-        begins = None  # when the answer has to
+        header_deadline = None
         try:
             connection = self._kept_to(url)
             if connection is None and self._dial_instead is None:
                 self._look_up(url.address)
             if header_timeout_s is not None:
-                begins = self.now_s() + header_timeout_s
-            first = min((each for each in (deadline, begins) if each is not None), default=None)
+                header_deadline = self.now_s() + header_timeout_s
+            first = min(
+                (each for each in (deadline, header_deadline) if each is not None), default=None
+            )
             connection = connection or self._dial(url, first)
             try:
                 connection.send(_request_bytes(method, url, headers, body), self._left_s(first))
-                response = self._reply(connection, deadline, receive)
+                response = self._read_response(connection, deadline, receive)
             except BaseException:
                 connection.close()
                 raise
@@ -127,7 +124,7 @@ class Transport:
             if unsent or isinstance(error, ReadTimeout):
                 if deadline is not None and self.now_s() >= deadline:
                     raise DeadlineExceeded from None
-                if begins is not None and self.now_s() >= begins:
+                if header_deadline is not None and self.now_s() >= header_deadline:
                     text = "client: endpoint exceeded header timeout"
                     raise HeaderTimeout(text, unsent=unsent) from None
             text = str(error)
@@ -181,16 +178,16 @@ class Transport:
             sock = start_tls(sock, url.address[0], self._tls(), self._left_s(end))
         return Connection(sock)
 
-    def _reply(
+    def _read_response(
         self, connection: Connection, deadline: float | None, receive: Receive | None
     ) -> Response:
-        answer, body = connection.response, b""
-        if receive is None or answer.status >= _NOT_GOOD:
-            body = connection.read_all(self._left_s(deadline), MAX_ANSWER_BYTES)
+        body = b""
+        if receive is None or connection.response.status >= 300:
+            body = connection.read_all(self._left_s(deadline), MAX_RESPONSE_BYTES)
         else:
             while piece := connection.read(self._left_s(deadline)):
                 receive(piece)
-        return Response(answer.status, Headers(end_to_end(answer.fields)), body)
+        return connection.response.with_body(body)
 
 
 def _check(url: Url) -> None:
@@ -220,17 +217,10 @@ def unix_socket(path: str) -> Dial:
 def _request_bytes(
     method: str, url: Url, headers: Sequence[tuple[str, str]], body: bytes | None
 ) -> bytes:
-    lines = [
-        f"{method} {url.target} HTTP/1.1",
-        f"Host: {_without_zone(url.host)}",
-        "User-Agent: kvraftctl",
-        *(f"{name}: {value}" for name, value in headers),
-    ]
+    fields = [("Host", _without_zone(url.host)), ("User-Agent", "kvraftctl"), *headers]
     if url.user is not None and not any(name == "Authorization" for name, _ in headers):
-        lines.append(f"Authorization: {basic(url.user)}")
-    if body is not None:
-        lines.append(f"Content-Length: {len(body)}")
-    return "\r\n".join(lines).encode("utf-8", "surrogateescape") + b"\r\n\r\n" + (body or b"")
+        fields.append(("Authorization", basic_auth(url.user)))
+    return encode_request(method, url.target, fields, body)
 
 
 def _without_zone(host: str) -> str:
@@ -239,11 +229,3 @@ def _without_zone(host: str) -> str:
         return host
     name, _, rest = host.partition("%")
     return name + rest[rest.find("]") :]
-
-
-def basic(credentials: str) -> str:
-    """The value of the header for `name:password`."""
-    import binascii
-
-    data = credentials.encode("utf-8", "surrogateescape")
-    return "Basic " + binascii.b2a_base64(data, newline=False).decode()

@@ -14,23 +14,27 @@ import select
 import socket
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.http.limits import RECEIVE_BYTES, TCP_PROBE_S, TCP_PROBES
 from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,
     MalformedResponse,
     ReadTimeout,
     ResponseParser,
+    encode_request,
 )
 from kvraft.lib.net.blocking import NoConnection, connect_first
-from kvraft.lib.net.limits import LOOKUP_S
 
 if TYPE_CHECKING:
     import ssl
 
     from aiohappyeyeballs import AddrInfoType
+
+RECEIVE_BYTES: Final = 64 << 10  # read from a socket at once: most responses fit
+TCP_PROBE_S: Final = 15  # keep-alive, so that a watch notices a machine that is down
+TCP_PROBES: Final = 2  # unacknowledged in a row
+LOOKUP_S: Final = 30  # for one name: a dead name server costs 5 s for each search domain
 
 
 class Connection:
@@ -129,7 +133,7 @@ def get(
     server: str,
     target: str,
     limit_s: float,
-    headers: Sequence[str] = (),
+    headers: Sequence[tuple[str, str]] = (),
     context: ssl.SSLContext | None = None,
 ) -> Connection:
     """Send a GET to a server, which a URL names; the caller reads the body, and closes.
@@ -145,14 +149,9 @@ def get(
 
         sock = start_tls(sock, address.host, context or default_context(), limit_s)
     connection = Connection(sock)
-    lines = [
-        f"GET {target} HTTP/1.1",
-        f"Host: {host_header(server)}",
-        "Connection: close",
-        *headers,
-    ]
+    fields = [("Host", host_header(server)), ("Connection", "close"), *headers]
     try:
-        connection.send("\r\n".join([*lines, "", ""]).encode(), limit_s)
+        connection.send(encode_request("GET", target, fields), limit_s)
     except BaseException:
         connection.close()
         raise

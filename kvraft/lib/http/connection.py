@@ -16,15 +16,22 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from kvraft.lib.http.limits import IDLE_CONNECTION_S, SMALL_RESPONSE_BYTES
-from kvraft.lib.http.message import ConnectError as ConnectError
-from kvraft.lib.http.message import ConnectionLost as ConnectionLost
-from kvraft.lib.http.message import MalformedResponse, ResponseParser, end_to_end, value_of
-from kvraft.lib.http.message import ReadTimeout as ReadTimeout
+from kvraft.lib.http.message import (
+    ConnectError,
+    ConnectionLost,
+    MalformedResponse,
+    ReadTimeout,
+    ResponseParser,
+    end_to_end,
+    value_of,
+)
 from kvraft.lib.net.tls import remote_alert
 
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
+
+SMALL_RESPONSE_BYTES: Final = 64 << 10  # buffered completely, and delivered in one call
+IDLE_CONNECTION_S: Final = 30  # less than servers and most load balancers allow
 
 # Nearly all answers are small ones about keys, whose heads members write like this. Go's order of
 # what its server adds is not that of what a proxy passes on.

@@ -1,10 +1,9 @@
-"""Bounds that all HTTP servers share, and all clients, each with the reason for its number."""
+"""Bounds that all HTTP servers share, each with the reason for its number."""
 
 from __future__ import annotations
 
 from typing import Final
 
-# --- servers -----------------------------------------------------------------------------
 MAX_KNOWN_HOSTS: Final = 1024  # Host headers already checked; servers have a few names
 MAX_KNOWN_HOST_BYTES: Final = 300  # each of them: a name of 255 bytes and a port
 LISTEN_BACKLOG: Final = 1024  # connections the kernel completes while the loop is busy
@@ -20,15 +19,3 @@ PRESSURE_THRESHOLD: Final = (
     0.8  # of connections or bytes in use; where etcd 2.3 warns of descriptors
 )
 SWEEP_SLICE: Final = 2000  # connections looked at in one turn of the loop: about 0.5 ms
-
-# --- clients -----------------------------------------------------------------------------
-MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20  # as long as that of a request may be
-MAX_ERROR_BODY_BYTES: Final = 64 << 10  # of an answer that only explains a refusal
-RECEIVE_BYTES: Final = 64 << 10  # taken from a socket at once: most answers fit
-SMALL_RESPONSE_BYTES: Final = 64 << 10  # kept whole in memory
-UNREAD_BYTES: Final = 256 << 10  # of a stream whose reader is slow; then the server waits
-IDLE_CONNECTION_S: Final = 30  # less than servers and most balancers allow
-POOL_SWEEP_S: Final = 0.5  # how often deadlines, which have seconds, are looked at
-LONGEST_DIAL_S: Final = 300  # if the user sets no limit; systems give up after two minutes
-TCP_PROBE_S: Final = 15  # keep-alive, so that a watch notices a machine that is gone
-TCP_PROBES: Final = 2  # unanswered in a row

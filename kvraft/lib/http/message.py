@@ -1,20 +1,26 @@
-"""Parses answers: the bytes of a connection go in, one answer after another comes out.
+"""HTTP/1.1 messages for all our clients, blocking or not: headers, requests, responses, errors.
 
-Pure. All our HTTP clients read with this, and fail with these errors, whether they wait on an event
-loop or block.
+Pure. The type of an error says whether the request may have been executed: after `ConnectError`
+nothing was sent, after `ConnectionLost` it may have been, and after `ReadTimeout` the server may
+still be working on it.
 """
 
-from __future__ import annotations
-
+# Annotations are not postponed: `NamedTuple` would compile them at each start.
 import re
-from collections.abc import Iterator, Mapping
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from kvraft.lib.http.limits import MAX_RESPONSE_HEAD_BYTES
+FORM: Final = "application/x-www-form-urlencoded"
+JSON: Final = "application/json"
+MAX_RESPONSE_BYTES: Final = 1 << 30  # of one body: a tree of several million keys fits
+MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20  # the same as for the headers of a request
+MAX_ERROR_BODY_BYTES: Final = 64 << 10  # what is read of a response that only explains an error
 
 Fields = list[tuple[bytes, bytes]]
+Receive = Callable[[bytes], object]
+"""Takes the body of a successful response, piece by piece."""
 
 # They belong to one connection, not to the message (RFC 9110, section 7.6.1).
 _HOP_BY_HOP: Final = frozenset(
@@ -88,6 +94,32 @@ class Headers(Mapping[str, str]):
 
     def __len__(self) -> int:
         return len(self._by_name())
+
+
+def encode_request(
+    method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes | None = None
+) -> bytes:
+    """Serialize a request. It gets a Content-Length unless `body` is None."""
+    lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
+    length = "" if body is None else f"Content-Length: {len(body)}\r\n"
+    head = f"{method} {target} HTTP/1.1\r\n{lines}{length}\r\n"
+    return head.encode("utf-8", "surrogateescape") + (body or b"")
+
+
+def basic_auth(credentials: str, errors: str = "surrogateescape") -> str:
+    """The value of an Authorization header for `name:password`."""
+    import binascii  # most commands send no credentials
+
+    data = credentials.encode("utf-8", errors)
+    return "Basic " + binascii.b2a_base64(data, newline=False).decode()
+
+
+class Response(NamedTuple):
+    """A complete response."""
+
+    status: int
+    headers: Headers
+    body: bytes
 
 
 _BODILESS: Final = frozenset((204, 304))
@@ -178,6 +210,10 @@ class ResponseParser:
         """Whether the head tells how long the body is, or that there is none."""
         bodiless = self._head_only or self.status in _BODILESS
         return bodiless or value_of(self.fields, b"content-length") is not None
+
+    def with_body(self, body: bytes) -> Response:
+        """The response with the parsed status and headers, and this body."""
+        return Response(self.status, Headers(end_to_end(self.fields)), body)
 
     def take_body(self) -> bytes:
         """The part of the body that has arrived since the last call."""

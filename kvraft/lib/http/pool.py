@@ -10,173 +10,27 @@ import asyncio
 import ssl
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvraft.lib.http.blocking import enable_keepalive
-from kvraft.lib.http.connection import (
+from kvraft.lib.http.connection import Connection, ResponseHandler
+from kvraft.lib.http.message import (
+    MAX_ERROR_BODY_BYTES,
     ConnectError,
-    Connection,
     ConnectionLost,
+    Headers,
     ReadTimeout,
-    ResponseHandler,
+    Receive,
+    Response,
 )
-from kvraft.lib.http.limits import LONGEST_DIAL_S, MAX_ERROR_BODY_BYTES, POOL_SWEEP_S, UNREAD_BYTES
-from kvraft.lib.http.message import Headers
 from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import remote_alert
 
-
-class Stream:
-    """An `ResponseHandler` for one reader, who gets pieces by `read`.
-
-    A slow reader makes the server wait. `close` it in the end.
-    """
-
-    def __init__(self, pool: Pool) -> None:
-        self.connection: Connection | None = None
-        self.status = 0
-        self.headers = Headers(b"")
-        self.begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._pool = pool
-        self._unread = bytearray()
-        self._ended = False
-        self._error: ConnectError | ConnectionLost | None = None
-        self._readable = asyncio.Event()
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether nothing has come that was not read; the end of the answer counts as something."""
-        return not self._unread and not self._ended
-
-    async def read(self) -> bytes:
-        """The next part of the body, as soon as there is any; empty at the end. Raises Broken.
-
-        May be cancelled without a loss.
-        """
-        await self._readable.wait()
-        if not self._unread and self._error is not None:
-            raise self._error
-        data = bytes(self._unread)
-        self._unread.clear()
-        if not self._ended:
-            self._readable.clear()
-            if self.connection is not None:
-                self.connection.resume()
-        return data
-
-    def close(self) -> None:
-        if not self._ended:
-            self._ended = True
-            self._pool.cancel(self)
-        self._readable.set()
-
-    # --- see `ResponseHandler` --------------------------------------------------------------------
-
-    def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
-    ) -> None:
-        self.status = int(status[:3])
-        self.headers = Headers(headers)
-        if not self.begun.done():
-            self.begun.set_result(None)
-        self.on_body(body, complete)
-
-    def on_body(self, data: bytes, complete: bool) -> None:
-        self._unread += data
-        self._ended = complete
-        if data or complete:
-            self._readable.set()
-        if not complete and len(self._unread) > UNREAD_BYTES and self.connection is not None:
-            self.connection.pause()
-
-    def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self._ended = True
-        self._error = error
-        self._readable.set()
-        if not self.begun.done():
-            self.begun.set_exception(error)
-
-
-Receive = Callable[[bytes], object]
-
-_FIRST_NON_SUCCESS: Final = 300  # the first status that does not bring what was asked for
-
-
-class Response(NamedTuple):
-    """A complete answer."""
-
-    status: int
-    headers: Headers
-    body: bytes
-
-
-class BufferingHandler:
-    """An `ResponseHandler` that collects a whole answer for a future.
-
-    A success of more than `max_bytes` is refused; of a page that explains at length why there is
-    none, the beginning is enough. With `receive`, that gets the body of a success in pieces.
-    """
-
-    __slots__ = (
-        "_headers",
-        "_max_bytes",
-        "_pieces",
-        "_receive",
-        "_size",
-        "_status",
-        "future",
-        "finished",
-        "connection",
-    )
-
-    def __init__(
-        self, future: asyncio.Future[Response], max_bytes: int, receive: Receive | None = None
-    ) -> None:
-        self.connection: Connection | None = None
-        self.future = future
-        self.finished = False  # the connection will say no more
-        self._max_bytes = max_bytes
-        self._receive = receive
-        self._status = 0
-        self._headers = b""
-        self._pieces: list[bytes] = []
-        self._size = 0
-
-    def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
-    ) -> None:
-        self._status = int(status[:3])
-        self._headers = headers
-        self.on_body(body, complete)
-
-    def on_body(self, data: bytes, complete: bool) -> None:
-        self.finished = complete
-        if self.future.done():
-            return
-        good = self._status < _FIRST_NON_SUCCESS
-        if good and self._receive is not None:
-            try:
-                self._receive(data)
-            except Exception as error:
-                self.future.set_exception(error)
-                return
-        else:
-            self._pieces.append(data)
-            self._size += len(data)
-        if good and self._size > self._max_bytes:
-            text = f"the answer has more than {self._max_bytes} bytes"
-            self.future.set_exception(ConnectionLost(text))
-        elif complete or (not good and self._size > MAX_ERROR_BODY_BYTES):
-            self.future.set_result(
-                Response(self._status, Headers(self._headers), b"".join(self._pieces))
-            )
-
-    def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self.finished = True
-        if not self.future.done():
-            self.future.set_exception(error)
+UNREAD_BYTES: Final = 256 << 10  # buffered for a slow reader of a stream; then reading pauses
+POOL_SWEEP_S: Final = 0.5  # between checks of the deadlines, which are whole seconds
+LONGEST_DIAL_S: Final = 300  # if the user sets no limit; the kernel gives up after two minutes
 
 
 ContextSource = Callable[[], ssl.SSLContext]
@@ -388,6 +242,144 @@ class Pool:
         self._timer = None
         if self.connections:
             self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
+
+
+class BufferingHandler:
+    """An `ResponseHandler` that collects a whole answer for a future.
+
+    A success of more than `max_bytes` is refused; of a page that explains at length why there is
+    none, the beginning is enough. With `receive`, that gets the body of a success in pieces.
+    """
+
+    __slots__ = (
+        "_headers",
+        "_max_bytes",
+        "_pieces",
+        "_receive",
+        "_size",
+        "_status",
+        "future",
+        "finished",
+        "connection",
+    )
+
+    def __init__(
+        self, future: asyncio.Future[Response], max_bytes: int, receive: Receive | None = None
+    ) -> None:
+        self.connection: Connection | None = None
+        self.future = future
+        self.finished = False  # the connection will say no more
+        self._max_bytes = max_bytes
+        self._receive = receive
+        self._status = 0
+        self._headers = b""
+        self._pieces: list[bytes] = []
+        self._size = 0
+
+    def on_headers(
+        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+    ) -> None:
+        self._status = int(status[:3])
+        self._headers = headers
+        self.on_body(body, complete)
+
+    def on_body(self, data: bytes, complete: bool) -> None:
+        self.finished = complete
+        if self.future.done():
+            return
+        good = self._status < 300
+        if good and self._receive is not None:
+            try:
+                self._receive(data)
+            except Exception as error:
+                self.future.set_exception(error)
+                return
+        else:
+            self._pieces.append(data)
+            self._size += len(data)
+        if good and self._size > self._max_bytes:
+            text = f"the answer has more than {self._max_bytes} bytes"
+            self.future.set_exception(ConnectionLost(text))
+        elif complete or (not good and self._size > MAX_ERROR_BODY_BYTES):
+            self.future.set_result(
+                Response(self._status, Headers(self._headers), b"".join(self._pieces))
+            )
+
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
+        self.finished = True
+        if not self.future.done():
+            self.future.set_exception(error)
+
+
+class Stream:
+    """An `ResponseHandler` for one reader, who gets pieces by `read`.
+
+    A slow reader makes the server wait. `close` it in the end.
+    """
+
+    def __init__(self, pool: Pool) -> None:
+        self.connection: Connection | None = None
+        self.status = 0
+        self.headers = Headers(b"")
+        self.begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._pool = pool
+        self._unread = bytearray()
+        self._ended = False
+        self._error: ConnectError | ConnectionLost | None = None
+        self._readable = asyncio.Event()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing has come that was not read; the end of the answer counts as something."""
+        return not self._unread and not self._ended
+
+    async def read(self) -> bytes:
+        """The next part of the body, as soon as there is any; empty at the end. Raises Broken.
+
+        May be cancelled without a loss.
+        """
+        await self._readable.wait()
+        if not self._unread and self._error is not None:
+            raise self._error
+        data = bytes(self._unread)
+        self._unread.clear()
+        if not self._ended:
+            self._readable.clear()
+            if self.connection is not None:
+                self.connection.resume()
+        return data
+
+    def close(self) -> None:
+        if not self._ended:
+            self._ended = True
+            self._pool.cancel(self)
+        self._readable.set()
+
+    # --- see `ResponseHandler` --------------------------------------------------------------------
+
+    def on_headers(
+        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+    ) -> None:
+        self.status = int(status[:3])
+        self.headers = Headers(headers)
+        if not self.begun.done():
+            self.begun.set_result(None)
+        self.on_body(body, complete)
+
+    def on_body(self, data: bytes, complete: bool) -> None:
+        self._unread += data
+        self._ended = complete
+        if data or complete:
+            self._readable.set()
+        if not complete and len(self._unread) > UNREAD_BYTES and self.connection is not None:
+            self.connection.pause()
+
+    def on_error(self, error: ConnectError | ConnectionLost) -> None:
+        self._ended = True
+        self._error = error
+        self._readable.set()
+        if not self.begun.done():
+            self.begun.set_exception(error)
 
 
 def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:

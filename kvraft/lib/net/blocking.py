@@ -13,12 +13,13 @@ import socket
 import time
 from collections.abc import Iterator, Sequence
 from itertools import chain, zip_longest
-from typing import TYPE_CHECKING, Any
-
-from kvraft.lib.net.limits import DIAL_STAGGER_S
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
+
+DIAL_STAGGER_S: Final = 0.25  # then the next address of a host is tried in parallel; RFC 8305
+NAME_FRESH_S: Final = 10  # addresses are used without a new lookup; a moved host is found soon
 
 
 class NoConnection(OSError):

@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from kvraft.lib.net import limits
+from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ async def connect(
     loop = asyncio.get_running_loop()
     name = None if context is None else address.certified
     try:
-        async with asyncio.timeout(limit_s + limits.DIAL_STAGGER_S * (len(addresses) - 1)):
+        async with asyncio.timeout(limit_s + DIAL_STAGGER_S * (len(addresses) - 1)):
             sock = await _first(addresses)
         async with asyncio.timeout(limit_s):
             return await loop.create_connection(
@@ -67,7 +67,7 @@ async def _first(addresses: list[AddrInfoType]) -> socket.socket:
     from aiohappyeyeballs import start_connection  # a member without others needs no sockets
 
     try:
-        return await start_connection(addresses, happy_eyeballs_delay=limits.DIAL_STAGGER_S)
+        return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)
     except OSError as error:
         if error.errno is None:
             raise

@@ -20,7 +20,7 @@ import dns.query
 import dns.resolver
 from dns.rdtypes.IN.SRV import SRV
 
-from kvraft.lib.net.limits import SERVICES_S
+SERVICES_S: Final = 30  # a dead name server costs 2 s for each domain of a long search list
 
 _MISSING: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)
 

@@ -1,11 +1,9 @@
-"""Command lines and environment variables by the rules of Go's `flag` package.
+"""The flags and environment variables of daemons, with the syntax of `go/flag.py`.
 
-`-name x`, `--name x`, `-name=x` and `--name=x` are the same; a boolean takes a value only after
-`=`; parsing stops at the first word that is no flag; the last of a repeated flag wins. A variable
-counts if the command line lacks its flag. The texts of errors are Go's, since scripts match them.
+The last of a repeated flag wins. A variable applies if its flag is not on the command line.
 
-A program declares its flags as the fields of its settings, a `NamedTuple` with defaults; see
-`flags_of`. The server has a table instead (`start/serverflags.py`), which also makes its help.
+A daemon declares its flags as the fields of its settings, a `NamedTuple` with defaults; see
+`flags_of`. The server has a table instead (`bootstrap/server_flags.py`), which also makes its help.
 """
 
 from __future__ import annotations
@@ -13,11 +11,14 @@ from __future__ import annotations
 import logging
 import re
 import sys
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
 from kvraft.lib.go.durations import parse_whole
+from kvraft.lib.go.flag import Flags, FlagScanner, UndefinedFlag
+from kvraft.lib.go.flag import FlagSyntaxError as FlagSyntaxError
+from kvraft.lib.go.flag import FlagValueError as FlagValueError
+from kvraft.lib.go.flag import read_boolean as read_boolean
 from kvraft.lib.net.urls import UrlError, check_url, join_host_port, parse_urls, split_host_port
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote, without_credentials
@@ -27,8 +28,6 @@ _UNSIGNED: Final = (
     r"|(?P<oct>0[oO]?(?:_?[0-7])+)|(?P<dec>0|[1-9](?:_?[0-9])*)"
 )
 _BASES: Final = {"hex": 16, "bin": 2, "oct": 8, "dec": 10}
-_TRUE: Final = frozenset(("1", "t", "T", "TRUE", "true", "True"))
-_FALSE: Final = frozenset(("0", "f", "F", "FALSE", "false", "False"))
 
 
 class Exit(NamedTuple):
@@ -44,16 +43,8 @@ class Exit(NamedTuple):
         sys.exit(self.code)
 
 
-class FlagSyntaxError(Exception):
-    """The command line cannot be read; the text is the line to print."""
-
-
 class HelpRequested(Exception):
     """`-h` or `--help` was found."""
-
-
-class FlagValueError(ValueError):
-    """A value does not suit its flag; the text is the reason alone."""
 
 
 class Flag(NamedTuple):
@@ -71,12 +62,12 @@ class Flag(NamedTuple):
     help: str = ""
 
 
-class FlagSet:
+class FlagSet(Flags):
     """The flags of one program and the values they have got so far."""
 
     def __init__(self, flags: Iterable[Flag]) -> None:
         self._flags = {flag.name: flag for flag in flags}
-        self._values: dict[str, object] = {flag.name: flag.default for flag in self._flags.values()}
+        super().__init__({flag.name: flag.default for flag in self._flags.values()})
         self.given: set[str] = set()
         self.lines: list[LogLine] = []
 
@@ -84,14 +75,20 @@ class FlagSet:
         return sorted(self._flags)
 
     def parse(self, argv: Sequence[str]) -> list[str]:
-        """Take the flags from a command line; returns the words after them."""
-        words = deque(argv)
-        while words and len(words[0]) > 1 and words[0].startswith("-"):
-            word = words.popleft()
-            if word == "--":
-                break
-            self._parse_one(word, words)
-        return list(words)
+        """Parse the flags of a command line, and return the words after them."""
+        scanner = FlagScanner(argv, {name: flag.boolean for name, flag in self._flags.items()})
+        try:
+            for name, text in scanner:
+                self.set(name, text)
+        except UndefinedFlag as error:
+            if error.name in ("h", "help"):
+                raise HelpRequested from None
+            raise
+        except FlagValueError as error:
+            value = f"value {quote(text)} for"
+            which = f"boolean {value}" if self._flags[name].boolean else f"{value} flag"
+            raise FlagSyntaxError(f"invalid {which} -{name}: {error}") from None
+        return scanner.arguments
 
     def set(self, name: str, text: str) -> None:
         """Give a flag its value; raises `FlagValueError`."""
@@ -107,29 +104,6 @@ class FlagSet:
         """The arguments for a class of settings: `others`, and the flags that its fields name."""
         values = {name.replace("-", "_"): value for name, value in self._values.items()}
         return {name: values[name] for name in names if name in values} | others
-
-    def text(self, name: str) -> str:
-        """The value of a flag that holds text."""
-        value = self._values[name]
-        assert isinstance(value, str)
-        return value
-
-    def number(self, name: str) -> int:
-        """The value of a flag that holds a number."""
-        value = self._values[name]
-        assert isinstance(value, int)
-        return value
-
-    def boolean(self, name: str) -> bool:
-        value = self._values[name]
-        assert isinstance(value, bool)
-        return value
-
-    def items(self, name: str) -> tuple[str, ...]:
-        """The value of a flag that holds a list."""
-        value = self._values[name]
-        assert isinstance(value, tuple)
-        return value
 
     def read_environment(self, environ: Mapping[str, str], prefix: str) -> None:
         """Fill flags from variables named `<prefix>_<FLAG>`; empty ones count as unset.
@@ -164,33 +138,6 @@ class FlagSet:
         if first_error:
             raise first_error
 
-    def _parse_one(self, word: str, words: deque[str]) -> None:
-        text = word[2:] if word.startswith("--") else word[1:]
-        if not text or text[0] in "-=":
-            raise FlagSyntaxError(f"bad flag syntax: {word}")
-        name, equals, value = text.partition("=")
-        flag = self._flags.get(name)
-        if flag is None:
-            if name in ("h", "help"):
-                raise HelpRequested
-            raise FlagSyntaxError(f"flag provided but not defined: -{name}")
-        if not equals:
-            if flag.boolean:
-                value = "true"
-            elif words:
-                value = words.popleft()
-            else:
-                raise FlagSyntaxError(f"flag needs an argument: -{name}")
-        try:
-            self.set(name, value)
-        except FlagValueError as error:
-            which = (
-                f"boolean value {quote(value)} for"
-                if flag.boolean
-                else (f"value {quote(value)} for flag")
-            )
-            raise FlagSyntaxError(f"invalid {which} -{name}: {error}") from None
-
     def _note(self, text: str, level: int = logging.INFO) -> None:
         self.lines.append(LogLine(level, "flags", text))
 
@@ -205,15 +152,6 @@ class FlagSet:
 def read_text(text: str) -> str:
     """Anything."""
     return text
-
-
-def read_boolean(text: str) -> bool:
-    """The twelve spellings of true and false that Go knows."""
-    if text in _TRUE:
-        return True
-    if text in _FALSE:
-        return False
-    raise FlagValueError("parse error")
 
 
 def read_unsigned(text: str) -> int:

@@ -8,22 +8,43 @@ failure is the caller's business, so each is put into one of three classes.
 from __future__ import annotations
 
 import asyncio
-import base64
-import json
 import os
 import re
 import socket
 import ssl
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from http import HTTPStatus
 from types import TracebackType
-from typing import Any, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 from urllib.parse import quote as escape
 from urllib.parse import unquote, urlencode, urlsplit
 
-from kvraft.lib.http.connection import ConnectError, Connection, ConnectionLost, ReadTimeout
-from kvraft.lib.http.pool import Pool, Response
+from kvraft.client.codec import (
+    INDEX_HEADER,
+    REDIRECTS,
+    ErrorBody,
+    KeysResponse,
+    Node,
+    Pairs,
+    parse_error,
+    parse_keys_response,
+    read_query,
+    server_error_text,
+    wait_query,
+    write_form,
+)
+from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.message import (
+    FORM,
+    ConnectError,
+    ConnectionLost,
+    ReadTimeout,
+    Response,
+    basic_auth,
+    encode_request,
+)
+from kvraft.lib.http.pool import Pool
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
@@ -37,10 +58,7 @@ DEADLINE: Final = "context deadline exceeded"
 KEY_EXISTS: Final = 105
 HISTORY_CLEARED: Final = 401
 
-_HEADERS: Final = "User-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n"
-_FORM: Final = "Content-Type: application/x-www-form-urlencoded\r\n"
-_READ: Final = "quorum=false&recursive=false&sorted=false"
-_REDIRECTS: Final = (301, 302, 303, 307, 308)
+_HEADERS: Final = (("User-Agent", "Go-http-client/1.1"), ("Accept-Encoding", "gzip"))
 _GO_SIZE: Final = re.compile(r"[+-]?[0-9]{1,20}").fullmatch
 
 
@@ -59,11 +77,9 @@ class ServiceUnreachable(RequestFailed):
 class RequestRejected(RequestFailed):
     """The store behind the service answered with a numbered error."""
 
-    def __init__(self, document: Mapping[str, Any]) -> None:
-        code, message = document["errorCode"], document.get("message", "")
-        cause, index = document.get("cause", ""), document.get("index", 0)
-        super().__init__(f"{code}: {message} ({cause}) [{index}]")
-        self.code = code
+    def __init__(self, error: ErrorBody) -> None:
+        super().__init__(f"{error.code}: {error.message} ({error.cause}) [{error.index}]")
+        self.code = error.code
 
 
 class Registration(NamedTuple):
@@ -132,81 +148,78 @@ class DiscoveryClient:
 
     async def size(self) -> int:
         """The size of the cluster."""
-        _, document = await self._request("GET", "/_config/size", _READ)
-        text = _node(document).get("value", "")
-        if type(text) is not str or not _GO_SIZE(text) or int(text) < 1:
+        text = (await self._request("GET", "/_config/size", read_query())).node.value
+        if not _GO_SIZE(text) or int(text) < 1:
             raise RequestFailed("discovery: size key is bad")
         return int(text)
 
     async def listing(self) -> Listing:
-        index, document = await self._request("GET", "", _READ)
-        node = _node(document)
-        children = node.get("nodes") or []
-        if type(children) is not list or len(children) > limits.DISCOVERY_MAX_REGISTRATIONS:
+        _, node, _, index = await self._request("GET", "", read_query())
+        children = node.nodes or []
+        if not node.key or len(children) > limits.DISCOVERY_MAX_REGISTRATIONS:
             raise RequestFailed(BAD_ENDPOINT)
-        found = [_registration(child) for child in children if not _is_directory(child)]
+        found = [
+            Registration(child.key.rpartition("/")[2], child.value, child.created_index)
+            for child in (_checked(child) for child in children if not child.dir)
+        ]
         found.sort(key=lambda item: item.created_index)
-        return Listing(index, _text(node, "key"), tuple(found))
+        return Listing(index, node.key, tuple(found))
 
     async def register(self, id_hex: str, value: str) -> int:
         """Take a place; the index of that change. Raises RequestRefused if the id has one."""
-        body = urlencode({"value": value})
+        body = urlencode(write_form(value))
         try:
-            _, document = await self._request("PUT", f"/{id_hex}", "prevExist=false", body)
+            result = await self._request("PUT", f"/{id_hex}", [("prevExist", "false")], body)
         except ServiceUnreachable:
             # The place may be taken, and a second try would find it taken by this member.
             raise RequestFailed(UNAVAILABLE) from None
-        return _number(_node(document), "createdIndex")
+        return _checked(result.node).created_index
 
     async def wait_for_own(self, id_hex: str, index: int) -> None:
         """Return once the member that answers reads has seen the registration at `index`."""
-        await self._request("GET", f"/{id_hex}", f"recursive=false&wait=true&waitIndex={index}")
+        await self._request("GET", f"/{id_hex}", wait_query(index, recursive=False))
 
     async def wait(self, index: int) -> Event | None:
         """The first event at or after `index`; None if the service ended the wait without one."""
-        query = f"recursive=true&wait=true&waitIndex={index}"
+        query = wait_query(index, recursive=True)
         try:
             status, _, body = await self._send("GET", "", query, None, limits.DISCOVERY_WAIT_S)
         except TimeoutError:
             return None
         if status == HTTPStatus.OK and not body.strip():
             return None
-        document = _document(status, body)
-        node = _node(document)
+        action, node, _, _ = _result(status, body)
+        if not action or _checked(node).modified_index < 1:
+            raise RequestFailed(BAD_ENDPOINT)
         return Event(
-            _text(document, "action"),
-            _text(node, "key"),
-            _is_directory(node),
-            str(node.get("value", "")),
-            _number(node, "createdIndex"),
-            _number(node, "modifiedIndex"),
+            action, node.key, node.dir, node.value, node.created_index, node.modified_index
         )
 
     # --- sending -----------------------------------------------------------------------
 
     async def _request(
-        self, method: str, path: str, query: str, body: str | None = None
-    ) -> tuple[int, dict[str, Any]]:
-        """The store's index and the document of an answer."""
+        self, method: str, path: str, query: Pairs, body: str | None = None
+    ) -> KeysResponse:
         try:
             status, index, raw = await self._send(method, path, query, body, self._limit_s)
         except TimeoutError:
             raise RequestFailed(DEADLINE) from None
-        document = _document(status, raw)
+        result = _result(status, raw)
         if not index.isascii() or not index.isdigit() or len(index) > limits.MAX_INDEX_DIGITS:
             raise RequestFailed(BAD_ENDPOINT)
-        return int(index), document
+        return result._replace(etcd_index=int(index))
 
     async def _send(
-        self, method: str, path: str, query: str, body: str | None, limit_s: float
+        self, method: str, path: str, query: Pairs, body: str | None, limit_s: float
     ) -> tuple[int, str, bytes]:
         """Status, index and body of an answer that is no server's error. Raises TimeoutError."""
-        url = f"{self.base}{escape(self._prefix, safe='/%~:@!$&()*+,;=')}{path}?{query}"
+        prefix = escape(self._prefix, safe="/%~:@!$&()*+,;=")
+        url = f"{self.base}{prefix}{path}?{urlencode(query)}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
         response = await self._exchange(method, url, body, limit_s)
         for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
             # A redirected PUT has no body any more, so follow redirects of GET only.
-            if response.status not in _REDIRECTS or method != "GET":
+            if response.status not in REDIRECTS or method != "GET":
                 break
             try:
                 url = redirect_url(url, response.headers.get("Location", ""))
@@ -216,8 +229,8 @@ class DiscoveryClient:
         if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
         if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            raise ServiceUnreachable(self._trouble(response.status))
-        return response.status, response.headers.get("X-Etcd-Index", ""), _unpacked(response)
+            raise ServiceUnreachable(server_error_text(self.base, response.status))
+        return response.status, response.headers.get(INDEX_HEADER), _unpacked(response)
 
     async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Response:
         """Never repeats a PUT: it would find its own key, and take it for another member's."""
@@ -225,13 +238,13 @@ class DiscoveryClient:
         parts = urlsplit(url)
         endpoint = f"{parts.scheme}://{parts.netloc}"
         target = url.removeprefix(endpoint)
-        lines = f"Host: {host_header(url)}\r\n{_HEADERS}{_login(endpoint)}"
+        headers = [("Host", host_header(url)), *_HEADERS, *_login(endpoint)]
         if self._proxy and parts.scheme == "http":
             endpoint, target = self._proxy, url
-            lines += _login(self._proxy, "Proxy-Authorization")
+            headers += _login(self._proxy, "Proxy-Authorization")
         if body is not None:
-            lines += f"{_FORM}Content-Length: {len(body)}\r\n"
-        request = f"{method} {target} HTTP/1.1\r\n{lines}\r\n{body or ''}".encode("latin-1")
+            headers.append(("Content-Type", FORM))
+        request = encode_request(method, target, headers, None if body is None else body.encode())
         pieces = bytearray()
 
         def receive(data: bytes) -> None:
@@ -260,9 +273,8 @@ class DiscoveryClient:
             proxy, _ConnectResponse, limits.DISCOVERY_REQUEST_S, context
         )
         try:
-            login = _login(self._proxy, "Proxy-Authorization")
-            head = f"CONNECT {address.header} HTTP/1.1\r\nHost: {address.header}\r\n{login}\r\n"
-            transport.write(head.encode("latin-1"))
+            headers = [("Host", address.header), *_login(self._proxy, "Proxy-Authorization")]
+            transport.write(encode_request("CONNECT", address.header, headers))
             status_line = await reader.status_line
             if status_line.split()[1:2] != ["200"]:
                 raise OSError(f"the proxy does not connect with {address.header}: {status_line}")
@@ -276,15 +288,6 @@ class DiscoveryClient:
         except BaseException:
             transport.abort()
             raise
-
-    def _trouble(self, status: int) -> str:
-        if status in (HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.SERVICE_UNAVAILABLE):
-            return f"client: etcd member {self.base} has no leader"
-        try:
-            phrase = HTTPStatus(status).phrase
-        except ValueError:
-            phrase = ""
-        return f"client: etcd member {self.base} returns server error [{phrase}]"
 
 
 class _ConnectResponse(asyncio.Protocol):
@@ -304,10 +307,10 @@ class _ConnectResponse(asyncio.Protocol):
             self.status_line.set_exception(OSError("the proxy has closed the connection"))
 
 
-def _login(url: str, header: str = "Authorization") -> str:
+def _login(url: str, header: str = "Authorization") -> Pairs:
     """The header for name and password of a URL, if it has any."""
     user, at, _ = urlsplit(url).netloc.rpartition("@")
-    return f"{header}: Basic {base64.b64encode(unquote(user).encode()).decode()}\r\n" if at else ""
+    return [(header, basic_auth(unquote(user)))] if at else []
 
 
 def _unpacked(response: Response) -> bytes:
@@ -334,51 +337,19 @@ def _reason(error: ConnectError | ConnectionLost, endpoint: str) -> str:
     return "EOF" if isinstance(error, ConnectionLost) and cause is None else str(error)
 
 
-# --- answers ---------------------------------------------------------------------------
-
-
-def _document(status: int, raw: bytes) -> dict[str, Any]:
-    """The JSON object of an answer. Raises RequestRefused for a numbered error."""
-    try:
-        document = json.loads(raw)
-    except (ValueError, RecursionError):
-        raise RequestFailed(BAD_ENDPOINT) from None
-    if type(document) is not dict:
+def _result(status: int, body: bytes) -> KeysResponse:
+    """Parse a response. Raises RequestRejected for an error with a code, else RequestFailed."""
+    error, _ = parse_error(body)
+    if error.code:
+        raise RequestRejected(error)
+    result = parse_keys_response(body)
+    if result is None or status not in (HTTPStatus.OK, HTTPStatus.CREATED):
         raise RequestFailed(BAD_ENDPOINT)
-    if type(document.get("errorCode")) is int:
-        raise RequestRejected(document)
-    if status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-        raise RequestFailed(BAD_ENDPOINT)
-    return document
+    return result
 
 
-def _node(document: dict[str, Any]) -> dict[str, Any]:
-    node = document.get("node")
-    if type(node) is not dict:
+def _checked(node: Node) -> Node:
+    """Raise RequestFailed unless the node has a key and an index."""
+    if not node.key or node.created_index < 1:
         raise RequestFailed(BAD_ENDPOINT)
     return node
-
-
-def _text(node: dict[str, Any], name: str) -> str:
-    text = node.get(name)
-    if type(text) is not str:
-        raise RequestFailed(BAD_ENDPOINT)
-    return text
-
-
-def _number(node: dict[str, Any], name: str) -> int:
-    number = node.get(name)
-    if type(number) is not int or number < 0:
-        raise RequestFailed(BAD_ENDPOINT)
-    return number
-
-
-def _is_directory(node: object) -> bool:
-    return type(node) is dict and node.get("dir") is True
-
-
-def _registration(node: object) -> Registration:
-    if type(node) is not dict:
-        raise RequestFailed(BAD_ENDPOINT)
-    id_hex = _text(node, "key").rpartition("/")[2]
-    return Registration(id_hex, str(node.get("value", "")), _number(node, "createdIndex"))

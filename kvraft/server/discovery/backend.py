@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import urlsplit, urlunsplit
 
-from kvraft.lib.http.connection import ConnectError, ConnectionLost
+from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft.lib.http.pool import Pool, Stream
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header

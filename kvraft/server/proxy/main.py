@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.errors import StorageError
 from kvraft.lib.clock import Clock, SystemClock
 from kvraft.lib.files import PosixFiles
-from kvraft.lib.http.connection import ConnectError, ConnectionLost
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.pool import Pool, Response
+from kvraft.lib.http.message import ConnectError, ConnectionLost, Response
+from kvraft.lib.http.pool import Pool
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
@@ -32,7 +32,7 @@ from kvraft.lib.program.process import refused
 from kvraft.lib.quoting import quote
 from kvraft.server.api.member_connection import ForwardingConnection
 from kvraft.server.bootstrap import addresses, process_kind, proxy_state
-from kvraft.server.bootstrap.addresses import SocketsByUrl, ListenGroup
+from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_port
 from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members

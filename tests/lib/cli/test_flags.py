@@ -12,7 +12,6 @@ from kvraft.lib.cli.flags import (
     STRING,
     Flag,
     parse,
-    parse_bool,
     parse_duration,
     parse_int,
     rearrange,
@@ -67,10 +66,6 @@ def test_flags_and_arguments(words, ttl, swap, arguments):
     ("words", "error"),
     [
         ("k -v", "flag provided but not defined: -v"),
-        ("--bogus=1", "flag provided but not defined: -bogus"),
-        ("---ttl 5", "bad flag syntax: ---ttl"),
-        ("--=5", "bad flag syntax: --=5"),
-        ("-=5", "bad flag syntax: -=5"),
         ("k --ttl", "invalid value for flag -ttl"),  # the key becomes the value
         ("--ttl", "flag needs an argument: -ttl"),
         ("--ttl soon", "invalid value for flag -ttl"),
@@ -92,8 +87,8 @@ def test_a_switch_takes_no_word_after_it():
 
 def test_a_list_collects_and_splits_nothing():
     parsed = after_command("--roles", "a,b", "-roles=c", "u")
-    assert parsed.flags.items("roles") == ["a,b", "c"]
-    assert after_command("u").flags.items("roles") == []
+    assert parsed.flags.items("roles") == ("a,b", "c")
+    assert after_command("u").flags.items("roles") == ()
 
 
 def test_two_names_of_one_flag():
@@ -190,14 +185,6 @@ def test_invalid_durations(text):
         parse_duration(text)
 
 
-def test_booleans():
-    assert [parse_bool(word) for word in "1 t T true TRUE True".split()] == [True] * 6
-    assert [parse_bool(word) for word in "0 f F false FALSE False".split()] == [False] * 6
-    for word in ("", "yes", "tRUE", "2"):
-        with pytest.raises(ValueError, match="no boolean"):
-            parse_bool(word)
-
-
 WORDS = st.lists(
     st.sampled_from(["k", "v", "-", "--", "-x", "--ttl", "5", "--ttl=5", ""]), max_size=8
 )
@@ -256,7 +243,7 @@ def test_every_spelling_says_the_same(settings, arguments, rng, behind):
     assert parsed.flags.text("swap-with-value") == last.get("swap-with-value", "")
     assert parsed.flags.text("output") == last.get("output", "simple")
     assert parsed.flags.boolean("in-order") == (last.get("in-order") == "true")
-    assert parsed.flags.items("roles") == [v for name, v in settings if name == "roles"]
+    assert parsed.flags.items("roles") == tuple(v for name, v in settings if name == "roles")
 
 
 @given(st.lists(st.text(max_size=6), max_size=6))

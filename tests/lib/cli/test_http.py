@@ -78,7 +78,7 @@ def test_a_connection_that_the_server_closed_is_replaced(transport):
 
 
 def test_an_answer_has_a_bound(transport, monkeypatch):
-    monkeypatch.setattr(http, "MAX_ANSWER_BYTES", 10)
+    monkeypatch.setattr(http, "MAX_RESPONSE_BYTES", 10)
     with Stub(lambda _: answer(200, "x" * 11)) as stub:
         assert failing(lambda: get(transport, stub.url)).text == "the answer is too large"
 

@@ -34,7 +34,7 @@ def failing(call, kind):
 
 def test_a_request_and_its_answer():
     with Stub(lambda _: answer(404, "none", X="5")) as stub:
-        connection = blocking.get(stub.url, "/a?b=c", LIMIT_S, ["A: b"])
+        connection = blocking.get(stub.url, "/a?b=c", LIMIT_S, [("A", "b")])
         assert connection.response.status == 404
         assert (b"X", b"5") in connection.response.fields
         assert body_of(connection) == b"none"

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kvraft.lib.http.connection import ConnectionLost, ReadTimeout
-from kvraft.lib.http.limits import SMALL_RESPONSE_BYTES
+from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
+from kvraft.lib.http.message import ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import default_context
 from tests.server.proxy.fakes import OK, TIMEOUT_S, say_nothing

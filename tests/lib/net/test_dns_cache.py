@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from kvraft.lib.net import limits
+from kvraft.lib.net import dns_cache
 from kvraft.lib.net.dns_cache import DnsCache
 from tests.support.loops import until
 
@@ -58,7 +58,7 @@ def time():
 
 @pytest.fixture
 def names(resolver, time, monkeypatch):
-    monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 0.01)
+    monkeypatch.setattr(dns_cache, "NAME_REFRESH_WAIT_S", 0.01)
     return DnsCache(resolver.ask, lambda: time.now_s)
 
 
@@ -101,7 +101,7 @@ async def test_an_answer_that_comes_just_before_the_question_serves(names, resol
 async def test_an_old_answer_is_used_while_a_newer_one_does_not_come(names, resolver, time):
     resolver.answer("m0", "10.0.0.1")
     await found(names, "m0")
-    time.now_s += limits.NAME_FRESH_S
+    time.now_s += dns_cache.NAME_FRESH_S
     assert await found(names, "m0") == "10.0.0.1"
     assert await found(names, "m0") == "10.0.0.1"
     assert resolver.asked == ["m0"] * 2, "the second question is still open"
@@ -119,7 +119,7 @@ async def test_a_doubted_name_is_asked_for_at_once(names, resolver, monkeypatch)
     resolver.at_once["m0"] = "10.0.0.2"
     assert await found(names, "m0") == "10.0.0.1"
     names.mark_stale("m0")
-    monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 30)
+    monkeypatch.setattr(dns_cache, "NAME_REFRESH_WAIT_S", 30)
     assert await found(names, "m0") == "10.0.0.2"
 
 
@@ -137,7 +137,7 @@ async def test_failing_name_servers_do_no_harm_for_a_day(names, resolver, time):
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
     resolver.at_once["m0"] = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
-    time.now_s += limits.NAME_KEPT_S - 1
+    time.now_s += dns_cache.NAME_KEPT_S - 1
     assert await found(names, "m0") == "10.0.0.1"
     time.now_s += 1
     with pytest.raises(OSError, match="Temporary"):
@@ -146,10 +146,10 @@ async def test_failing_name_servers_do_no_harm_for_a_day(names, resolver, time):
 
 @pytest.mark.parametrize("code", [socket.EAI_NONAME, socket.EAI_NODATA])
 async def test_a_removed_name_loses_its_addresses(names, resolver, time, monkeypatch, code):
-    monkeypatch.setattr(limits, "NAME_REFRESH_WAIT_S", 30)
+    monkeypatch.setattr(dns_cache, "NAME_REFRESH_WAIT_S", 30)
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
-    time.now_s += limits.NAME_FRESH_S
+    time.now_s += dns_cache.NAME_FRESH_S
     for error in (socket.gaierror(code, "gone"), socket.gaierror(socket.EAI_AGAIN, "outage")):
         resolver.at_once["m0"] = error
         with pytest.raises(OSError, match=error.strerror):
@@ -174,8 +174,8 @@ async def test_a_zone_stands_in_the_address(names):
 
 
 async def test_there_are_bounds(names, resolver, monkeypatch):
-    monkeypatch.setattr(limits, "NAME_THREADS", 2)
-    monkeypatch.setattr(limits, "NAMES_KEPT", 3)
+    monkeypatch.setattr(dns_cache, "NAME_THREADS", 2)
+    monkeypatch.setattr(dns_cache, "NAMES_KEPT", 3)
     hosts = [f"m{number}" for number in range(5)]
     waiting = [asyncio.create_task(found(names, host)) for host in hosts]
     await until(lambda: len(resolver.asked) == 2)

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.lib.clock import ManualClock
+from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
-from kvraft.lib.http.limits import SMALL_RESPONSE_BYTES
 from kvraft.server.http.connection import MAX_HEAD_BYTES
 from kvraft.server.proxy.limits import MAX_FAILED_PROBES
 from tests.server.proxy.fakes import OK, FakeMember, answer_ok, proxying, say_nothing
