@@ -1,14 +1,13 @@
-"""Checks credentials in front of the keys, and of what only root may change.
+"""Authenticates and authorizes requests on keys, and requests that need the root role.
 
-While auth is off a request costs one look at `AuthStore.guarded`. While it is on, a request without
-credentials and one with a password that was proven before are decided at once, from what is in
-memory; any other password is checked in a thread first. Until the member knows everything that
-was committed before its start, auth may be on or off, and requests wait.
-(etcd-2.3.8.md, sections 22.1, 22.6 and 22.7.)
+While auth is off a request costs one read of `AuthStore.guarded`. While it is on, a request without
+credentials or with a cached password is decided immediately; any other password is first checked in
+a thread. Until the member has applied everything committed before its start, it cannot know whether
+auth is on, so requests wait (etcd-2.3.8.md, sections 22.1, 22.6 and 22.7).
 
-A change that was allowed here may still be judged anew: see `outcomes.Judge`.
+A write that was allowed here may be authorized again later: see `Authorizer`.
 
-Invariant: each request is answered by exactly one of `run` and a refusal.
+Invariant: for each request, either `run` is called or a rejection is sent, exactly once.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ from kvraft.server.api.service import Service
 if TYPE_CHECKING:
     from kvraft.server.api.member_connection import MemberConnection
 
-GUEST_LOG_INTERVAL_S: Final = 1  # the line about anonymous requests: not for each of thousands
+GUEST_LOG_INTERVAL_S: Final = 1  # one log line for thousands of anonymous requests
 
 INSUFFICIENT: Final = "Insufficient credentials"
 BUSY: Final = "too many passwords are being checked or changed; try again"
@@ -85,31 +84,31 @@ class NeededPermission(NamedTuple):
     path: bytes
     write: bool
     recursive: bool = False
-    """As the client's request has it; a user then needs a pattern that ends in a star."""
+    """As in the client's request; a user then needs a pattern that ends in a star."""
     tree: bool = False
-    """It is a change that may remove what is below the path, too."""
+    """The write may also remove everything below the path."""
 
 
 class _Rejections(NamedTuple):
-    """Answers to a request that must not be carried out, in the style of its route."""
+    """Callbacks that reject a request in the error format of its route."""
 
     credentials: Callable[[], None]
     busy: Callable[[], None]
 
 
 class _MessageErrorHandler:
-    """Takes the refusal of an operation for a route whose errors are plain messages."""
+    """The `ErrorHandler` of a route whose errors are plain messages."""
 
     def __init__(self, exchange: MemberConnection) -> None:
         self._exchange = exchange
 
     def on_error(self, _code: ErrorCode, _cause: bytes, _index: int) -> None:
-        """The member does not know enough to decide, and has not come to know it in time."""
+        """The member has not caught up in time."""
         self._exchange.respond_message(500, "Internal Server Error")
 
 
 class AccessControl:
-    """The checks of one client port."""
+    """The access control of one client port."""
 
     def __init__(self, service: Service, loop: AbstractEventLoop, startup: StartupQueue) -> None:
         self._service = service
@@ -120,7 +119,7 @@ class AccessControl:
         self._guest_logged_s = -float(GUEST_LOG_INTERVAL_S)
 
     def close(self) -> None:
-        """Check no more passwords."""
+        """Stop checking passwords."""
         self.passwords.close()
 
     # --- keys ---------------------------------------------------------------------------
@@ -134,9 +133,9 @@ class AccessControl:
         return not self._removes_subtree(request) and self.allows_guest(request.path, write=True)
 
     def allows_guest(self, path: bytes, write: bool) -> bool:
-        """Whether a plain request without credentials may go on at once.
+        """Whether a plain request without credentials is allowed immediately.
 
-        If not, it has to go through `admit`, which knows why.
+        If not, it must go through `admit`, which waits or rejects it.
         """
         if not self._service.accepting():
             return False
@@ -150,9 +149,9 @@ class AccessControl:
         return True
 
     def authorize_cached_user(self, header: bytes, needed: NeededPermission) -> int:
-        """The authority that lets a plain request go on at once: a password that was proven before.
+        """Authorize a plain request with a cached password; return the auth records that allow it.
 
-        If that is nothing, the request has to go through `admit`, which knows why.
+        If the result is 0, the request must go through `admit`, which checks or rejects it.
         """
         credentials = parse_basic(header)
         if credentials is None or needed.tree or not self._service.accepting():
@@ -173,9 +172,10 @@ class AccessControl:
     def admit(
         self, exchange: MemberConnection, needed: NeededPermission, run: Callable[[], None]
     ) -> None:
-        """Carry out a request on keys, or refuse it.
+        """Run a request on keys, or reject it.
 
-        `run` is called in the turn in which the request was judged, and `exchange` tells by what.
+        `run` is called in the same loop iteration as the decision, whose basis is left in
+        `exchange.auth_records`.
         """
         if not self._service.accepting():
             self._startup.hold(lambda: self.admit(exchange, needed, run), exchange)
@@ -185,7 +185,7 @@ class AccessControl:
             run()
             return
         if needed.path == b"/" and exchange.path[-1:] != b"/":
-            # So the original judges `/v2/keys`, which `/*` does not cover.
+            # etcd checks `/v2/keys` as the empty path, which `/*` does not cover.
             needed = needed._replace(path=b"")
         header = authorization(exchange)
         if not header:
@@ -215,9 +215,9 @@ class AccessControl:
     def admit_change(
         self, exchange: MemberConnection, request: Request, recursive: bool, run: Callable[[], None]
     ) -> None:
-        """Carry out a change of keys, or refuse it: judged by what it would do.
+        """Run a write, or reject it; the permission needed depends on its effect.
 
-        `recursive`: the client says so, whether it means anything to this change or not.
+        `recursive` is the client's parameter, whether or not it affects this write.
         """
         needed = self.permission_for(request, recursive)
         if exchange.path[-1:] == b"/" and self._names_directory(request):
@@ -234,7 +234,7 @@ class AccessControl:
         return (request.directory or request.recursive) and kind is not File
 
     def _removes_subtree(self, request: Request) -> bool:
-        """Whether a change may take away a tree, now or when its time has come."""
+        """Whether a write may remove a subtree, immediately or when its TTL expires."""
         if request.op == Op.DELETE:
             return request.recursive
         if request.ttl_seconds is None:
@@ -246,10 +246,10 @@ class AccessControl:
     def admit_read(
         self, exchange: MemberConnection, path: bytes, params: Params, run: Callable[[], None]
     ) -> None:
-        """Carry out a read or a watch, or refuse it.
+        """Run a read or a watch, or reject it.
 
-        A trailing slash in the request means a directory, which `/a/*` lets read. A file is no
-        directory however it is spelled, nor is what a watch still waits for.
+        A trailing slash in the request means a directory, which `/a/*` allows reading. A file is
+        not a directory however it is spelled, nor is a missing key that a watch waits for.
         """
         if exchange.path[-1:] == b"/":
             kind = self._kind_of(path)
@@ -296,7 +296,7 @@ class AccessControl:
             _log.warning("auth: no authorization provided, checking guest access")
 
     def _count(self, verdict: PermissionVerdict) -> None:
-        """Count the roles that were looked up: the original reads them from its store."""
+        """Count the role lookups in the store statistics, as etcd does."""
         stats = self._service.store.stats
         stats.gets_success += verdict.found
         stats.gets_fail += verdict.missing
@@ -304,14 +304,14 @@ class AccessControl:
     # --- everything else ----------------------------------------------------------------
 
     def when_ready(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
-        """Go on once this member knows everything that was committed before its start."""
+        """Call `run` once this member has applied everything committed before its start."""
         if self._service.accepting():
             run()
         else:
             self._startup.hold(run, _MessageErrorHandler(exchange))
 
     def require_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
-        """Go on if auth is off or the client is an administrator, or answer 401."""
+        """Call `run` if auth is off or the client has the root role; otherwise respond 401."""
         if self.auth.guarded:
             self.when_ready(exchange, lambda: self._require_root(exchange, run))
         else:
@@ -319,13 +319,13 @@ class AccessControl:
             run()
 
     def identify_root(self, exchange: MemberConnection, callback: Callable[[bool], None]) -> None:
-        """Tell whether this is an administrator, also while auth is off."""
+        """Report whether the client has the root role, even while auth is off."""
         self.identify(
             exchange, lambda user: callback(user is not None and ROOT in (user.roles or ()))
         )
 
     def identify(self, exchange: MemberConnection, callback: Callable[[User | None], None]) -> None:
-        """Tell which user this is; None without a name, or with a wrong password."""
+        """Report the authenticated user; None without credentials or with wrong ones."""
         header = authorization(exchange)
         if not header:
             callback(None)
@@ -408,14 +408,6 @@ class AccessControl:
             self.passwords.check(name, expected, password, _address(exchange), known)
         else:
             known(matches)
-
-
-def require_root(exchange: MemberConnection, run: Callable[[], None]) -> None:
-    """Call `run` if the client may administer the cluster, at once or later; otherwise answer 401.
-
-    For handlers of routes that change more than keys. Nothing may have been answered before.
-    """
-    exchange.member.access.require_root(exchange, run)
 
 
 def _of_directory(exchange: MemberConnection, path: bytes) -> bytes:

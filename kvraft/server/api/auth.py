@@ -1,7 +1,7 @@
-"""Users, roles and the switch of auth over HTTP: `/v2/auth/...`.
+"""The routes under `/v2/auth`: users, roles, and enabling auth.
 
-Each request is checked in one order: whether the cluster can do auth yet, the path, the method,
-the client's right to administer, the body. (etcd-2.3.8.md, sections 22.1, 22.3, 22.4 and 22.5.)
+Each request is checked in this order: whether the cluster supports auth yet, the path, the method,
+the client's root role, the body (etcd-2.3.8.md, sections 22.1, 22.3, 22.4 and 22.5).
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ class AuthRoutes:
             if user is None:
                 self._failed(exchange, problem)
                 return
-            # As in etcd, a new user that was given its roles is no 201.
+            # As in etcd, a new user created with roles gets 200, not 201.
             status = 201 if created and not request.roles else 200
             self._respond(exchange, status, model.changed_user_json(user) + b"\n")
 
@@ -230,8 +230,8 @@ class AuthRoutes:
 def _creates_only(exchange: MemberConnection) -> bool:
     """Whether a PUT must not change an existing user: `If-None-Match: *`.
 
-    Without it a PUT of name and password creates a user or replaces a password, as in etcd, and
-    who wants the one cannot rule out the other by looking first.
+    Without it, a PUT of name and password creates a user or replaces a password, as in etcd, and a
+    client cannot rule out the latter by reading first.
     """
     return any(
         name.lower() == b"if-none-match" and value == b"*" for name, value in exchange.fields

@@ -1,14 +1,13 @@
 """Users and roles of the cluster: read from the local store, changed through the log.
 
-They are records beside the keys (`/2/...`), as in etcd 2.3, so they travel in snapshots and take
-indices. Parsed records are kept until the store reports a change. A change is proposed with the
-value that it was derived from, and derived anew if another change came first, so that two grants at
-the same time both stay. Hashing a password and other steps before a proposal take time, so the
-client is judged once more when the change is proposed.
+They are records beside the keys (`/2/...`), as in etcd 2.3, so they are part of snapshots and take
+indices. Parsed records are cached until the store reports a change. A change is a compare-and-swap
+that is retried if another came first, so that two concurrent grants both survive. Hashing a
+password and other steps take time, so the client is authorized again when the change is proposed.
 
 Invariants: `guarded` is false only while auth is known to be off; callbacks are called exactly
-once, on the event loop, unless a judge refuses, who then answers. (etcd-2.3.8.md, sections 22.2 to
-22.5 and 22.7.)
+once, on the event loop, unless an authorizer rejects the request and responds itself
+(etcd-2.3.8.md, sections 22.2 to 22.5 and 22.7).
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ _OFF: Final = b"false"
 
 
 class Busy(Exception):
-    """Nothing was done, as there is too much to do already; to be tried again later."""
+    """Nothing was done because of overload; the request may be retried."""
 
 
 class Records(Protocol):
@@ -47,18 +46,18 @@ class Records(Protocol):
         """The local store; another one after a received snapshot."""
 
     def propose(self, request: Request, done: Callable[[object], None], judge: Any = None) -> None:
-        """Have a change agreed on and applied; the outcome is an Event or says why not."""
+        """Replicate and apply a change; the outcome is an Event or an error."""
 
 
 class ChangeJudge(Protocol):
-    """Has allowed a change, and is asked again before it is proposed."""
+    """Authorizes a change again before it is proposed."""
 
     def reauthorize(self, request: None, go_on: Callable[[], None]) -> None:
-        """Call `go_on` in the turn of the judgement, or answer the client with a refusal."""
+        """Call `resume` in the loop iteration of the decision, or reject the request."""
 
 
 Problem = object
-"""None: it is done. AuthError: refused. Busy. Anything else is why the cluster did not do it."""
+"""None for success, an AuthError, Busy, or the reason why the cluster did not apply the change."""
 
 Done = Callable[[Problem], None]
 Derive = Callable[["bytes | None"], "bytes | None"]
@@ -66,7 +65,7 @@ Derive = Callable[["bytes | None"], "bytes | None"]
 
 
 class AuthStore:
-    """The users, roles and the switch, of one client port."""
+    """The users, the roles and whether auth is enabled, for one client port."""
 
     def __init__(self, service: Records, passwords: Passwords) -> None:
         self._service = service
@@ -82,7 +81,7 @@ class AuthStore:
 
     @property
     def enabled(self) -> bool:
-        """Whether auth is on, by the local store; to be asked only once that has caught up."""
+        """Whether auth is on in the local store; valid only once that has caught up."""
         if not self._known:
             self._known = True
             self.guarded = self._record(model.SWITCH) == _ON
@@ -179,7 +178,7 @@ class AuthStore:
 
         record_name = model.user_record(name)
         try:
-            derive(self._record(record_name), "")  # not worth hashing if it is refused anyway
+            derive(self._record(record_name), "")  # do not hash if it is rejected anyway
         except AuthError as error:
             finished(error)
             return
@@ -311,7 +310,7 @@ class AuthStore:
         self._with_first_records(_Change(self._service, name, derive, finished, judge).attempt)
 
     def _with_first_records(self, then: Done) -> None:
-        """Create the records that the first change creates, then go on, or say why not.
+        """Create the initial auth records if they are missing, then call `then`.
 
         These need no permission: where they are missing, auth has never been on.
         """
@@ -335,7 +334,7 @@ class AuthStore:
 
 
 class _Change:
-    """One change of one record, derived anew each time that another one was faster."""
+    """One change of one record, derived again whenever another change came first."""
 
     __slots__ = ("_attempts", "_derive", "_done", "_judge", "_name", "_service")
 
@@ -350,7 +349,7 @@ class _Change:
         self._attempts = 0
 
     def attempt(self, problem: Problem = None) -> None:
-        """Propose it if the client still may, unless a step before it has failed."""
+        """Propose the change if the client is still allowed, unless an earlier step has failed."""
         if problem is not None:
             self._done(problem)
         elif self._judge is None:

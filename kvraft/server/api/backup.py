@@ -1,15 +1,13 @@
-"""Streams a consistent copy of everything that this member holds: `/v2/admin/backup`.
+"""Streams a consistent backup of this member: `GET /v2/admin/backup[?quorum=true]`.
 
-Ours, etcd 2.3 has nothing like it. What is sent is a frozen view of the store: writes go on
-meanwhile. Slices are taken on the loop and framed in a thread, only as fast as the client reads.
-A copy says at its end that it is whole, so the client notices an answer that breaks off.
+etcd 2.3 has no such route. The backup is a frozen view of the store, so writes continue meanwhile.
+Slices are taken on the loop and framed in a thread, only as fast as the client reads. A trailer
+marks the backup as complete, so the client notices a truncated response.
 
-    GET /v2/admin/backup[?quorum=true]
-
-With `quorum` it holds every write that was acknowledged anywhere before the request; without, what
-this member has applied, which also works when there is no leader. While auth is off all may
-have one, but the hashes of passwords are for administrators: for others they are left out, and a
-header says so. Must not know the file format.
+With `quorum` it has every write that any member acknowledged before the request; without, what this
+member has applied, which also works without a leader. While auth is off any client may take one,
+but only root gets the password hashes: otherwise they are left out, and a header says so. The file
+format is behind `service.Backup`.
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft.core.auth.model import USERS
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.machine import MachineNotSaved
-from kvraft.server.api.access import require_root
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.params import BadParameters, get_params
 from kvraft.server.api.service import Service
@@ -60,16 +57,16 @@ class BackupResponse:
         self._working = False
 
     def resume(self) -> None:
-        """Go on in the next turn of the loop."""
+        """Continue in the next loop iteration."""
         if not self._working:
             self._working = True
             self._loop.call_soon(self._step)
 
     def shut_down(self) -> None:
-        """A part of a backup is of no use, so it is written to the end while there is time."""
+        """A partial backup is useless, so keep writing while there is time."""
 
     def abandon(self) -> None:
-        """Let the store forget the view."""
+        """Release the view."""
         backup, self._backup = self._backup, None
         if backup is not None:
             backup.close()
@@ -81,7 +78,7 @@ class BackupResponse:
             return
         try:
             part = next(self._parts, None)
-        except MachineNotSaved:  # the member's log tells which method is to blame
+        except MachineNotSaved:  # the member's log names the failing method
             self.abandon()
             self._exchange.abort_response()
             return
@@ -115,7 +112,7 @@ class BackupRoute:
 
         While auth is on, a copy of everything is for administrators.
         """
-        require_root(exchange, lambda: self._serve(exchange))
+        exchange.member.access.require_root(exchange, lambda: self._serve(exchange))
 
     def _serve(self, exchange: MemberConnection) -> None:
         try:
@@ -127,8 +124,10 @@ class BackupRoute:
         def fresh(outcome: Unavailable | None) -> None:
             if outcome is not None:
                 self._reject(exchange, outcome.cause)
-            else:  # the newest state is for those who may see it now
-                require_root(exchange, lambda: self._check_passwords(exchange))
+            else:  # authorize again, against the newest state
+                exchange.member.access.require_root(
+                    exchange, lambda: self._check_passwords(exchange)
+                )
 
         if params.quorum:
             self._service.read_barrier(fresh)

@@ -30,23 +30,23 @@ MAX_FORM_BYTES: Final = 10 << 20  # a form body; what Go 1.19 allows
 
 
 class Upstream(Protocol):
-    """The members behind a port that answers reads from a copy of the keys."""
+    """The members behind an observer's port, which serves reads from a copy of the keys."""
 
     def takes(self, exchange: Exchange) -> bool:
-        """Have a member answer a request; False if it can be answered here."""
+        """Forward the request to a member; False if it can be served here."""
 
     def forward(self, exchange: Exchange) -> None:
-        """Have a member answer a plain request on keys, which comes without a longer look at it."""
+        """Forward a request on keys that comes from the fast path."""
 
     def is_current(self) -> bool:
         """Whether the copy may be read."""
 
     def age_header(self) -> bytes:
-        """A header that says how old answers may be, while that is more than a moment."""
+        """A header with the staleness of the copy; empty while that is negligible."""
 
 
 class ClientPort(Port):
-    """The client port of a member, or of a copy of its keys with members `upstream`."""
+    """The client port of a member, or of an observer if `upstream` is given."""
 
     def __init__(
         self,
@@ -86,19 +86,19 @@ class ClientPort(Port):
         router.add(b"/metrics", (), self._show_metrics)
         add_backup_route(router, service, loop)
 
-    def _serve_or_forward(self, exchange: Exchange) -> None:
+    def _serve_or_forward(self, exchange: MemberConnection) -> None:
         assert self._upstream is not None
         if not self._upstream.takes(exchange):
             self.router.serve(exchange)
 
-    def _show_metrics(self, exchange: Exchange) -> None:
+    def _show_metrics(self, exchange: MemberConnection) -> None:
         metrics = self.metrics
         metrics.connections = len(self.connections)
         metrics.recursive_reads = self.keys.recursive_reads
         self.service.diagnostics.metrics(metrics, lambda text: exchange.respond(200, METRICS, text))
 
     def success_headers(self, index: int) -> bytes:
-        """The headers of an answer about keys that went well."""
+        """The headers of a successful response about keys."""
         service = self.service
         return b"%b%bX-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n" % (
             JSON,

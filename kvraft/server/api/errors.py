@@ -43,7 +43,7 @@ INVALID_FORM: Final = _row(210, 400, "Invalid POST form")
 REFRESH_VALUE: Final = _row(211, 400, "Value provided on refresh")
 REFRESH_TTL_REQUIRED: Final = _row(212, 400, "A TTL must be provided on refresh")
 RAFT_INTERNAL: Final = _row(300, 500, "Raft Internal Error")
-# Not one of the original's: it has no limit on logins. The status sends clients to another member.
+# Not in etcd, which does not limit logins. The status sends clients to another member.
 TOO_MANY_LOGINS: Final = _row(300, 503, "Raft Internal Error")
 EVENT_INDEX_CLEARED: Final = _row(401, 400, "The event in requested index is outdated and cleared")
 
@@ -68,9 +68,9 @@ def error_body(code: ErrorCode, cause: bytes, index: int) -> bytes:
 
 
 def failure_text(problem: Unavailable) -> str:
-    """Why the cluster did not do it, for the routes beside the keys.
+    """The error text for the routes other than keys.
 
-    etcd has one text for all that it does not know. What was certainly not done has a reason that
-    the client can act on.
+    etcd has one text for every unknown outcome. A definite failure gets its cause, which the client
+    can act on.
     """
     return problem.cause if problem.definite else "Internal Server Error"

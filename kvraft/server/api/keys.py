@@ -1,8 +1,11 @@
-"""The operations on keys: one implementation of each, for HTTP and for programs.
+"""The operations on keys, shared by the HTTP routes and by programs that embed a member.
 
-From clean paths and validated parameters to reads of the local store, requests for the log, and
-watchers. The outcome goes to a Reply, which HTTP implements with bytes and an embedding
-program in its own way. Must not know HTTP. (etcd-2.3.8.md, sections 4, 10 and 11.)
+Turns clean paths and validated parameters into reads of the local store, proposals and watchers.
+The result goes to a `ResultHandler`, so this module does not depend on HTTP. Until the member has
+caught up after its start, operations wait in a `StartupQueue` (etcd-2.3.8.md, sections 4, 10 and
+11).
+
+Invariant: each queued operation is resumed or rejected exactly once.
 """
 
 from __future__ import annotations
@@ -27,17 +30,17 @@ if TYPE_CHECKING:
     from kvraft.core.store.watch import Watcher
 
 MAX_WAITING_FOR_START: Final = 10_000  # requests held back until the member has caught up
-START_WAIT_S: Final = 7  # how long; then error 300, as for any request that is not served in time
-START_POLL_MS: Final = 10  # how often it is asked whether it has
+START_WAIT_S: Final = 7  # then error 300, as for any request that times out
+START_POLL_MS: Final = 10  # between checks whether the member has caught up
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
 
 
 class ErrorHandler(Protocol):
-    """Takes the refusal of a request."""
+    """Receives the rejection of a request."""
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
-        """Nothing was done."""
+        """The request was not executed."""
 
 
 class StartupQueue:
@@ -52,7 +55,7 @@ class StartupQueue:
         self._timer: TimerHandle | None = None
 
     def hold(self, resume: Callable[[], None], handler: ErrorHandler) -> None:
-        """Call `resume` as soon as the member accepts requests, or refuse in the end."""
+        """Call `resume` as soon as the member accepts requests, or reject after a timeout."""
         if len(self._waiting) >= MAX_WAITING_FOR_START:
             handler.on_error(RAFT_INTERNAL, TIMED_OUT, 0)
             return
@@ -64,7 +67,7 @@ class StartupQueue:
             self._timer = self._loop.call_later(START_POLL_MS / 1000, self._poll)
 
     def close(self) -> None:
-        """The member ends: refuse all that wait."""
+        """Reject all waiting operations; the member is stopping."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -91,29 +94,29 @@ _SET: Final = int(Op.SET)
 
 
 class ResultHandler(Protocol):
-    """Takes the outcome of one operation; exactly one of its methods is called, once."""
+    """Receives the result of one operation; exactly one of its methods is called, once."""
 
     @property
     def judge(self) -> ClientJudge | None:
-        """The judge that has allowed the operation; None if no permission was needed."""
+        """The authorizer that allowed the operation; None if no permission was needed."""
 
     def on_read(self, index: int, body: bytes) -> None:
         """A read: the document and the store index it belongs to."""
 
     def on_listing(self, index: int, view: DirectoryView) -> None:
-        """A read whose document is too long to be made at once."""
+        """A read whose document is too long to be built at once."""
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
         """A write: its event, or why there is none."""
 
     def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
-        """Take the outcome of a write whose client does not want to be told the value."""
+        """As `on_write`, with `noValueOnSuccess`."""
 
     def on_watch(self, index: int, watcher: Watcher) -> None:
-        """A watch: the reply becomes responsible for the watcher."""
+        """A watch: the handler becomes responsible for the watcher."""
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
-        """Nothing was done."""
+        """The request was not executed."""
 
 
 class Keys:
@@ -142,7 +145,7 @@ class Keys:
             self._read(path, params, handler)
 
     def head(self, path: bytes, params: Params, handler: ResultHandler) -> None:
-        """Read locally; the parameters do not count."""
+        """Read locally, ignoring `quorum` and `wait`."""
         service = self._service
         if not service.accepting():
             self._startup.hold(lambda: self.head(path, params, handler), handler)
@@ -219,7 +222,7 @@ class Keys:
             handler.on_listing(store.index, body)
 
     def _read_fresh(self, path: bytes, params: Params, handler: ResultHandler) -> None:
-        # No function that knows itself: that would be a reference cycle for each read.
+        # Not a closure that refers to itself: that would be a reference cycle for each read.
         self._service.read_barrier(partial(self._read_now_fresh, path, params, handler))
 
     def _read_now_fresh(
@@ -245,7 +248,7 @@ class Keys:
 
 
 def put_request(path: bytes, params: Params) -> Request:
-    """Find out what a PUT asks for."""
+    """The operation that a PUT with these parameters stands for."""
     exist = params.prev_exist
     if exist is not False and (params.prev_value or params.prev_index):
         op = Op.COMPARE_AND_SWAP

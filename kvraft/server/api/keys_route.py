@@ -1,7 +1,7 @@
-"""The keys over HTTP: from a request to a path, parameters, a permission and an operation.
+"""The route `/v2/keys`: from a request to a path, parameters, a permission and an operation.
 
-Knows HTTP methods and Content-Types; the operations themselves are in keys.py.
-(etcd-2.3.8.md, sections 1, 2 and 4.)
+Handles HTTP methods and Content-Types; the operations are in `keys.py` (etcd-2.3.8.md, sections 1,
+2 and 4).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class KeysRoute:
                 if form is None:
                     form = _form_params(exchange, self)
                 if form is None:
-                    return  # a long one: this is called again when it has been read
+                    return  # a long form: this is called again once it is parsed
                 params = form
                 kind, operation = KINDS[method], keys.put if method == b"PUT" else keys.post
                 change = put_request if method == b"PUT" else post_request
@@ -82,9 +82,9 @@ class KeysRoute:
 
 
 def _form_params(exchange: MemberConnection, serve: KeysRoute) -> Params | None:
-    """The parameters of a request; None if reading them takes a while.
+    """The parameters of a request; None if the form is long and is parsed in slices.
 
-    `serve` then gets the request once more, unless it is refused. Raises BadParameters.
+    `serve` then gets the request again, unless it is rejected. Raises BadParameters.
     """
     content_type = exchange.content_type
     form = b""
@@ -103,10 +103,7 @@ def _form_params(exchange: MemberConnection, serve: KeysRoute) -> Params | None:
 
 
 class _LongForm:
-    """Reads the parameters of a request with a long form, whose escapes take long to decode.
-
-    Each piece takes its turn among the expensive work of the event loop (`budget`).
-    """
+    """Parses a long form, whose escapes take long to decode, in slices of the loop's budget."""
 
     __slots__ = ("_exchange", "_serve", "_steps")
 
@@ -118,7 +115,7 @@ class _LongForm:
         )
 
     def read(self) -> None:
-        """Read the next piece; go on in a later turn if there is more."""
+        """Parse the next slice; continue in a later iteration if there is more."""
         exchange = self._exchange
         budget = exchange.port.budget
         try:

@@ -5,5 +5,5 @@ from __future__ import annotations
 from typing import Final
 
 LISTING_COST_BYTES: Final = 200 << 10  # a slice of a listing takes as long as so many bytes: 1 ms
-VIEW_SLICE_NODES: Final = 500  # of a streamed listing between two turns of the loop: under 1 ms
-MAX_CHANGE_BYTES: Final = 64 << 10  # one change: a list of URLs; what is longer is no list of URLs
+VIEW_SLICE_NODES: Final = 500  # of a streamed listing per loop iteration: under 1 ms
+MAX_CHANGE_BYTES: Final = 64 << 10  # of a membership change: far more than any list of URLs

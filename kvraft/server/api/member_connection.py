@@ -52,26 +52,26 @@ if TYPE_CHECKING:
     from kvraft.server.api.params import Params
     from kvraft.server.http.port import Port
 
-MAX_CACHED_HEADERS: Final = 256  # heads that are read once for all; programs have a few each
-MAX_CACHED_HEADER_BYTES: Final = 1024  # each of them: what clients send is shorter
+MAX_CACHED_HEADERS: Final = 256  # distinct sets of headers; a client has a few
+MAX_CACHED_HEADER_BYTES: Final = 1024  # per set: what clients send is shorter
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-_ABOUT_BODY: Final = frozenset((b"expect", b"transfer-encoding"))  # which may follow later
-_FORWARDED: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the short way
+_ABOUT_BODY: Final = frozenset((b"expect", b"transfer-encoding"))  # the body may follow later
+_FORWARDED: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the fast path
 _SLASH: Final = ord("/")
 _READ: Final = b"GET "
 _WRITE: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # what a target may consist of
-_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep and takes the long way
-HEALTH: Final = b"/health"  # beside the keys, the only read that asks other members
-# Sent to clients that ask for it: unlike one of etcd's, a stream of ours has all events from
-# waitIndex on, and ends when it cannot go on (etcd-2.3.8.md, section 15).
+_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep, and takes the general path
+HEALTH: Final = b"/health"  # apart from keys, the only read that involves other members
+# Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
+# end when they cannot continue (etcd-2.3.8.md, section 15).
 COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
 
 
 def wants_complete_stream(fields: list[tuple[bytes, bytes]]) -> bool:
-    """Whether a client asks for that header; not through a proxy, which may hold events back."""
+    """Whether a client requests that header; not through a proxy, which may hold events back."""
     names = {name.lower() for name, _ in fields}
     return b"x-kvraft-stream" in names and b"x-forwarded-for" not in names
 
@@ -86,7 +86,7 @@ class ForwardingConnection(HttpConnection):
         self._forward = forward
 
     def _try_plain(self, method: bytes, target: bytes) -> bool:
-        """Start a request if it is a plain one on keys; False if it needs the long way."""
+        """Start a plain request on keys; False if it needs the general path."""
         path, _, query = target.partition(b"?")
         return not (
             path[:9] != b"/v2/keys/"
@@ -97,7 +97,7 @@ class ForwardingConnection(HttpConnection):
         ) and self._start_plain(method, path, query)
 
     def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
-        """Forward a request to a member; False if it needs the long way."""
+        """Forward a request to a member; False if it needs the general path."""
         if (
             method not in _FORWARDED
             or self._body_bytes > self.port.max_body_bytes
@@ -164,9 +164,9 @@ class MemberConnection(ForwardingConnection):
     # --- the fast path -----------------------------------------------------------------
 
     def _serve_repeated(self, data: bytes) -> bool:
-        """Serve a plain request with a head as an earlier one had, without the parser.
+        """Serve a plain request whose headers are cached, without the parser.
 
-        Only what it is about may differ: the target, and the value of a write.
+        Only the target and the body of a write may differ from the earlier request.
         """
         method = data[:4]
         if len(data) > SMALL_INPUT_BYTES:
@@ -181,7 +181,7 @@ class MemberConnection(ForwardingConnection):
         size = self._header_cache.get(data[target_end:body_at], -1)
         if (
             size != len(data) - body_at
-            or (not size and method == _WRITE)  # as a read had it
+            or (not size and method == _WRITE)  # these headers were cached for a read
             or self._open
             or self._partial_start
             or self._unparsed
@@ -219,14 +219,14 @@ class MemberConnection(ForwardingConnection):
             self._header_cache[head] = body_bytes
 
     def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
-        """Start the operation of a plain request; False if it needs the long way."""
+        """Start the operation of a plain request; False if it needs the general path."""
         if self._forward is not None and (
             self._credentials is not None or method != b"GET" or not self.member.serves_reads
         ):
             return self._forward_plain(method, self._forward)
         guarded = self._auth.guarded
         if self._credentials:
-            self.fields = [(b"Authorization", self._credentials)]  # for a later judgement
+            self.fields = [(b"Authorization", self._credentials)]  # for reauthorization
         if method == b"GET":
             if not query:
                 if guarded and not self._is_allowed(path[8:]):
@@ -239,7 +239,7 @@ class MemberConnection(ForwardingConnection):
                 self._keys.get_plain(path[8:], self)
                 return True
             params = known_get_params(query)
-            if params is None or params.stream:  # whose answer depends on the headers
+            if params is None or params.stream:  # a stream depends on the headers
                 return False
             if params.quorum and self._forward is not None:
                 return False
@@ -281,7 +281,7 @@ class MemberConnection(ForwardingConnection):
         return True
 
     def _is_allowed(self, path: bytes, write: bool = False, recursive: bool = False) -> bool:
-        """Whether the client may do that, if it can be decided at once."""
+        """Whether the client is allowed, as far as that can be decided immediately."""
         if self._credentials:
             return self._is_user_allowed(NeededPermission(path, write, recursive))
         return self._access.allows_guest(path, write)
@@ -313,7 +313,7 @@ class MemberConnection(ForwardingConnection):
     # --- results of operations on keys -------------------------------------------------
 
     def on_read(self, index: int, body: bytes) -> None:
-        """Answer a read."""
+        """Respond to a read."""
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             service = self._service
             self._outbox.put(
@@ -333,14 +333,14 @@ class MemberConnection(ForwardingConnection):
             self.respond(200, self.member.success_headers(index), body)
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
-        """Answer a write."""
+        """Respond to a write."""
         if type(result) is Event:
             self._changed(result, result.body())
         else:
             self._failed(result)
 
     def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
-        """Answer a write whose client asked not to be told the value."""
+        """Respond to a write with `noValueOnSuccess`."""
         if type(result) is Event:
             self._changed(result, result.no_value_body())
         else:
@@ -374,7 +374,7 @@ class MemberConnection(ForwardingConnection):
             self.on_error(RAFT_INTERNAL, result.cause.encode(), 0)
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
-        """Answer with a numbered error."""
+        """Respond with an error code."""
         body = error_body(code, cause, index)
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             port = self.member
@@ -397,7 +397,7 @@ class MemberConnection(ForwardingConnection):
     def on_listing(
         self, index: int, view: DirectoryView | NameListing, more_headers: bytes = b""
     ) -> None:
-        """Answer a read with a document that is too long to be made at once."""
+        """Respond to a read whose document is too long to be built at once."""
         headers = more_headers + self.member.success_headers(index)
         if self._stage is GONE or self._head_only:
             view.close()
@@ -410,7 +410,7 @@ class MemberConnection(ForwardingConnection):
         stream.resume()
 
     def on_watch(self, index: int, watcher: Watcher) -> None:
-        """Answer with the events of a watcher as they come."""
+        """Respond with the events of a watcher as they occur."""
         stream = WatchResponse(self, self._service, watcher)
         watcher.owner = stream
         if self._stage is GONE:
@@ -424,16 +424,16 @@ class MemberConnection(ForwardingConnection):
         self._stream = stream
         stream.resume()
         if (self._input_ended or self.port.draining) and self._is_streaming(stream):
-            stream.shut_down()  # it was asked for before, and had to wait until now
+            stream.shut_down()  # it was requested earlier, and has been queued until now
 
     def _is_streaming(self, stream: Stream) -> bool:
-        """By itself, since compiled code believes that no call has changed the attribute."""
+        """A method, since compiled code assumes that no call has changed the attribute."""
         return self._stream is stream
 
     # --- metrics -----------------------------------------------------------------------
 
     def counts_as(self, kind: int) -> None:
-        """Count the request as one of this kind (see `requestmetrics`)."""
+        """Count the request as one of this kind (see `request_metrics`)."""
         self._kind = kind
         self._received[kind] += 1
 
@@ -447,7 +447,7 @@ class MemberConnection(ForwardingConnection):
                 self._note_slow(now() - self._began_s, client_s)
 
     def _count_duration(self, took_s: float, client_s: float = 0.0) -> None:
-        """Count an answer that went well by how long it took."""
+        """Count a successful response by its duration."""
         histogram = self._durations[self._kind]
         histogram.counts[bisect_left(BOUNDS_S, took_s)] += 1
         histogram.total += took_s

@@ -1,9 +1,7 @@
-"""The members of the cluster, as `/v2/members` shows and changes them; and `/v2/machines`.
+"""The routes `/v2/members`, which lists and changes the membership, and `/v2/machines`.
 
-Errors are found in this order: the right to change anything, id, content type, JSON, URLs, what
-the cluster says to it. Whether URLs are good is the service's business, since the flags follow the
-same rules.
-(etcd-2.3.8.md, sections 17 and 19.)
+Checks come in this order: the root role, id, content type, JSON, URLs, the cluster's decision. The
+service validates the URLs, since flags follow the same rules (etcd-2.3.8.md, sections 17 and 19).
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.lib.go.json_encoding import go_json
-from kvraft.server.api.access import require_root
 from kvraft.server.api.errors import failure_text
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.member_connection import MemberConnection
@@ -53,7 +50,7 @@ def member_json(member: MemberInfo) -> bytes:
 
 
 def parse_member_id(text: str) -> int | None:
-    """A member's id as it stands in a path; None if it cannot be one."""
+    """Parse a member id in a path; None if it is malformed."""
     if not text or len(text) > _MAX_ID_DIGITS or not _HEX_DIGITS.issuperset(text):
         return None
     number = int(text, 16)
@@ -92,7 +89,7 @@ def peer_urls_of(body: bytes) -> tuple[str, ...]:
 
 
 def _whole_characters(text: str) -> str:
-    """Half a surrogate pair, which JSON can spell but no answer could carry, becomes U+FFFD."""
+    """Replace lone surrogates, which JSON can spell but a response cannot carry, by U+FFFD."""
     return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
@@ -107,7 +104,7 @@ class MembersRoute:
     def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request, whose method has been checked."""
         if exchange.method != b"GET":
-            require_root(exchange, lambda: self._change(exchange))
+            exchange.member.access.require_root(exchange, lambda: self._change(exchange))
         elif exchange.path in (PATH, PATH + b"/"):
             self._list(exchange)
         elif exchange.path == PATH + b"/leader":

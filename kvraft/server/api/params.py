@@ -1,10 +1,11 @@
 """The parameters of a keys request: strict parsing and the fixed order of validation.
 
-Bytes in, bytes out: values may be any bytes. Everything is checked for every method, whether
-the method uses it or not, before the key is looked at; the first failure in the fixed order is
-the one reported. (etcd-2.3.8.md, sections 2 and 3.)
+Values may be any bytes. Every parameter is checked for every method, used or not, before the key is
+looked at; the first failure in the fixed order is reported. The Content-Type is parsed as by Go's
+mime package: a malformed one is an error even if the body would be ignored (etcd-2.3.8.md, sections
+2 and 3).
 
-Invariant: a Params is immutable, so that those of frequent queries can be shared.
+Invariant: `Params` are immutable, so that those of frequent queries can be shared.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _TOO_MANY: Final = b"more than %d parameters" % MAX_PARAMETERS
 
 
 class BadParameters(Exception):
-    """The request is refused before the key is looked at."""
+    """The request is rejected before the key is looked at."""
 
     def __init__(self, code: ErrorCode, cause: bytes) -> None:
         super().__init__(code, cause)
@@ -95,7 +96,7 @@ class Params(NamedTuple):
 NO_PARAMS: Final = Params()
 _get_queries: dict[bytes, Params] = {}
 known_get_params: Final = _get_queries.get
-"""The parameters of a query that a GET has had lately; None if there was none."""
+"""The cached parameters of a recent GET with this query, or None."""
 
 
 def get_params(query: bytes) -> Params:
@@ -245,7 +246,7 @@ def _boolean(text: bytes | None, name: bytes) -> bool:
 
 
 def _unsigned(text: bytes) -> int | None:
-    """A decimal number of 64 bits; None if it is none."""
+    """Parse an unsigned 64-bit decimal number; None if it is malformed."""
     if _DIGITS(text) is None:
         return None
     number = int(text)
@@ -295,7 +296,7 @@ def read_content_type(content_type: bytes) -> tuple[bool, bytes | None]:
     if not content_type:
         return False, None
     if len(content_type) > MAX_CONTENT_TYPE_BYTES:
-        return False, INVALID_PARAMETER  # etcd has no bound, so no words for it
+        return False, INVALID_PARAMETER  # etcd has no limit, and so no message for it
     base, _, _ = content_type.partition(b";")
     media_type = base.strip(_SPACE).lower()
     problem = _type_problem(media_type) or _parameter_problem(content_type[len(base) :])

@@ -1,16 +1,15 @@
-"""Passwords: hashing and checking off the event loop, at most so many at a time.
+"""Hashes and checks passwords off the event loop, with limited concurrency.
 
-One bcrypt check takes some 50 ms of a processor, on purpose. So checks run in a few threads of
-their own, their results are remembered, and equal checks share one run: a client that sends its
-credentials with each request costs one check. A flood of guesses fills a short queue, of which one
-user name or address can take only a part. Beyond it they are refused at once, and the requests of
-others go on.
+One bcrypt check takes about 50 ms of CPU, on purpose. So checks run in a few threads, their results
+are cached, and equal checks share one run: a client that sends its credentials with each request
+costs one check. A flood of guesses fills a short queue, of which one user name or address can take
+only a part. Further guesses are rejected immediately, and other requests continue.
 
-The memory holds digests of user, hash and password under a key that this process drew, never a
-password. A changed password has another hash, so no remembered result can be out of date.
+The cache holds digests of user, hash and password under a random key of this process, never a
+password. A changed password has another hash, so no cached result can be stale.
 
 Invariants: every callback is called exactly once, on the event loop; an unknown user is treated
-like one with a wrong password, so that nobody learns which exist.
+like a wrong password, so that clients cannot learn which users exist.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from kvraft.core.auth.limits import (
 COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
 MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest; it is cut off, as in Go
 _DUMMY_HASH: Final = (
-    b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"  # no one's hash
+    b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"  # for unknown users
 )
 
 Checked = Callable[["bool | None"], None]
@@ -42,7 +41,7 @@ Hashed = Callable[["str | None"], None]
 
 
 class _DigestCache:
-    """The digests that were met last, so many of them."""
+    """A bounded set of the most recently used digests."""
 
     __slots__ = ("_digests",)
 
@@ -68,7 +67,7 @@ class _Job(NamedTuple):
     """Work for a thread, and the callback for its result; None if it was not done."""
 
     owners: tuple[tuple[str, str], ...]
-    """Those whose share of the queue it takes: the user name, the client's address."""
+    """The shares of the queue that it counts against: user name and client address."""
     work: Callable[[], object]
     done: Callable[[object], None]
 
@@ -81,7 +80,7 @@ class Passwords:
         self._threads = ThreadPoolExecutor(PASSWORD_THREADS, thread_name_prefix="password")
         self._secret = os.urandom(32)
         self._verified = _DigestCache()
-        self._rejected = _DigestCache()  # apart, so that guesses drive out no proven password
+        self._rejected = _DigestCache()  # separate, so that guesses evict no verified password
         self._queue: deque[_Job] = deque()
         self._jobs_of: Counter[tuple[str, str]] = Counter()
         self._checks: dict[bytes, list[Checked]] = {}
@@ -89,11 +88,11 @@ class Passwords:
 
     @property
     def jobs(self) -> int:
-        """The number that wait or run."""
+        """The number of queued and running jobs."""
         return len(self._queue) + self._running
 
     def cached_result(self, name: str, password_hash: str | None, password: bytes) -> bool | None:
-        """The result of the same check if it was made lately; a user without a hash is unknown."""
+        """The cached result of this check, or None; a user without a hash is unknown."""
         digest = self._digest(name, password_hash, password)
         if digest in self._verified:
             return True
@@ -102,9 +101,9 @@ class Passwords:
     def check(
         self, name: str, password_hash: str | None, password: bytes, address: str, done: Checked
     ) -> None:
-        """Find out whether a password is the one of a user; None: too much to do already.
+        """Check a user's password; the callback gets None if the queue is full.
 
-        `address` is where the question comes from.
+        `address` is that of the client.
         """
         digest = self._digest(name, password_hash, password)
         waiting = self._checks.get(digest)
@@ -126,7 +125,7 @@ class Passwords:
         self._submit(_Job(owners, lambda: _matches(secret, hashed), known))
 
     def hash(self, password: bytes, done: Hashed) -> None:
-        """Make the hash of a new password; None: too much to do already."""
+        """Hash a new password; the callback gets None if the queue is full."""
         secret = password[:MAX_PASSWORD_BYTES]
 
         def known(result: object) -> None:
@@ -135,7 +134,7 @@ class Passwords:
         self._submit(_Job((), lambda: _hash(secret), known))
 
     def close(self) -> None:
-        """Start no more work, and answer all waiting jobs with None."""
+        """Start no more work, and complete all queued jobs with None."""
         self._threads.shutdown(wait=False, cancel_futures=True)
         waiting, self._queue = self._queue, deque()
         for job in waiting:
@@ -185,7 +184,7 @@ class Passwords:
 
 
 def _matches(password: bytes, password_hash: bytes) -> bool:
-    import bcrypt  # in a thread, as both of these run in one: many members know no password
+    import bcrypt  # late, and in a thread: many members never see a password
 
     try:
         return bcrypt.checkpw(password, password_hash)

@@ -35,7 +35,7 @@ _SHOWN_TYPES: Final = 40
 
 
 def index() -> str:
-    """What there is."""
+    """The list of pages."""
     lines = [f"{PREFIX.decode()}/{name:<12} {page.__doc__}" for name, page in PAGES.items()]
     return "\n".join([*lines, f"{PREFIX.decode()}/{'heap':<12} {HeapPage.__doc__}", ""])
 
@@ -61,7 +61,7 @@ def tasks() -> str:
 
 
 def goroutine() -> str:
-    """Both of them: what runs, and what waits."""
+    """The stacks of threads and tasks together."""
     return f"{threads()}\n{tasks()}"
 
 

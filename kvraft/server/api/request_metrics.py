@@ -1,10 +1,11 @@
-"""Counts the requests of the client port: plain numbers.
+"""Counts the requests of the client port, and logs slow ones with their cause.
 
-A request costs a few additions and no look-up of names. As in etcd 2.3, only requests on keys
-count, those refused before they reached the key space do not, and watches are not timed.
-(etcd-2.3.8.md, section 18.)
+A request costs a few additions and one comparison with the limit for slow requests. As in etcd 2.3,
+only requests on keys count, except those rejected before they reach the key space, and watches are
+not timed (etcd-2.3.8.md, section 18).
 
-Must not know: how metrics are shown, what a request is.
+The service explains a delay, unless the client caused it by not reading. The log shows paths but
+never values, and is rate-limited: when everything is slow, a few lines are enough.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ SHOWN_TEXT_BYTES: Final = 200  # of a path or a name in a log line; it may have 
 
 
 def excerpt(text: bytes | str) -> str:
-    """The beginning of a path or a name, with `...` where it goes on."""
+    """A path or name shortened for the log, with `...` if it was cut."""
     if isinstance(text, str):
         text = text.encode("utf-8", "surrogateescape")
     if len(text) > SHOWN_TEXT_BYTES:
@@ -73,7 +74,7 @@ class HttpMetrics:
         return self.received[WATCH]
 
     def fail(self, kind: int, status: int) -> None:
-        """Count a request on keys that was answered with an error."""
+        """Count a request on keys that failed."""
         self.failed[kind, status] = self.failed.get((kind, status), 0) + 1
 
 
@@ -99,8 +100,8 @@ class SlowRequests:
     ) -> None:
         """Log a request that took longer than the limit; times are those of `time.monotonic`.
 
-        `client_s` is how long its client did not take what was sent; `local` tells that it
-        needed nothing but this member.
+        `client_s` is how long its client did not read; `local` means that it involved no other
+        member.
         """
         second = int(began_s + took_s)
         if second != self._second:

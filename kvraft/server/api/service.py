@@ -1,11 +1,11 @@
-"""The protocol by which the HTTP layer uses a member, and the small values that pass between them.
+"""The `Service` protocol, through which the API uses a member.
 
-The layer talks to this protocol only, so that it runs over a real member, over an embedded
-store or over a fake in a test. It must not know how consensus, storage or peers work.
+The API depends on this protocol only, so that it runs over a member, an observer or a fake in a
+test, and does not know how consensus, storage or peers work.
 
-Invariants: every callback given to a service is called exactly once, now or later, on the
-event loop's thread, unless a judge has answered instead; nothing here is awaited, so that a
-request costs no future.
+Invariants: every callback given to a service is called exactly once, now or later, on the event
+loop's thread, unless an authorizer has rejected the request; nothing here is awaited, so that a
+request allocates no future.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ BarrierDone = Callable[["Unavailable | None"], None]
 
 
 class ClientJudge(Authorizer, Protocol):
-    """A judge of all requests of clients."""
+    """An authorizer of reads as well as writes."""
 
     def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
-        """As `judge`, for a read that has waited for the newest state, users and roles included."""
+        """As `reauthorize`, for a quorum read: users and roles may have changed meanwhile."""
 
 
 class Diagnostics(Protocol):
-    """What a member tells its operators about itself."""
+    """What a member reports to its operators."""
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
         """The reason why a request took so long, between two moments of `time.monotonic`.
@@ -56,7 +56,7 @@ class Diagnostics(Protocol):
 
 
 class Backup(Protocol):
-    """A frozen copy of everything, to be taken at leisure; `close` has to be called in the end."""
+    """A frozen copy of the whole state; the caller must `close` it."""
 
     etcd_index: int
     raft_index: int
@@ -64,11 +64,12 @@ class Backup(Protocol):
     file_name: str
 
     def parts(self) -> Iterator[Callable[[], bytes]]:
-        """Each step takes a short slice on the loop; what it gives makes the bytes of the next
-        part, which may take longer and may be done in any thread, one after the other."""
+        """Each step takes a short slice on the loop, and yields a function that encodes the next
+        part. These may be slow, and may run in any thread, one after another.
+        """
 
     def close(self) -> None:
-        """Let go of the copy."""
+        """Release the copy."""
 
 
 class Service(Protocol):
@@ -76,11 +77,11 @@ class Service(Protocol):
 
     @property
     def cluster_id_hex(self) -> bytes:
-        """The number of the cluster, as answers name it."""
+        """The cluster id, as responses show it."""
 
     @property
     def diagnostics(self) -> Diagnostics:
-        """What the member tells about itself."""
+        """The source of metrics, variables and explanations of delays."""
 
     @property
     def store(self) -> Store:
@@ -102,10 +103,10 @@ class Service(Protocol):
         """The log's time, carried forward by the local clock: the ttl of answers needs it."""
 
     def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
-        """Have the cluster agree on a change and apply it.
+        """Replicate a write and apply it.
 
-        `judge` has allowed it in this turn of the loop; None if no permission was needed. If it
-        refuses later, `done` is not called.
+        `authorizer` has allowed it in this loop iteration; None if no permission was needed. If it
+        rejects the write later, `done` is not called.
         """
 
     def read_barrier(self, done: BarrierDone) -> None:
@@ -117,7 +118,7 @@ class Service(Protocol):
     def change_membership(
         self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
     ) -> None:
-        """Have a change of the membership agreed on, and applied here; `judge` as in `propose`."""
+        """Replicate a membership change and apply it here; `authorizer` as in `propose`."""
 
     def leader(self) -> MemberInfo | None:
         """The current leader as far as it is known."""
@@ -127,7 +128,7 @@ class Service(Protocol):
 
     @property
     def write_refusal(self) -> str:
-        """Why this member refuses all writes at present; empty if it does not."""
+        """Why this member currently rejects all writes; empty if it does not."""
 
     def self_stats(self) -> dict[str, object]:
         """The document of `/v2/stats/self`."""
@@ -142,7 +143,7 @@ class Service(Protocol):
         """Freeze what this member has applied, with or without the hashes of passwords."""
 
     def accepting(self) -> bool:
-        """False until this member may judge its clients and serve them.
+        """False until this member may authorize and serve requests.
 
-        It then shows everything that was committed before its start, as far as a leader could tell.
+        It has then applied everything committed before its start, as far as a leader could confirm.
         """

@@ -22,7 +22,7 @@ class _InvalidBody(Exception):
 
 
 class StatusRoutes:
-    """Serves what says how a member is doing."""
+    """Serves the routes that report on a member."""
 
     __slots__ = ("_service",)
 

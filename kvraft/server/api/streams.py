@@ -1,8 +1,8 @@
-"""Answers of unknown length: watches, and listings that are too long for one turn of the loop.
+"""Streamed responses: watches, and listings that are too long for one loop iteration.
 
-Each writes only while the client keeps up. What a watch has not written stays in the watcher's
-bounded queue; when that overflows, what it holds is still delivered and the answer is
-ended properly, so that the client knows. (etcd-2.3.8.md, sections 10 and 15.)
+Each writes only while the client keeps up. Events not yet written stay in the watcher's bounded
+queue. If that overflows, its contents are still delivered and the response is ended properly, so
+that the client notices (etcd-2.3.8.md, sections 10 and 15).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
 
-WAKE_COST_BYTES: Final = 2000  # and a watcher that gets its event
+WAKE_COST_BYTES: Final = 2000  # delivering an event takes as long as so many bytes
 SHARED_WRITE_BYTES: Final = 16384  # events of a watch that leave together: a few dozen small ones
 
 
@@ -73,12 +73,12 @@ class WatchResponse:
                 self.shut_down()
 
     def _complete(self) -> None:
-        """End the answer; later events are not for this client."""
+        """End the response; later events are not for this client."""
         self.abandon()
         self._exchange.end_stream()
 
     def shut_down(self) -> None:
-        """Break off, as etcd does: a complete answer without an event is no JSON document."""
+        """Abort, as etcd does: a complete response without an event is not a JSON document."""
         self.abandon()
         self._exchange.abort_response()
 
@@ -89,7 +89,7 @@ class WatchResponse:
 
 
 def _bodies_of_some(events: deque[Event], together_bytes: int) -> list[bytes]:
-    """Take what leaves in one write, which costs more than a small event."""
+    """Take the events for one write, since a write costs more than a small event."""
     bodies = [events.popleft().body()]
     size = len(bodies[0])
     while events and size < together_bytes:
@@ -99,7 +99,7 @@ def _bodies_of_some(events: deque[Event], together_bytes: int) -> list[bytes]:
 
 
 class Listing:
-    """Writes a frozen view of the tree, one slice in each turn of the loop."""
+    """Writes a frozen view of the tree, one slice per loop iteration."""
 
     __slots__ = ("_chunks", "_client_s", "_exchange", "_loop", "_scheduled", "_stopped_s", "_view")
     is_open_ended = False
@@ -116,7 +116,7 @@ class Listing:
         self._client_s = 0.0  # how long it has not read
 
     def resume(self) -> None:
-        """Go on in the next turn of the loop."""
+        """Continue in the next loop iteration."""
         if self._stopped_s:
             self._client_s += now() - self._stopped_s
             self._stopped_s = 0.0
@@ -125,10 +125,10 @@ class Listing:
             self._loop.call_soon(self._step)
 
     def shut_down(self) -> None:
-        """A document without its end is of no use, so it is written to the end."""
+        """A truncated document is useless, so it is written to the end."""
 
     def abandon(self) -> None:
-        """Let the store forget the view."""
+        """Release the view."""
         view = self._view
         if view is not None:
             self._view = None

@@ -1,8 +1,7 @@
 """The settings of `kvraft-discovery`, from its command line and the environment.
 
-Pure, as `start/settings.py` is: nothing is printed or started here. `--addr`, `--etcd` and `--host`
-with their letters, variables and messages are those of the usual service program, so that
-this one can take its place; the others are its own.
+Pure: nothing is printed or started here. `--addr`, `--etcd` and `--host`, with their short forms,
+variables and messages, are those of CoreOS's service, so that this one can replace it.
 """
 
 from __future__ import annotations
@@ -67,18 +66,18 @@ class DiscoverySettings(NamedTuple):
 
 
 class _Misused(Exception):
-    """The settings make no sense; the text is for the user."""
+    """The settings are invalid; the text is for the user."""
 
 
 class _Parser(argparse.ArgumentParser):
-    """Reports what it does not like instead of ending the process."""
+    """Raises errors instead of exiting the process."""
 
     def error(self, message: str) -> NoReturn:
         raise _Misused(message)
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> DiscoverySettings | Exit:
-    """Read the settings; a flag beats its variable, and an empty variable counts as none."""
+    """Read the settings; a flag overrides its variable, and an empty variable is ignored."""
     parser = _Parser(prog="kvraft-discovery", add_help=False, allow_abbrev=False)
     for letter, name in (("-a", "addr"), ("-e", "etcd"), ("-h", "host")):
         parser.add_argument(letter, f"--{name}")

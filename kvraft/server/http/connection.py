@@ -1,13 +1,12 @@
-"""One client connection: bytes in, requests in order, answers through the exchange.
+"""One HTTP/1.x connection: parses requests and dispatches them in order.
 
-The compiled parser does all of HTTP's grammar; this module decides what a complete request means
-for the connection: keep-alive, pipelining, limits, deadlines, refusals, the end. It is the hot path
-of the server: the attributes of the connection are the request, and a plain request on keys
-reaches its operation without an object of its own.
+httptools handles the grammar; this module handles keep-alive, pipelining, limits, deadlines,
+rejections and closing. It is on the hot path: the request is held in the attributes of the
+connection, so a subclass with a fast path can serve it without allocating an object.
 
-Must not know what routes do. Invariants: requests are answered one at a time and in order, since
-each may depend on the one before; while one is being answered the next wait in `_waiting`,
-and beyond a bound nothing more is read; after `_reject_and_close` nothing more is looked at.
+Invariants: requests are served one at a time and in order, since each may depend on the previous
+one. Meanwhile later requests queue in `_waiting`, and reading stops when the queue is full. All
+input after `_reject_and_close` is ignored.
 """
 
 from __future__ import annotations
@@ -51,14 +50,14 @@ if TYPE_CHECKING:
 
 MAX_HEAD_BYTES: Final = (1 << 20) + 4096  # request line and headers; what Go 1.19 allows
 MAX_HEADER_FIELDS: Final = 1000  # each costs some 150 bytes beside its own
-MAX_DISCARD_BYTES: Final = 256 << 10  # of a body that is too large, until its sender is cut off
+MAX_DISCARD_BYTES: Final = 256 << 10  # of an oversized body, before disconnecting
 MAX_SILENT_FRAMING_BYTES: Final = 1 << 20  # chunk headers and trailers without any data: an attack
 INPUT_SLICE_BYTES: Final = 16 << 10  # given to the parser at once: at most 600 pipelined requests
 MAX_PIPELINED: Final = 64  # parsed requests waiting for an answer before reading stops
-MAX_PIPELINED_BYTES: Final = 1 << 20  # and so many bytes of them: one more body may follow
-REQUEST_OVERHEAD_BYTES: Final = 2000  # a waiting request beside its body and target: the head
+MAX_PIPELINED_BYTES: Final = 1 << 20  # in bytes; one more body may follow
+REQUEST_OVERHEAD_BYTES: Final = 2000  # estimate for the headers of a queued request
 REQUEST_COST_BYTES: Final = 5000  # a pipelined request takes as long as so many bytes: 25 us
-MAX_REJECTED_CONNECTIONS: Final = 64  # told that there are too many; beyond it they are cut
+MAX_REJECTED_CONNECTIONS: Final = 64  # get a 503; further ones are aborted
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -70,7 +69,7 @@ _EXPECT: Final = 3
 _ENCODING: Final = 4
 _IGNORED: Final = 5
 _CREDENTIALS: Final = 6
-# What a header means to the connection (the kinds above), in the spellings that clients use.
+# The kind (see above) of each known header, in the spellings that clients use.
 _KNOWN: Final = {
     spelling: kind
     for names, kind in (
@@ -85,12 +84,12 @@ _KNOWN: Final = {
     for name in names
     for spelling in (name, b"-".join(part.capitalize() for part in name.split(b"-")))
 }
-_NO_PARSER: Final = HttpRequestParser(object())  # of a connection that has ended
+_NO_PARSER: Final = HttpRequestParser(object())  # for closed connections
 _CARRIAGE_RETURN: Final = ord("\r")
 
 
 class ParsedRequest(NamedTuple):
-    """A complete request that waits for those before it."""
+    """A complete request, which may be queued behind earlier ones."""
 
     method: bytes
     target: bytes
@@ -105,7 +104,7 @@ class ParsedRequest(NamedTuple):
 
 
 def _size(request: ParsedRequest | bytes) -> int:
-    """The rough cost of a waiting request: a head of its own size is rare."""
+    """The approximate size of a queued request; unusually large headers are rare."""
     if isinstance(request, bytes):
         return 0
     return len(request.body) + len(request.target) + REQUEST_OVERHEAD_BYTES
@@ -158,7 +157,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._budget = port.budget
         self._known_hosts = port.guards.known_hosts
         self._take_parser(HttpRequestParser(self))
-        # The request that arrives.
+        # The request being received.
         self._open = False  # a request has begun and is not complete
         self._open_s = self._last_s = port.now_s
         self._head_done = False
@@ -168,29 +167,27 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._in_type: bytes | None = None
         self._credentials: bytes | None = None
         self._in_body = b""
-        self._body_rest: bytearray | None = None  # all of it, once it comes in pieces
+        self._body_rest: bytearray | None = None  # the whole body, if it arrives in pieces
         self._body_bytes = 0
-        self._needs_general_path = False  # something in the head needs the long way
+        self._needs_general_path = False  # it has an unusual header
         self._expects = False  # its client waits for `100 Continue`
-        self._owes_continue = False  # which comes after the answers before it
-        self._rejection: bytes | None = None  # the answer that its head deserves
+        self._owes_continue = False  # `100 Continue` is due after the earlier responses
+        self._rejection: bytes | None = None  # the error to send once its headers are complete
         self._framing_bytes = 0  # received since the last data of its body
         self._charged = 0  # its part of `port.buffered_bytes`
-        self._arriving = 0  # received of it so far
-        self._partial_start = (
-            b""  # the beginning of a head that `_normalize_start` has to see as a whole
-        )
-        self._unparsed: list[bytes] = []  # what is parsed in slices
-        self._parsed_bytes = 0  # of the first of them
-        self._deferred = False  # it is parsed in a later turn of the loop
-        # The requests that are answered, or wait.
-        self._active = False  # one is being answered
+        self._arriving = 0  # its bytes received so far
+        self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
+        self._unparsed: list[bytes] = []  # input that is parsed in slices
+        self._parsed_bytes = 0  # of `_unparsed[0]`
+        self._deferred = False  # parsing resumes in a later loop iteration
+        # The request being served, and the queue.
+        self._active = False  # a request is being served
         self._waiting: deque[ParsedRequest | bytes] = deque()
-        self._waiting_bytes = 0  # of their bodies and heads, roughly
-        self._serving_queued = False  # `_serve_queued` is at work
+        self._waiting_bytes = 0  # approximate size of the queue
+        self._serving_queued = False  # `_serve_queued` is running
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
-        self._unsent = 0  # bytes of answers that the client does not take
+        self._unsent = 0  # response bytes that the client has not read
 
     def _take_parser(self, parser: HttpRequestParser) -> None:
         self._parser = parser
@@ -201,7 +198,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     # --- the transport -----------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start to serve, unless there are too many already."""
+        """Start serving, unless there are too many connections."""
         self.transport = cast(asyncio.Transport, transport)
         port = self.port
         self._last_s = port.now_s
@@ -214,7 +211,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._reject_and_close(OVERLOADED)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Let go of everything that belongs to this client."""
+        """Release everything that belongs to this client."""
         self._stage = Stage.GONE
         # The parser refers to this connection: without this, only the garbage collector could
         # free them, and the server's does not look at what has lived for long.
@@ -229,17 +226,17 @@ class HttpConnection(Exchange, asyncio.Protocol):
             stream.abandon()
 
     def eof_received(self) -> bool:
-        """The client sends nothing more: what it has asked is answered, but no watch is kept."""
+        """On a half-close, complete the pending responses but drop an open-ended stream."""
         self._outbox.flush()  # the caller may close the connection
         watches = self._stream is not None and self._stream.is_open_ended
         if watches or not (self._active or self._waiting):
-            return False  # also after the last answer: nothing waits then
+            return False  # also after the last response, when the queue is empty
         self._stage = Stage.DRAINING
         self._input_ended = True
         return self.transport.can_write_eof()
 
     def pause_writing(self) -> None:
-        """The client does not take its answers fast enough."""
+        """The client reads its responses too slowly."""
         self.paused = True
         self._last_s = self.port.now_s
         self._count_unsent(self.transport.get_write_buffer_size())
@@ -259,7 +256,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._unsent = size
 
     def abort(self) -> None:
-        """Close at once; nothing is owed to this client any more."""
+        """Close immediately, without completing responses."""
         self._outbox.flush()
         self._stage = self._stage or Stage.DRAINING
         self.transport.abort()
@@ -270,18 +267,18 @@ class HttpConnection(Exchange, asyncio.Protocol):
         return not self._reading_paused
 
     def is_evictable(self) -> bool:
-        """Whether no request is being answered, so that a newcomer may have the place."""
+        """Whether no request is in progress, so that a new connection may take the slot."""
         return not (self._active or self._waiting or self.paused or self._stage)
 
     def announce_close(self) -> None:
-        """The server stops soon: let the next answer say that it is the last one.
+        """Make the next response carry `Connection: close`; the server is about to stop.
 
-        Only the long way does, which requests from unknown hosts take.
+        Only the general path adds that header, and requests to unknown hosts take it.
         """
         self._known_hosts = set()
 
     def drain(self) -> None:
-        """The server stops: finish what has been asked, then close."""
+        """Complete the pending requests, then close; the server is stopping."""
         if self._stream is not None:
             self._close = True
             self._stream.shut_down()
@@ -295,7 +292,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.transport.close()
 
     def check_deadline(self, now_s: float) -> None:
-        """Called about once a second."""
+        """Close the connection if it is past its deadline; called about once a second."""
         timeouts = self.port.timeouts
         responded = self._stage >= Stage.LINGERING
         if responded and not self.transport.get_write_buffer_size():
@@ -314,7 +311,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             if timeouts.evicts_idle and self.is_evictable():
                 self.port.evictable.append(self)
         elif self._stage == Stage.LINGERING and not self.transport.can_write_eof():
-            # TLS has no half-open end: only now does the client learn that this was all.
+            # TLS has no half-close: only now does the client see the end of the output.
             self._stage = Stage.CLOSING
             self._last_s = now_s
             self.transport.close()
@@ -335,7 +332,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._partial_start
             or data[:4] not in _USUAL_STARTS
             or not data.isascii()
-            or data[data.find(b"\n") - 1] != _CARRIAGE_RETURN  # no complete line, or one by hand
+            or data[data.find(b"\n") - 1] != _CARRIAGE_RETURN  # incomplete line, or a lone LF
         ):
             data = self._normalize_start(data)
             if not data:
@@ -365,7 +362,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._incomplete(size)
 
     def _feed_slices(self) -> None:
-        """Parse a large piece little by little, and only as far as answers keep up."""
+        """Parse large input in slices, and only as fast as responses are sent."""
         budget = self._budget
         while self._unparsed and not self._stage:
             if not self._has_room():
@@ -389,7 +386,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._feed(data)
 
     def _has_room(self) -> bool:
-        """Whether further requests may be parsed while others wait."""
+        """Whether the queue has room for more requests."""
         return len(self._waiting) < MAX_PIPELINED and self._waiting_bytes <= MAX_PIPELINED_BYTES
 
     def _resume_deferred(self) -> None:
@@ -397,7 +394,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._resume_reading()
 
     def _resume_reading(self) -> None:
-        """Parse what was put aside, and listen to the client again once that is done."""
+        """Parse the deferred input, then resume reading from the client."""
         if self._stage >= Stage.LINGERING:
             return
         self._feed_slices()
@@ -415,7 +412,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         return usual or b""
 
     def _incomplete(self, received: int) -> None:
-        """The end of what has arrived lies within a request: check the bounds."""
+        """Check the limits after input that ends in the middle of a request."""
         port = self.port
         if not self._arriving:
             self._open_s = port.now_s
@@ -440,21 +437,21 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._reject_and_close(BAD_REQUEST)
 
     def _release(self) -> None:
-        """The request that arrived is complete, or given up: count its bytes no longer."""
+        """Remove the completed or dropped request from `port.buffered_bytes`."""
         if self._charged:
             self.port.buffered_bytes -= self._charged
             self._charged = 0
 
     def _count_waiting(self, change: int) -> None:
-        """Count more, or fewer, bytes of requests that wait for those before them."""
+        """Adjust the byte counts of the queue."""
         self._waiting_bytes += change
         self.port.buffered_bytes += change
 
     def _headers_without_upgrade(self) -> bytes:
-        """The head of a request that offers another protocol, without the offer.
+        """Rebuild the request line and headers of an upgrade request, without `Upgrade`.
 
-        The parser takes what follows such a head for the other protocol. So it gets the
-        head once more like this, and then what follows.
+        The parser takes what follows such headers for the other protocol, so it is fed this version
+        first, and then the rest.
         """
         method = self._method_of()
         if method == b"CONNECT":
@@ -466,7 +463,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._forget_received()
         return b"".join(head) + b"\r\n"
 
-    # --- the parser's calls ------------------------------------------------------------
+    # --- parser callbacks --------------------------------------------------------------
 
     def on_message_begin(self) -> None:
         self._open = True
@@ -475,7 +472,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._arriving = 0
 
     def _forget_received(self) -> None:
-        """Begin with nothing again; a client at rest so keeps no memory for what it has sent."""
+        """Reset the received request, so that an idle connection holds no memory for it."""
         self._target = b""
         self._fields = []
         self._host = None
@@ -530,7 +527,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._head_done = True
         self._framing_bytes = 0
         if self._expects and self._parser.get_http_version() == "1.0":
-            self._expects = False  # such a client does not know the answer that it asks for
+            self._expects = False  # HTTP/1.0 has no `100 Continue`
         if self._rejection is not None:
             self._reject_and_close(self._rejection)
         elif self._arriving > MAX_HEAD_BYTES - PARSE_SLICE_BYTES:
@@ -551,7 +548,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         else:
             self._body_rest = None
             if size > self.port.max_body_bytes + MAX_DISCARD_BYTES and not self._stage:
-                # No use in taking the rest: this is answered, and then the connection ends.
+                # Reading the rest is pointless: respond, then close the connection.
                 self._input_pending = True
                 self._complete(False)
 
@@ -600,7 +597,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     # --- requests in order -------------------------------------------------------------
 
     def _complete(self, keep_alive: bool) -> None:
-        """Take the request that has been received, and serve it when its turn comes."""
+        """Queue or serve the request that has just been received."""
         self._release()
         size = self._body_bytes
         rest = self._body_rest
@@ -638,14 +635,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self.fields:
             self._forget_request()
         if not self._plain:
-            # The next request may be a plain one, which does not look at these before its answer.
+            # The next request may take the fast path, which does not set these.
             self._head_only = self._http10 = False
             self.cors = b""
         if self._waiting or self._stage or self._close or self._owes_continue:
             self._continue()
 
     def _continue(self) -> None:
-        """Go on after an answer, if there is anything to do."""
+        """After a response: close, serve the queue, or send a pending `100 Continue`."""
         if self._close or (self._stage and not self._waiting):
             self._end()
         elif self._waiting:
@@ -657,7 +654,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._write(CONTINUE)
 
     def _serve_queued(self) -> None:
-        """Serve what waits, as far as it is answered at once and the client keeps up."""
+        """Serve queued requests while they complete immediately and the client keeps up."""
         self._serving_queued = True
         waiting = self._waiting
         try:
@@ -666,7 +663,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._count_waiting(-_size(request))
                 self._serve(request)
         except Exception:
-            # The next request of this client must not harm the caller, who has completed an answer.
+            # A failure of the next request must not reach the code that completed the previous one.
             log.exception("a request could not be served")
             self.abort()
             return
@@ -685,7 +682,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.transport.pause_reading()
 
     def _serve(self, request: ParsedRequest | bytes) -> None:
-        """Look at one request whose turn has come."""
+        """Validate and dispatch the next request, or send its raw error response."""
         if isinstance(request, bytes):
             self._write(request)
             self._end()
@@ -724,7 +721,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.port.serve(self)
 
     def _protocol_error(self, request: ParsedRequest) -> bytes | None:
-        """The reason why Go would not serve a request."""
+        """The error that Go's server would send for this request, if any."""
         if request.version[:2] != "1.":
             # The parser takes a line without a version for HTTP/0.9.
             return BAD_REQUEST if request.version == "0.9" else HTTP_VERSION
@@ -738,7 +735,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         return None
 
     def _passes_guards(self, request: ParsedRequest) -> bool:
-        """Check where a request comes from; False if it has been refused."""
+        """Check Host, Origin and Referer; False if the request has been rejected."""
         guards = self.port.guards
         host = request.host or b""
         if rejection := guards.check_host(host, request.fields):
@@ -759,15 +756,15 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         return True
 
-    # --- the end -----------------------------------------------------------------------
+    # --- closing -----------------------------------------------------------------------
 
     def _reject_after_headers(self, response: bytes) -> None:
-        """Refuse the request that is being received as soon as its head is complete."""
+        """Reject the request being received as soon as its headers are complete."""
         if self._rejection is None:
             self._rejection = response
 
     def _reject_and_close(self, response: bytes) -> None:
-        """Answer a last time, and look at nothing that follows."""
+        """Send a last response, and ignore all further input."""
         if self._stage:
             return
         self._stage = Stage.DRAINING
@@ -784,8 +781,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def _end(self) -> None:
         """Close once everything has been sent.
 
-        A client that may still be sending gets time to read its answer first: closing with
-        unread bytes would make its system throw the answer away.
+        A client that may still be sending gets time to read the response first: closing with unread
+        input would make its kernel discard the response.
         """
         if self._stage >= Stage.LINGERING:
             return

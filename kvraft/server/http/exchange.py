@@ -1,11 +1,10 @@
-"""The answering half of a client connection: from results to bytes on the wire.
+"""The response half of a connection: complete bodies, streams and relayed responses.
 
-One exchange lives as long as its connection and serves one request after the other, so that an
-answer costs no objects of its own. It implements the reply that the operations on keys expect,
-and a general `respond` for everything else. Knows nothing of parsing or of the order of requests.
+An exchange lives as long as its connection and serves one request after another, so that a response
+allocates no objects. Parsing and the order of requests are in `connection.py`.
 
-Invariants: one `_finish` for each request; nothing is written once the connection is gone.
-The framing is Go's: small answers carry a length, larger ones are chunked (etcd-2.3.8.md,
+Invariants: `_finish` is called once per request; nothing is written after the connection is lost.
+The framing is Go's: small responses have a Content-Length, larger ones are chunked (etcd-2.3.8.md,
 section 6).
 """
 
@@ -23,12 +22,12 @@ if TYPE_CHECKING:
 
 
 class Stage(IntEnum):
-    """The stages of the end of a connection. It never goes back."""
+    """The stages of closing a connection; they only advance."""
 
     OPEN = 0
-    DRAINING = 1  # pending requests are answered; later input is thrown away
-    LINGERING = 2  # the last answer is on its way
-    CLOSING = 3  # and the transport was told to close after it
+    DRAINING = 1  # pending requests are served; later input is discarded
+    LINGERING = 2  # the last response is being sent
+    CLOSING = 3  # and the transport closes after it
     GONE = 4
 
 
@@ -36,24 +35,24 @@ GONE: Final = Stage.GONE
 
 
 class Stream(Protocol):
-    """An answer of unknown length that is being written."""
+    """The producer of a response of unknown length."""
 
     @property
     def is_open_ended(self) -> bool:
-        """Whether it may have no end. Who sends nothing more gets the rest of any other one."""
+        """Whether it may never end. Other streams are completed after the client half-closes."""
 
     def resume(self) -> None:
-        """The client has taken what was written; more may follow."""
+        """The client has read what was written; more may follow."""
 
     def shut_down(self) -> None:
-        """The server stops: write the rest, or break off so that the client sees it."""
+        """The server is stopping: write the rest, or abort so that the client notices."""
 
     def abandon(self) -> None:
-        """The client is gone: let go of everything."""
+        """The client has disconnected: release all resources."""
 
 
 class Exchange:
-    """Answers the requests of one connection, one at a time."""
+    """The current request of a connection, and the methods that respond to it."""
 
     __slots__ = (
         "_close",
@@ -84,8 +83,8 @@ class Exchange:
     def __init__(self, port: Port) -> None:
         self.port = port
         self._outbox = port.outbox
-        self.client = ("", 0)  # host and port, once they were asked for
-        # The request being answered; what a plain request does not need may be stale.
+        self.client = ("", 0)  # host and port, cached by handlers that need them
+        # The current request; after the fast path, attributes that it does not need may be stale.
         self.method = b""
         self.target = b""  # path and query as they were sent
         self.path = b""
@@ -94,50 +93,50 @@ class Exchange:
         self.fields: list[tuple[bytes, bytes]] = []
         self.body = b""
         self.body_too_large = False
-        # The form of the answer: plain means HTTP/1.1, kept alive, not HEAD, no CORS.
+        # The form of the response: plain means HTTP/1.1, kept alive, not HEAD, no CORS.
         self._plain = True
         self._http10 = False
         self._head_only = False
         self._close = False
-        self.cors = b""  # headers for pages of other origins
+        self.cors = b""  # CORS headers of the response
         # The connection.
         self.paused = False
-        self._input_ended = False  # the client sends nothing more
+        self._input_ended = False  # the client has half-closed
         self._stage = Stage.OPEN
         self._stream: Stream | None = None
 
     def field(self, name: bytes) -> bytes | None:
-        """The first header of this name, which is in small letters."""
+        """The value of the first header with this lowercase name."""
         for spelling, value in self.fields:
             if spelling.lower() == name:
                 return value
         return None
 
     def _finish(self) -> None:
-        """The answer is complete; implemented by the connection, which knows what is next."""
+        """Called when the response is complete; the connection then serves the next request."""
         raise NotImplementedError
 
     def _count_response(self, status: int, client_s: float = 0.0) -> None:
         """Hook for metrics; `client_s` is how long the client kept a stream waiting."""
 
     def _forget_request(self) -> None:
-        """Let go of a request that is not needed any more: it may be large."""
+        """Release a request that is no longer needed: it may be large."""
         self.target = self.path = self.query = self.body = b""
         self.content_type = None
         self.fields = []
 
     def send(self, response: bytes) -> None:
-        """Send the answer that has waited in the outbox."""
+        """Send a response from the outbox."""
         if self._stage is not GONE:
             self.transport.write(response)
 
     def _write(self, data: bytes) -> None:
-        """Send at once, but after what waits in the outbox."""
+        """Send immediately, but after the responses in the outbox."""
         self._outbox.flush()
         self.transport.write(data)
 
     def respond_with_stream(self, headers: bytes, stream: Stream) -> None:
-        """Answer with what a stream writes."""
+        """Respond with the output of a stream."""
         if self._stage is GONE:
             stream.abandon()
             return
@@ -150,17 +149,17 @@ class Exchange:
         self._stream = stream
         stream.resume()
 
-    # --- any other answer --------------------------------------------------------------
+    # --- complete responses ------------------------------------------------------------
 
     def respond(self, status: int, headers: bytes, body: bytes, guessed: bytes = b"") -> None:
-        """Answer with a complete body.
+        """Respond with a complete body.
 
-        `headers` are lines in order of their names; `guessed` is a Content-Type that Go
-        would have derived from the body, and therefore puts elsewhere.
+        `headers` are lines sorted by name; `guessed` is a Content-Type that Go would have derived
+        from the body, and therefore puts after Content-Length.
         """
         if self._stage is GONE:
             return
-        self._stream = None  # if it was to come from elsewhere
+        self._stream = None  # if the response was deferred
         small = len(body) <= SMALL_RESPONSE_BYTES
         bodiless = self._head_only or status == 204
         lines = [status_line(status, self._http10), self.cors, headers, self.port.date_line]
@@ -188,7 +187,7 @@ class Exchange:
         self._finish()
 
     def respond_message(self, status: int, text: str, headers: bytes = b"") -> None:
-        """Answer with the error document of the routes beside the keys."""
+        """Respond with an error as `{"message": text}`."""
         self.respond(status, JSON + headers, message(text))
 
     def _connection_line(self) -> bytes:
@@ -224,11 +223,11 @@ class Exchange:
         """Write several pieces of a stream at once, each as a chunk of its own."""
         if not self._http10:
             pieces = [b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces]
-        # In one: `writelines` of Python 3.12.0 to 3.12.8 never tells that a client is slow.
+        # One write: `writelines` of Python 3.12.0 to 3.12.8 has no flow control.
         self._write(pieces[0] if len(pieces) == 1 else b"".join(pieces))
 
     def end_stream(self, client_s: float = 0.0) -> None:
-        """Complete a stream, whose client has kept it waiting for so long."""
+        """Complete a stream; `client_s` is how long the client kept it waiting."""
         self._stream = None
         if not self._http10:
             self._write(LAST_CHUNK)
@@ -236,20 +235,20 @@ class Exchange:
         self._finish()
 
     def abort_response(self) -> None:
-        """Close the connection without the end of the answer, once what was written is sent."""
+        """Flush and close the connection, leaving the response incomplete."""
         raise NotImplementedError
 
-    # --- what another server has answered ----------------------------------------------
+    # --- responses from another server -------------------------------------------------
 
     def defer_response(self, stream: Stream) -> None:
-        """The answer comes from elsewhere; `stream` hears it if the client goes before that."""
+        """The response comes later; `stream` is notified if the client disconnects first."""
         self._stream = stream
 
     def relay_headers(self, status: bytes, headers: bytes, sized: bool, body: bytes = b"") -> None:
-        """Begin with the code and reason, and the headers, that it has said.
+        """Send the other server's status code, reason and headers.
 
-        `sized`: they state the length, or there is no body. Then `relay_body` takes what follows
-        the beginning of the body, otherwise `chunk` takes all of it.
+        `sized`: the headers state the length, or there is no body. Then `relay_body` sends what
+        follows `body`; otherwise `chunk` sends the whole body.
         """
         if self._http10 and not sized:
             self._close = True
@@ -270,11 +269,11 @@ class Exchange:
         )
 
     def relay_body(self, data: bytes) -> None:
-        """Write a piece of a body whose length has been said."""
+        """Write a piece of a body of known length."""
         self._write(data)
 
     def relay_end(self, sized: bool) -> None:
-        """Complete such an answer."""
+        """Complete a relayed response."""
         self._stream = None
         if not (sized or self._http10):
             self._write(LAST_CHUNK)

@@ -1,18 +1,18 @@
-"""Accepts connections, with and without TLS, and keeps floods and silent clients in bounds.
+"""Accepts connections, with and without TLS, and limits floods and idle clients.
 
-Without TLS this is `loop.create_server`. With TLS a connection takes three steps before the
-protocol sees it, so that neither silence nor haste of strangers costs the others anything:
+Without TLS this is `loop.create_server`. With TLS a connection passes three stages before the
+protocol sees it, so that neither idle nor aggressive clients affect the others:
 
-1. It waits until its whole first message is here, which is looked at without taking it out of the
-   kernel. That costs a descriptor and no memory; beyond a bound the oldest one goes, which is
-   never one that has anything to say. Who speaks plain HTTP is told so.
-2. It queues for its handshake. Few are begun in one turn of the loop, as each computes a
-   signature: heartbeats and other clients have their turns between them.
-3. The handshake itself, with a deadline, which shrinks when others wait for its place.
+1. It waits until its whole ClientHello has arrived, which is peeked at in the kernel. That costs
+   a descriptor and no memory. Beyond a limit the oldest is dropped, which is never one with a
+   complete hello. A client that sends plain HTTP gets an explanation.
+2. It queues for its handshake. Few are started per loop iteration, as each computes a signature:
+   heartbeats and other clients are served in between.
+3. The handshake itself has a deadline, which shrinks when others wait for its slot.
 
-Must not know what is served, nor how addresses are taken. Invariants: a socket is waiting, in the
-queue, in a handshake or the loop's own, and closed in the first three by `close`; each connection
-gets the context that is current when its handshake begins.
+The caller binds the sockets. Invariants: a socket is waiting, queued, in a handshake or owned by
+the loop, and `close` closes it in the first three states; each connection gets the TLS context that
+is current when its handshake begins.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ from kvraft.lib.net.urls import join_host_port
 from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
 from kvraft.server.transport.tls import ContextSource, handshaking
 
-TLS_WAITING: Final = 1024  # connections that have said nothing yet; beyond it the oldest goes
+TLS_WAITING: Final = 1024  # connections without a hello; beyond it the oldest is dropped
 TLS_QUEUE: Final = 256  # complete hellos waiting their turn: half a second of work
 TLS_HANDSHAKES: Final = 128  # in progress: each holds 30 KB, and may cost 1 ms of signing at once
 TLS_STARTS_PER_TURN: Final = 4  # handshakes begun in one turn of the loop: 1 ms each with RSA 2048
 TLS_ACCEPTS_PER_TURN: Final = 64  # connections taken in one turn of the loop: about 1 ms
 TLS_HELLO_TIMEOUT_S: Final = 10  # from the connection to a complete first message
 TLS_HANDSHAKE_TIMEOUT_S: Final = 10  # and from there to the end of the handshake
-TLS_SLOW_HANDSHAKE_S: Final = 1  # a handshake this old is given up when others wait for its place
-TLS_CLOSE_TIMEOUT_S: Final = 2  # how long the other side may take to say that it closes, too
+TLS_SLOW_HANDSHAKE_S: Final = 1  # an older handshake is cancelled if others are waiting
+TLS_CLOSE_TIMEOUT_S: Final = 2  # time for the other side to confirm the close
 MAX_HELLO_BYTES: Final = 16384 + 5  # the first message: one record of TLS, with its header
 ACCEPT_RETRY_S: Final = 1  # pause after an accept for which there was no descriptor or memory
 HANDSHAKE_LOG_S: Final = 1  # failed handshakes within it share one line
@@ -65,20 +65,20 @@ _MAX_PEEK_DELAY_S: Final = 0.5
 
 
 class Listener(Protocol):
-    """A port that is open."""
+    """The listening sockets of one address."""
 
     @property
     def sockets(self) -> tuple[Any, ...]:
         """The listening sockets."""
 
     def close(self) -> None:
-        """Accept nothing more; what has been accepted goes on."""
+        """Stop accepting; accepted connections stay open."""
 
     def pause(self) -> None:
         """Accept nothing until `resume`; connections wait in the kernel's queue."""
 
     async def resume(self) -> None:
-        """Accept again, first of all those that have waited."""
+        """Accept again, starting with the queued connections."""
 
 
 async def listen(
@@ -88,15 +88,14 @@ async def listen(
     context: ssl.SSLContext | ContextSource | None,
     backlog: int | None = None,
 ) -> Listener:
-    """Serve at sockets that are bound; with a context, or a function that gives the current one,
-    for TLS.
+    """Listen on bound sockets; `context`, or a function returning the current one, enables TLS.
 
-    Raises OSError if another process listens there by now. The other side's silent death
-    shows after some minutes, also on a connection that waits for events only.
+    Raises OSError if another process already listens there. A peer that vanishes is detected after
+    some minutes, even on a connection that only waits for events.
     """
     backlog = usual_backlog() if backlog is None else backlog
     factory = gated(factory)
-    for sock in sockets:  # here already: uvloop's own attempt does not say why it failed
+    for sock in sockets:  # done here, since uvloop's own error gives no cause
         try:
             sock.listen(backlog)
         except OSError as error:
@@ -110,9 +109,9 @@ async def listen(
 
 
 async def close_between_calls(listeners: Sequence[Listener]) -> None:
-    """Close them once each connection that was accepted has its protocol.
+    """Close the listeners once each accepted connection has its protocol.
 
-    asyncio never closes a connection that it accepts in the very turn of `close`.
+    asyncio never closes a connection that it accepts in the same loop iteration as `close`.
     """
     loop = asyncio.get_running_loop()
     for listener in listeners:
@@ -125,7 +124,7 @@ async def close_between_calls(listeners: Sequence[Listener]) -> None:
 
 
 def bind_error(number: int | None, host: str, port: int) -> OSError:
-    """An error in Go's words: this address cannot be listened at."""
+    """The error for an address that cannot be bound, worded as in Go."""
     reason = os.strerror(number or 0).lower()
     return OSError(number, f"listen tcp {join_host_port(host, port)}: bind: {reason}")
 
@@ -158,7 +157,7 @@ class PlainListener:
         self._servers, self._waiting = [], ()
 
     def pause(self) -> None:
-        # No loop lets a server rest. A second descriptor of its socket keeps the queue open.
+        # No event loop can pause a server. A duplicate of its socket keeps the queue open.
         waiting = [socket.fromfd(s.fileno(), s.family, s.type) for s in self.sockets]
         self.close()
         self._waiting = tuple(waiting)
@@ -178,8 +177,8 @@ class _PendingConnection:
         self.address = address
         self.deadline_s = deadline_s
         self.peek_delay_s = _FIRST_PEEK_DELAY_S
-        self.watched = False  # the loop tells when it is readable
-        self.begun = False  # the socket is the loop's from here on
+        self.watched = False  # registered with `add_reader`
+        self.begun = False  # the loop owns the socket from here on
         self.timer: asyncio.TimerHandle | None = None
 
 
@@ -209,7 +208,7 @@ class TlsListener:
             loop.add_reader(sock, self._accept, sock)
 
     def close(self) -> None:
-        """Accept nothing more, and drop what has not come through its handshake."""
+        """Stop accepting, and drop connections that have not completed their handshake."""
         if self._closed:
             return
         self._closed = True
@@ -226,7 +225,7 @@ class TlsListener:
         self._failures.close()
 
     def pause(self) -> None:
-        """See `Listener.pause`; handshakes that have begun go on."""
+        """Stop accepting; handshakes in progress continue."""
         for sock in self.sockets:
             self._loop.remove_reader(sock)
 
@@ -244,7 +243,7 @@ class TlsListener:
                 return
             except OSError as error:
                 if error.errno not in _EXHAUSTED:
-                    continue  # of the connection that would have come: the next one may do
+                    continue  # an error of that one connection: the next may succeed
                 # Trying again at once would fail again, and keep the loop busy.
                 self._failures.accept_failed(error)
                 self._loop.remove_reader(sock)
@@ -265,7 +264,7 @@ class TlsListener:
             self._loop.add_reader(sock, self._accept, sock)
 
     def _peek(self, pending: _PendingConnection) -> None:
-        """See whether the first message is complete, and leave it where it is."""
+        """Check whether the ClientHello is complete, without consuming it."""
         pending.timer = None
         try:
             data = pending.sock.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
@@ -284,7 +283,7 @@ class TlsListener:
         elif data[:1].isalpha():
             self._reject_plaintext(pending)
         elif not _is_whole(data):
-            # The data stays readable, so the loop would call without end: look by the clock.
+            # The data stays readable, so a reader callback would spin: poll with a timer.
             pending.timer = self._loop.call_later(pending.peek_delay_s, self._peek, pending)
             pending.peek_delay_s = min(2 * pending.peek_delay_s, _MAX_PEEK_DELAY_S)
             self._sweep_later()
@@ -305,7 +304,7 @@ class TlsListener:
         except OSError:
             self._drop(pending)
             return
-        # Closed with the request unread, the system would throw the answer away.
+        # Closing with the request unread would make the kernel discard the response.
         pending.deadline_s = math.inf
         pending.timer = self._loop.call_later(LINGER_TIMEOUT_S, self._drop, pending)
         pending.watched = True
@@ -339,7 +338,7 @@ class TlsListener:
             self._sweeper = self._loop.call_later(1.0, self._sweep)
 
     def _sweep(self) -> None:
-        """Drop who has not said anything in time."""
+        """Drop connections that have not sent their hello in time."""
         self._sweeper = None
         now_s = self._loop.time()
         for pending in list(self._waiting):
@@ -364,8 +363,8 @@ class TlsListener:
             if crowded and not self._cancel_slow_handshake():
                 self._loop.call_later(TLS_SLOW_HANDSHAKE_S / 4, self._pump_soon)
                 return
-            # Places that only time sets free go to the newest: most of the older ones are not
-            # waited for any more, or belong to the crowd.
+            # Slots that only a timeout frees go to the newest connection: most older ones have been
+            # given up by their clients, or belong to the flood.
             pending = self._ready.pop() if crowded else self._ready.popleft()
             task = self._loop.create_task(self._handshake(pending))
             self._handshakes[task] = self._loop.time()
@@ -373,7 +372,7 @@ class TlsListener:
         self._pump_soon()
 
     def _cancel_slow_handshake(self) -> bool:
-        """Make place by giving up the oldest handshake, if it had its time."""
+        """Free a slot by cancelling the oldest handshake, if it is slow."""
         oldest, since_s = next(iter(self._handshakes.items()))
         if self._loop.time() - since_s < TLS_SLOW_HANDSHAKE_S:
             return False

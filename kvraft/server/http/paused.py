@@ -1,11 +1,11 @@
-"""Connections of a member that a test or `kvraft dev` has paused, as SIGSTOP pauses a process.
+"""Pauses connections as SIGSTOP pauses a process, for tests and `kvraft dev`.
 
-Their connections stay open and nothing is read from them; new ones wait in the kernel's queue. A
-connection is stopped from outside: something else takes its place towards the transport, so that
-the path of requests pays nothing for it.
+Paused connections stay open and nothing is read from them; new ones wait in the kernel's queue.
+Another protocol replaces the connection on its transport, so the request path pays nothing for this
+feature.
 
-Must not know why the member is paused. Invariant: what a connection has missed reaches it when it
-goes on, in order: bytes, the end of its input, the loss of the connection.
+Invariant: on resuming, a connection receives what it has missed, in order: bytes, the end of its
+input, the loss of the connection.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class PausedConnection(asyncio.Protocol):
-    """Stands before one connection and tells it nothing until `release`."""
+    """Replaces a connection on its transport, and buffers its events until `release`."""
 
     def __init__(self, connection: HttpConnection) -> None:
         self._connection = connection
@@ -30,13 +30,13 @@ class PausedConnection(asyncio.Protocol):
         self._released = False
 
     def take(self, transport: asyncio.Transport) -> None:
-        """Take the place of the connection, which is open already."""
+        """Replace the connection, which is already open."""
         self._transport = transport
         transport.pause_reading()
         transport.set_protocol(self)
 
     def release(self) -> None:
-        """Give the connection its place back, and what it has missed."""
+        """Restore the connection, and replay the buffered events."""
         self._released = True
         transport, connection = self._transport, self._connection
         if transport is None:
@@ -59,7 +59,7 @@ class PausedConnection(asyncio.Protocol):
     # --- asyncio ---------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take a connection that was accepted before the member was paused."""
+        """Take a connection that was accepted just before the pause."""
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         transport = cast("asyncio.Transport", transport)
         self._connection.connection_made(transport)
@@ -69,18 +69,16 @@ class PausedConnection(asyncio.Protocol):
             self.take(transport)
 
     def data_received(self, data: bytes) -> None:
-        """The connection itself has asked for more, in a turn that began before the pause."""
+        """Buffer input; the connection resumed reading in an iteration begun before the pause."""
         self._input.append(data)
         if self._transport is not None:
             self._transport.pause_reading()
 
     def eof_received(self) -> bool:
-        """The client sends nothing more."""
         self._ended = True
         return True
 
     def pause_writing(self) -> None:
-        """The client does not take what it was sent before."""
         self._paused_writing = True
 
     def resume_writing(self) -> None:

@@ -31,13 +31,13 @@ from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.paused import PausedConnection
 from kvraft.server.http.scheduling import LoopBudget, Outbox
 
-LAST_REQUEST_S: Final = 0.05  # a member that stops takes further requests: busy clients send one
+LAST_REQUEST_S: Final = 0.05  # grace period in which busy clients send a last request
 
 log = logging.getLogger("kvraft.etcdhttp")
 
 
 class Port(ConnectionSlots[HttpConnection]):
-    """The shared side of the connections of one or more listeners.
+    """The state shared by the connections of one or more listeners.
 
     `serve` receives the connection of each request that has passed the guards, and responds through
     it. `new_connection` creates the connections, which may be of a subclass.
@@ -61,14 +61,14 @@ class Port(ConnectionSlots[HttpConnection]):
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
         self.buffered_bytes = 0  # of requests that are still incomplete, or wait
-        self.unsent_bytes = 0  # of answers to clients that do not keep up
+        self.unsent_bytes = 0  # of responses to clients that do not keep up
         self.draining = False
         self._last_gone = asyncio.Event()  # set when a draining port has lost its last connection
         self._held: list[PausedConnection] | None = None  # while paused
         self._refresh()
 
     def connection(self) -> HttpConnection | PausedConnection:
-        """Make the protocol of a new connection: the factory for `loop.create_server`."""
+        """Choose and create the protocol of a new connection: the factory for `listen`."""
         connection = self._new_connection(self)
         if self._held is None:
             return connection
@@ -104,7 +104,7 @@ class Port(ConnectionSlots[HttpConnection]):
     # --- paused ------------------------------------------------------------------------
 
     def pause(self) -> None:
-        """Neither read nor answer anything until `resume`; the listeners are the caller's."""
+        """Stop reading and responding until `resume`; the caller pauses the listeners."""
         if self._held is None:
             self._held = []
             for connection in self.connections:
@@ -115,7 +115,7 @@ class Port(ConnectionSlots[HttpConnection]):
                 self._timer.cancel()
 
     def resume(self) -> None:
-        """Go on with what clients have sent meanwhile."""
+        """Serve what clients have sent meanwhile."""
         self._release_held()
         if self._timer is not None:
             self._tick()
@@ -125,13 +125,13 @@ class Port(ConnectionSlots[HttpConnection]):
         for each in held or ():
             each.release()
 
-    # --- the end -----------------------------------------------------------------------
+    # --- shutdown ----------------------------------------------------------------------
 
     async def drain(self, timeout_s: float) -> None:
-        """Let running requests finish, end watches, then close all connections that are left.
+        """Let running requests finish, end open-ended streams, then close all connections.
 
-        A client may just have sent a request on an idle connection, and would not know whether that
-        was done. So busy clients are told first.
+        A client may just have sent a request on an idle connection, and would not know whether it
+        was executed. So busy clients first get a response that announces the close.
         """
         self.draining = True
         self._release_held()

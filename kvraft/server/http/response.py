@@ -1,7 +1,7 @@
-"""The bytes of answers, as Go's HTTP server orders and frames them.
+"""Status lines, common headers and fixed error responses, byte for byte as Go sends them.
 
 Explicit headers come first, sorted by name; then Date, Content-Length, a Content-Type that was
-guessed from the body, Connection and Transfer-Encoding. Knows nothing of requests or routes.
+guessed from the body, Connection and Transfer-Encoding.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def status_line(status: int, http10: bool) -> bytes:
 
 
 def raw_error(status: int, detail: bytes = b"", body: bytes | None = None) -> bytes:
-    """Go's answer to a request that it cannot read; the connection is closed after it."""
+    """Go's response to a request that it cannot parse; the connection is closed after it."""
     reason = STATUS_TEXT[status] + (b": " + detail if detail else b"")
     return (
         b"HTTP/1.1 %d %b\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n%b"
@@ -46,5 +46,5 @@ OVERLOADED: Final = raw_error(503, b"too many connections or unfinished requests
 
 
 def message(text: str) -> bytes:
-    """The error document of all routes but the keys."""
+    """The body of an error without an error code."""
     return b'{"message":"%b"}' % escape(text.encode("utf-8", "surrogateescape"))

@@ -1,7 +1,8 @@
-"""Finds the handler of a path, and answers where there is none.
+"""Maps request paths to handlers, and responds with 301, 404 or 405 where there is none.
 
-A route is an exact path, or with a slash at its end a prefix; the longest one counts. Handlers get
-the exchange and answer through it, at once or later. (etcd-2.3.8.md, sections 1 and 16.)
+A route is an exact path, or a prefix if it ends in a slash; the longest match wins. A handler
+receives the exchange and responds through it, immediately or later (etcd-2.3.8.md, sections 1 and
+16).
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ E = TypeVar("E", bound=Exchange)
 
 
 class Route(NamedTuple):
-    """A handler, and the methods it knows; none named: all."""
+    """A handler and its allowed methods; an empty tuple allows all."""
 
     handler: Callable[[Any], None]
     methods: tuple[bytes, ...]
 
 
 class Router(Generic[E]):
-    """The table of routes of one port."""
+    """The routes of one port; `E` is the class of its connections."""
 
     __slots__ = ("_exact", "_prefixes")
 
@@ -56,7 +57,7 @@ class Router(Generic[E]):
         return None
 
     def serve(self, exchange: E) -> None:
-        """Answer a request whose path is decoded but not yet cleaned."""
+        """Route a request whose path is decoded but not yet cleaned."""
         path = exchange.path
         method = exchange.method
         if method == b"OPTIONS":
@@ -76,13 +77,13 @@ class Router(Generic[E]):
 
 
 def reject_method(exchange: Exchange, methods: tuple[bytes, ...]) -> None:
-    """Answer 405, naming the methods that would have been allowed."""
+    """Respond with 405 and the allowed methods."""
     headers = b"Allow: %b\r\n%b" % (b",".join(methods), PLAIN_ERROR)
     exchange.respond(405, headers, METHOD_NOT_ALLOWED)
 
 
 def redirect(exchange: Exchange, cleaned: bytes) -> None:
-    """Send the client to the clean path, its query kept."""
+    """Redirect to the clean path, keeping the query."""
     target = location(cleaned, exchange.query)
     if target is None:
         exchange.respond(414, PLAIN_ERROR, TOO_LONG)
@@ -95,5 +96,5 @@ def redirect(exchange: Exchange, cleaned: bytes) -> None:
 
 
 def plain_text(exchange: Exchange, text: bytes) -> None:
-    """Answer 200 with a text whose type Go would guess."""
+    """Respond with 200 and a text whose type Go would guess."""
     exchange.respond(200, b"", text, TEXT)

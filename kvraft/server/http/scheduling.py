@@ -1,13 +1,12 @@
-"""Sharing the event loop: expensive work beyond what one turn has room for waits for the next.
+"""Schedules work on the event loop: a budget per iteration, and batched small responses.
 
-A loop serves every connection that is readable before it looks at its timers again. Two hundred
-clients that ask for a megabyte each at the same moment would so delay heartbeats by a second, and
-cost the member its leadership. So expensive work is counted, in bytes handled or what costs as
-much, and once a turn is full the rest is put off. Small requests are not counted, but
-wait with the others.
+A loop serves every readable connection before it runs its timers again. 200 clients that each
+request a megabyte at the same moment would delay heartbeats by a second, and cost the member its
+leadership. So expensive work is counted, in bytes or their equivalent, and deferred once the budget
+of an iteration is spent. Small requests are not counted, but wait with the others.
 
-Must not know what the work is. Invariant: while jobs wait, a turn is scheduled that runs them, in
-order.
+Invariants: while jobs are deferred, an iteration is scheduled that runs them in order; the output
+of each connection is sent in the order in which it was given.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
-TURN_BYTES: Final = 2 << 20  # handled in one turn of the loop: about 10 ms of large values
-MAX_OUTBOX: Final = 64  # answers that leave together: a millisecond of requests
+TURN_BYTES: Final = 2 << 20  # budget of one loop iteration: about 10 ms of large values
+MAX_OUTBOX: Final = 64  # responses sent together: a millisecond of requests
 
 
 class LoopBudget:
-    """The present turn of one loop."""
+    """The budget of the current iteration of one event loop."""
 
     __slots__ = ("_jobs", "_loop", "_scheduled", "_spent", "full")
 
@@ -44,7 +43,7 @@ class LoopBudget:
         self._schedule()
 
     def later(self, job: Callable[[], None]) -> None:
-        """Run this in one of the next turns."""
+        """Run the job in a later iteration."""
         self._jobs.append(job)
         self._schedule()
 
@@ -59,7 +58,7 @@ class LoopBudget:
         self.full = False
         jobs = self._jobs
         try:
-            # The other half is for those who come now: they may want little.
+            # The other half is for new requests, which may be cheap.
             while jobs and self._spent <= TURN_BYTES // 2:
                 jobs.popleft()()
         finally:
@@ -68,7 +67,11 @@ class LoopBudget:
 
 
 class Outbox:
-    """The answers of one port."""
+    """The small responses of one port, sent together at the end of the loop iteration.
+
+    Each write wakes its receiver, which costs about as much as building the response. Within a
+    batch, most writes find the receiver awake.
+    """
 
     __slots__ = ("_responses", "_loop")
 
@@ -85,7 +88,7 @@ class Outbox:
         responses.append((exchange, response))
 
     def flush(self) -> None:
-        """Send what there is now; before anything else is sent, or a connection closed."""
+        """Send all responses now; required before any other write or close."""
         responses = self._responses
         while responses:
             exchange, response = responses.popleft()

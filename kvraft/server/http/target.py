@@ -1,8 +1,8 @@
-"""The request target: making it fit the parser, decoding it, cleaning it, redirecting.
+"""The request target: normalizing it for the parser, decoding, cleaning and redirecting.
 
-The target is decoded once and cleaned once; everything after works on the decoded path, so
-that no spelling of `..` or of a slash reaches another key than the one that was checked.
-Knows nothing of routes or of connections. (etcd-2.3.8.md, section 1, steps 1 and 3.)
+The target is decoded once and cleaned once. All later code uses the decoded path, so that no
+spelling of `..` or of a slash reaches another resource than the one that was authorized
+(etcd-2.3.8.md, section 1, steps 1 and 3).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Final
 
 from kvraft.lib.go.paths import clean, looks_clean
 
-MAX_PATH_SEGMENTS: Final = 4096  # slashes of a path, before it is known how deep its key lies
+MAX_PATH_SEGMENTS: Final = 4096  # slashes in a path; bounds the work of cleaning it
 MAX_REDIRECT_BYTES: Final = 64 << 10  # a path and query that are sent back in a cleaner form: 2 ms
 
-PERCENT: Final = ord("%")  # to look for: with bytes as long as one, Python raises an error inside
+PERCENT: Final = ord("%")  # an int: searching for one byte as `bytes` raises an error internally
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
 # Turns each hexadecimal digit into an `h`.
 _SHAPE: Final = bytes.maketrans(_HEX_DIGITS + b"h", b"h" * len(_HEX_DIGITS) + b".")
@@ -30,14 +30,18 @@ def is_well_escaped(text: bytes) -> bool:
 
 
 def decode(text: bytes) -> bytes:
-    """Decode well-formed escapes; everything else stays as it is."""
+    """Decode well-formed percent escapes, of which a form may have three million.
+
+    Python's own decoder is written in Python. Quoted-printable is the same notation with another
+    sign, and `binascii` decodes it 20 times as fast.
+    """
     return a2b_qp(text.replace(b"=", b"=3D").replace(b"%", b"="))
 
 
 PARSER_METHODS: Final = frozenset(
     (b"GET", b"HEAD", b"PUT", b"POST", b"DELETE", b"OPTIONS", b"PATCH")
 )
-OTHER_METHOD: Final = b"PATCH"  # stands for every method that no route knows
+OTHER_METHOD: Final = b"PATCH"  # replaces every method that no route supports
 _TOKEN = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch
 _BLANK_LINE = re.compile(rb"\n\r?\n").search
 _BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
@@ -64,13 +68,13 @@ def _escape(match: re.Match[bytes]) -> bytes:
 def normalize_start(
     data: bytes, limit: int, normalize_line: Callable[[bytes], bytes]
 ) -> bytes | None:
-    """Rewrite the beginning of a request that etcd takes and the parser does not.
+    """Rewrite the start of a request that etcd accepts and the parser does not.
 
-    That may be the request line, or the line ends of a head that was written by hand: all
-    of them may be lone line feeds if the first one is. Where a program has ended the first line
-    as it should, a line feed within a field is no line end, since a server in front of this one
-    may not have taken it for one either. `data` begins with no empty lines. None: wait for more,
-    though not beyond the limit. `normalize_line` rewrites the request line.
+    That is the request line, which `normalize_line` rewrites, or the line ends of headers typed by
+    hand: all may be lone line feeds if the first one is. If the first line ends in CRLF, a line
+    feed within a field is not a line end, since an intermediary may not have treated it as one
+    either. `data` must not begin with an empty line. Returns None to wait for more input, up to
+    `limit` bytes.
     """
     end = data.find(b"\n")
     line = data[: max(end, 0)]
@@ -85,10 +89,10 @@ def normalize_start(
 
 
 def normalize_request_line(line: bytes) -> bytes:
-    """Rewrite a request line that etcd takes and the parser does not.
+    """Rewrite a request line that etcd accepts and the parser does not.
 
-    Bytes beyond ASCII in the target become escapes, and a method of the client's invention one
-    that is known and never served. What is wrong otherwise is left for the parser to refuse.
+    Non-ASCII bytes in the target are escaped, and an unknown method becomes a known one that is
+    never served. Other errors are left for the parser to reject.
     """
     method, _, rest = line.partition(b" ")
     if method not in PARSER_METHODS and _TOKEN(method):
@@ -110,7 +114,7 @@ def origin_form(target: bytes) -> bytes | None:
 
 
 def decode_path(path: bytes) -> bytes | None:
-    """Decode the escapes of a path; None if one of them is malformed, or it has no end."""
+    """Decode the escapes of a path; None if one is malformed or the path is too deep."""
     if PERCENT in path:
         if not is_well_escaped(path):
             return None

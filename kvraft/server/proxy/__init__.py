@@ -1,1 +1,6 @@
-"""Proxy mode: a process that is no member and hands requests to those that are."""
+"""Proxy mode: a process that is not a member, and forwards client requests to the members.
+
+Start reading at `main`, which runs the proxy and refreshes the member list. `reverse` routes the
+requests, `forwarder` sends one to the endpoints that `director` chooses, and `health` probes
+endpoints that keep requests waiting. An observer (`kvraft.server.observer`) extends the proxy.
+"""

@@ -16,7 +16,8 @@ from typing import Final
 
 from kvraft.lib.clock import Clock
 from kvraft.lib.net.urls import Address, UrlError, address
-from kvraft.server.proxy.limits import MIN_REFRESH_MS
+
+MIN_REFRESH_MS: Final = 100  # a refresh interval of 0 must not become a busy loop
 
 LONG_REFRESH_MS: Final = 30_000
 """From this refresh interval on, a proxy without endpoints looks for some every second."""

@@ -31,8 +31,9 @@ from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.proxy.director import Director
 from kvraft.server.proxy.health import HealthChecker, Wait
-from kvraft.server.proxy.limits import MAX_HOSTS
 from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMetrics
+
+MAX_HOSTS: Final = 64  # endpoints whose Host header is kept; a cluster has a few
 
 _OWN: Final = frozenset((b"host", b"content-length", b"expect"))  # what the proxy writes anew
 _REPLACED: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))

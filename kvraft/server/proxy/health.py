@@ -13,12 +13,13 @@ from typing import Final
 from kvraft.lib.clock import Clock
 from kvraft.lib.program import logs
 from kvraft.server.proxy.director import Director
-from kvraft.server.proxy.limits import (
-    CHECK_TICK_S,
-    MAX_FAILED_PROBES,
-    PROBE_AFTER_MS,
-    PROBE_STREAM_AFTER_MS,
+
+PROBE_AFTER_MS: Final = 500  # a request waits so long until its member is asked for signs
+PROBE_STREAM_AFTER_MS: Final = (
+    5000  # and a watch, whose silence is usual: a thousand proxies may ask
 )
+CHECK_TICK_S: Final = 0.25  # between looks for endpoints that have to be asked
+MAX_FAILED_PROBES: Final = 5  # unanswered in a row: 7 s, in which a member answers what it can
 
 _NS_PER_MS: Final = 1_000_000
 

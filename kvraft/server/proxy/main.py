@@ -41,14 +41,6 @@ from kvraft.server.http.port import Port
 from kvraft.server.proxy.director import Director, own_addresses
 from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.health import HealthChecker
-from kvraft.server.proxy.limits import (
-    CHECK_S,
-    FIRST_REFRESH_S,
-    MAX_BODY_BYTES,
-    MAX_MEMBERS_BYTES,
-    MEMBERS_TIMEOUT_S,
-    RESPONSE_SLACK_MS,
-)
 from kvraft.server.proxy.metrics import ProxyMetrics
 from kvraft.server.proxy.reverse import ReverseProxy
 from kvraft.server.webui.modes import READ
@@ -57,6 +49,13 @@ if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.lib.program.daemon import Shutdown
     from kvraft.server.bootstrap.settings import ServerSettings
+
+MAX_BODY_BYTES: Final = 16 << 20  # kept for a second try; members take forms of 10 MiB
+MAX_MEMBERS_BYTES: Final = 1 << 20  # a member list; a thousand members would fit
+MEMBERS_TIMEOUT_S: Final = 10  # for a member list; what etcd 2.3 allows a peer
+FIRST_REFRESH_S: Final = 2  # a start waits so long for endpoints, then it listens anyway
+CHECK_S: Final = 1  # for any answer to GET /version, which a living member gives in 1 ms
+RESPONSE_SLACK_MS: Final = 1000  # for the way, beyond the time that a member takes at most
 
 DRAIN_SECONDS: Final = 0.5
 """How long requests may take to finish when the proxy stops; watches are cut after it."""

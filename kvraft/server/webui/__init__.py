@@ -1,5 +1,5 @@
-"""The web page of a member: the cluster, the keys, and what changes right now.
+"""The web UI of a member: cluster state, keys and live changes.
 
-It is a client of the v2 API that comes as files from the member itself. The server adds what no
-client could do without reading all values: names and a search through them.
+The UI (`files/`, starting at `main.js`) is a client of the v2 API. `routes` serves these files, and
+adds what a client could not do without reading all values: listing and searching names.
 """

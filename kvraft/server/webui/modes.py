@@ -1,4 +1,4 @@
-"""The rights of the web page of a member."""
+"""The values of `--ui`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,12 @@
 """When an endpoint is asked whether it is there, and who gives up if it says nothing."""
 
 from kvraft.lib.clock import ManualClock
-from kvraft.server.proxy.health import Waits
-from kvraft.server.proxy.limits import MAX_FAILED_PROBES, PROBE_AFTER_MS, PROBE_STREAM_AFTER_MS
+from kvraft.server.proxy.health import (
+    MAX_FAILED_PROBES,
+    PROBE_AFTER_MS,
+    PROBE_STREAM_AFTER_MS,
+    Waits,
+)
 
 A, B = "http://a:1", "http://b:1"
 

@@ -10,7 +10,7 @@ from kvraft.lib.clock import ManualClock
 from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
 from kvraft.server.http.connection import MAX_HEAD_BYTES
-from kvraft.server.proxy.limits import MAX_FAILED_PROBES
+from kvraft.server.proxy.health import MAX_FAILED_PROBES
 from tests.server.proxy.fakes import OK, FakeMember, answer_ok, proxying, say_nothing
 from tests.support.loops import until
 from tests.support.scripted import Close, answer, breaks, sends
