@@ -277,6 +277,7 @@ MOVED = {
     "kvraft.server.peerstats": "kvraft.server.peer_stats",
     "kvraft.server.proxy.checks": "kvraft.server.proxy.health",
     "kvraft.server.proxy.headers": "kvraft.server.proxy.forwarder",
+    "kvraft.server.proxy.limits": "kvraft.server.proxy.main",
     "kvraft.server.proxy.observer": "kvraft.server.observer",
     "kvraft.server.proxy.waits": "kvraft.server.proxy.health",
     "kvraft.server.transport.links": "kvraft.server.transport.hub",

@@ -28,8 +28,7 @@ from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
 from kvraft.server.observer.tree import encode_report, own_entry
 from kvraft.server.observer.upstream import ObserverUpstream
-from kvraft.server.proxy.limits import MAX_BODY_BYTES
-from kvraft.server.proxy.main import MemberUrls, ProxyServer, guards_of, urls_of
+from kvraft.server.proxy.main import MAX_BODY_BYTES, MemberUrls, ProxyServer, guards_of, urls_of
 from kvraft.server.transport.listener import PeerConnection, peer_protocol_factory
 
 if TYPE_CHECKING:
