@@ -65,7 +65,7 @@ class WriteAuthorizer:
         else:
             authorizer()
 
-    def judge_read_again(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
+    def reauthorize_read(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
         """Reads are not judged here."""
         resume()
 

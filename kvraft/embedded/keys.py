@@ -153,7 +153,7 @@ class _Reply:
     """Takes the outcome of one change; its names are those of `api.keys.Reply`."""
 
     __slots__ = ("_member", "_unavailable", "result")
-    judge = None  # permissions do not count
+    authorizer = None  # permissions do not count
 
     def __init__(self, member: Member, unavailable: Callable[[Unavailable], ClientError]) -> None:
         self.result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()

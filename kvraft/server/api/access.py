@@ -192,7 +192,7 @@ class AccessControl:
             self._admit_guest(exchange, needed, run)
             return
 
-        def judge(user: User) -> None:
+        def authorize(user: User) -> None:
             roles = user.roles or ()
             verdict = decide_user(roles, self.auth.rules, *needed[:3])
             self._count(verdict)
@@ -210,7 +210,7 @@ class AccessControl:
             lambda: _reject(exchange),
             lambda: exchange.on_error(TOO_MANY_LOGINS, BUSY.encode(), 0),
         )
-        self._authenticate(exchange, header, judge, rejections)
+        self._authenticate(exchange, header, authorize, rejections)
 
     def admit_change(
         self, exchange: MemberConnection, request: Request, recursive: bool, run: Callable[[], None]
@@ -264,12 +264,12 @@ class AccessControl:
             return None
 
     def reauthorize(
-        self, exchange: MemberConnection, request: Request | None, go_on: Callable[[], None]
+        self, exchange: MemberConnection, request: Request | None, resume: Callable[[], None]
     ) -> None:
         if request is None:
-            self.require_root(exchange, go_on)
+            self.require_root(exchange, resume)
         else:
-            self.admit_change(exchange, request, request.recursive, go_on)
+            self.admit_change(exchange, request, request.recursive, resume)
 
     def _admit_guest(
         self, exchange: MemberConnection, needed: NeededPermission, run: Callable[[], None]
@@ -344,7 +344,7 @@ class AccessControl:
         def insufficient() -> None:
             exchange.respond_message(401, INSUFFICIENT)
 
-        def judge(user: User) -> None:
+        def authorize(user: User) -> None:
             if ROOT in (user.roles or ()):
                 exchange.auth_records = user_bits(user)
                 run()
@@ -361,7 +361,7 @@ class AccessControl:
             insufficient()
             return
         rejections = _Rejections(insufficient, lambda: exchange.respond_message(503, BUSY))
-        self._authenticate(exchange, header, judge, rejections)
+        self._authenticate(exchange, header, authorize, rejections)
 
     # --- credentials --------------------------------------------------------------------
 

@@ -45,14 +45,16 @@ class Records(Protocol):
     def store(self) -> Store:
         """The local store; another one after a received snapshot."""
 
-    def propose(self, request: Request, done: Callable[[object], None], judge: Any = None) -> None:
+    def propose(
+        self, request: Request, done: Callable[[object], None], authorizer: Any = None
+    ) -> None:
         """Replicate and apply a change; the outcome is an Event or an error."""
 
 
-class ChangeJudge(Protocol):
+class ChangeAuthorizer(Protocol):
     """Authorizes a change again before it is proposed."""
 
-    def reauthorize(self, request: None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: None, resume: Callable[[], None]) -> None:
         """Call `resume` in the loop iteration of the decision, or reject the request."""
 
 
@@ -141,7 +143,7 @@ class AuthStore:
         self,
         request: User,
         done: Callable[[Problem, User | None, bool], None],
-        judge: ChangeJudge | None = None,
+        authorizer: ChangeAuthorizer | None = None,
         *,
         new_only: bool = False,
     ) -> None:
@@ -174,7 +176,9 @@ class AuthStore:
             if password_hash is None:
                 finished(Busy())
             else:
-                self._change(record_name, lambda old: derive(old, password_hash), finished, judge)
+                self._change(
+                    record_name, lambda old: derive(old, password_hash), finished, authorizer
+                )
 
         record_name = model.user_record(name)
         try:
@@ -187,18 +191,20 @@ class AuthStore:
         else:
             hashed("")
 
-    def delete_user(self, name: str, done: Done, judge: ChangeJudge | None = None) -> None:
+    def delete_user(
+        self, name: str, done: Done, authorizer: ChangeAuthorizer | None = None
+    ) -> None:
         if name == model.ROOT and self.enabled:
             done(AuthError(403, "auth: Cannot delete root user while auth is enabled."))
             return
         missing = AuthError(404, f"auth: User {name} does not exist")
-        self._delete(model.user_record(name), missing, f"deleted user {name}", done, judge)
+        self._delete(model.user_record(name), missing, f"deleted user {name}", done, authorizer)
 
     def put_role(
         self,
         request: Role,
         done: Callable[[Problem, Role | None, bool], None],
-        judge: ChangeJudge | None = None,
+        authorizer: ChangeAuthorizer | None = None,
     ) -> None:
         """Create or change a role; `done` gets the role and whether it is new."""
         name = request.name
@@ -220,18 +226,20 @@ class AuthStore:
             _log.log(_NOTICE, "created new role %s" if new else "updated role %s", name)
             done(None, role, new)
 
-        self._change(model.role_record(name), derive, finished, judge)
+        self._change(model.role_record(name), derive, finished, authorizer)
 
-    def delete_role(self, name: str, done: Done, judge: ChangeJudge | None = None) -> None:
+    def delete_role(
+        self, name: str, done: Done, authorizer: ChangeAuthorizer | None = None
+    ) -> None:
         """Delete a role; users keep its name."""
 
         if name == model.ROOT:
             done(model.root_role_is_fixed())
             return
         missing = AuthError(404, f"auth: Role {name} doesn't exist.")
-        self._delete(model.role_record(name), missing, f"deleted role {name}", done, judge)
+        self._delete(model.role_record(name), missing, f"deleted role {name}", done, authorizer)
 
-    def enable(self, done: Done, judge: ChangeJudge | None = None) -> None:
+    def enable(self, done: Done, authorizer: ChangeAuthorizer | None = None) -> None:
         """Switch auth on; a role guest that may do everything is created where there is none."""
 
         def derive(record: bytes | None) -> bytes:
@@ -246,7 +254,7 @@ class AuthStore:
             if self.role(model.GUEST) is None:
                 done(problem)
             else:
-                self._change(model.SWITCH, derive, finished, judge)
+                self._change(model.SWITCH, derive, finished, authorizer)
 
         def finished(problem: Problem) -> None:
             if problem is None:
@@ -260,11 +268,11 @@ class AuthStore:
             return
         if self.role(model.GUEST) is None:
             _log.info("no guest role access found, creating default")
-            self.put_role(model.GUEST_ROLE, lambda problem, *_: guest_put(problem), judge)
+            self.put_role(model.GUEST_ROLE, lambda problem, *_: guest_put(problem), authorizer)
         else:
             guest_put(None)
 
-    def disable(self, done: Done, judge: ChangeJudge | None = None) -> None:
+    def disable(self, done: Done, authorizer: ChangeAuthorizer | None = None) -> None:
         """Switch auth off."""
 
         def derive(record: bytes | None) -> bytes:
@@ -277,24 +285,31 @@ class AuthStore:
                 _log.log(_NOTICE, "auth: disabled auth")
             done(problem)
 
-        self._change(model.SWITCH, derive, finished, judge)
+        self._change(model.SWITCH, derive, finished, authorizer)
 
     def _check_room(self) -> None:
         records = self._service.store.records()
         if len(records) >= MAX_AUTH_RECORDS:
             raise AuthError(403, "auth: There are too many users and roles.")
 
-    def _change(self, name: bytes, derive: Derive, done: Done, judge: ChangeJudge | None) -> None:
+    def _change(
+        self, name: bytes, derive: Derive, done: Done, authorizer: ChangeAuthorizer | None
+    ) -> None:
         """Change a record. If its present value forbids that, nothing is written."""
         try:
             derive(self._record(name))
         except AuthError as error:
             done(error)
         else:
-            self._with_first_records(_Change(self._service, name, derive, done, judge).attempt)
+            self._with_first_records(_Change(self._service, name, derive, done, authorizer).attempt)
 
     def _delete(
-        self, name: bytes, missing: AuthError, line: str, done: Done, judge: ChangeJudge | None
+        self,
+        name: bytes,
+        missing: AuthError,
+        line: str,
+        done: Done,
+        authorizer: ChangeAuthorizer | None,
     ) -> None:
         """Delete a record, which may turn out to be missing only after the first ones exist."""
 
@@ -307,7 +322,7 @@ class AuthStore:
                 _log.log(_NOTICE, "%s", line)
             done(problem)
 
-        self._with_first_records(_Change(self._service, name, derive, finished, judge).attempt)
+        self._with_first_records(_Change(self._service, name, derive, finished, authorizer).attempt)
 
     def _with_first_records(self, then: Done) -> None:
         """Create the initial auth records if they are missing, then call `then`.
@@ -336,26 +351,31 @@ class AuthStore:
 class _Change:
     """One change of one record, derived again whenever another change came first."""
 
-    __slots__ = ("_attempts", "_derive", "_done", "_judge", "_name", "_service")
+    __slots__ = ("_attempts", "_derive", "_done", "_authorizer", "_name", "_service")
 
     def __init__(
-        self, service: Records, name: bytes, derive: Derive, done: Done, judge: ChangeJudge | None
+        self,
+        service: Records,
+        name: bytes,
+        derive: Derive,
+        done: Done,
+        authorizer: ChangeAuthorizer | None,
     ) -> None:
         self._service = service
         self._name = name
         self._derive = derive
         self._done = done
-        self._judge = judge
+        self._authorizer = authorizer
         self._attempts = 0
 
     def attempt(self, problem: Problem = None) -> None:
         """Propose the change if the client is still allowed, unless an earlier step has failed."""
         if problem is not None:
             self._done(problem)
-        elif self._judge is None:
+        elif self._authorizer is None:
             self._propose()
         else:
-            self._judge.reauthorize(None, self._propose)
+            self._authorizer.reauthorize(None, self._propose)
 
     def _propose(self) -> None:
         name = self._name
@@ -371,7 +391,7 @@ class _Change:
             request = Request(Op.PUT_RECORD, name, new, directory=True)
         else:
             request = Request(Op.PUT_RECORD, name, new, prev_value=old)
-        self._service.propose(request, self._applied, self._judge)
+        self._service.propose(request, self._applied, self._authorizer)
 
     def _applied(self, outcome: object) -> None:
         if isinstance(outcome, Event):

@@ -32,7 +32,7 @@ MAX_FORM_BYTES: Final = 10 << 20  # a form body; what Go 1.19 allows
 class Upstream(Protocol):
     """The members behind an observer's port, which serves reads from a copy of the keys."""
 
-    def takes(self, exchange: Exchange) -> bool:
+    def try_forward(self, exchange: Exchange) -> bool:
         """Forward the request to a member; False if it can be served here."""
 
     def forward(self, exchange: Exchange) -> None:
@@ -88,7 +88,7 @@ class ClientPort(Port):
 
     def _serve_or_forward(self, exchange: MemberConnection) -> None:
         assert self._upstream is not None
-        if not self._upstream.takes(exchange):
+        if not self._upstream.try_forward(exchange):
             self.router.serve(exchange)
 
     def _show_metrics(self, exchange: MemberConnection) -> None:

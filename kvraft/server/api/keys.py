@@ -22,7 +22,7 @@ from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import Params
-from kvraft.server.api.service import ClientJudge, Service
+from kvraft.server.api.service import ClientAuthorizer, Service
 from kvraft.server.http.scheduling import LoopBudget
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ class ResultHandler(Protocol):
     """Receives the result of one operation; exactly one of its methods is called, once."""
 
     @property
-    def judge(self) -> ClientJudge | None:
+    def authorizer(self) -> ClientAuthorizer | None:
         """The authorizer that allowed the operation; None if no permission was needed."""
 
     def on_read(self, index: int, body: bytes) -> None:
@@ -185,7 +185,7 @@ class Keys:
         service.propose(
             _new_tuple(Request, (_SET, path, value, False, False, False, b"", 0, None, 0)),
             handler.on_write,
-            handler.judge,
+            handler.authorizer,
         )
 
     def post(self, path: bytes, params: Params, handler: ResultHandler) -> None:
@@ -203,7 +203,7 @@ class Keys:
             return
         service.store.count_auth_lookup()
         done = handler.on_write_no_value if no_value else handler.on_write
-        service.propose(request, done, handler.judge)
+        service.propose(request, done, handler.authorizer)
 
     def _read(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         service = self._service
@@ -232,10 +232,12 @@ class Keys:
             self._budget.later(partial(self._read_now_fresh, path, params, handler, problem))
         elif problem is not None:
             handler.on_error(RAFT_INTERNAL, problem.cause.encode(), 0)
-        elif handler.judge is None:
+        elif handler.authorizer is None:
             self._read(path, params, handler)
         else:
-            handler.judge.judge_read_again(path, params, partial(self._read, path, params, handler))
+            handler.authorizer.reauthorize_read(
+                path, params, partial(self._read, path, params, handler)
+            )
 
     def _watch(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         store = self._service.store

@@ -298,17 +298,17 @@ class MemberConnection(ForwardingConnection):
     # --- authorization -----------------------------------------------------------------
 
     @property
-    def judge(self) -> MemberConnection:
+    def authorizer(self) -> MemberConnection:
         return self
 
-    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
-        self.member.access.reauthorize(self, request, go_on)
+    def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
+        self.member.access.reauthorize(self, request, resume)
 
-    def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
+    def reauthorize_read(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
         if self.member.auth.guarded:
-            self.member.access.admit_read(self, path, params, go_on)
+            self.member.access.admit_read(self, path, params, resume)
         else:
-            go_on()
+            resume()
 
     # --- results of operations on keys -------------------------------------------------
 

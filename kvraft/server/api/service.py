@@ -29,10 +29,10 @@ WriteDone = Callable[["Event | StoreError | Unavailable"], None]
 BarrierDone = Callable[["Unavailable | None"], None]
 
 
-class ClientJudge(Authorizer, Protocol):
+class ClientAuthorizer(Authorizer, Protocol):
     """An authorizer of reads as well as writes."""
 
-    def judge_read_again(self, path: bytes, params: Params, go_on: Callable[[], None]) -> None:
+    def reauthorize_read(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
         """As `reauthorize`, for a quorum read: users and roles may have changed meanwhile."""
 
 
@@ -102,7 +102,9 @@ class Service(Protocol):
     def now_ns(self) -> int:
         """The log's time, carried forward by the local clock: the ttl of answers needs it."""
 
-    def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
+    def propose(
+        self, request: Request, done: WriteDone, authorizer: Authorizer | None = None
+    ) -> None:
         """Replicate a write and apply it.
 
         `authorizer` has allowed it in this loop iteration; None if no permission was needed. If it
@@ -116,7 +118,7 @@ class Service(Protocol):
         """The members of the cluster, in any order."""
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
+        self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
         """Replicate a membership change and apply it here; `authorizer` as in `propose`."""
 

@@ -91,7 +91,7 @@ def _form(request: BackendRequest) -> bytes:
 class _ResultHandler:
     """Receives the result of one request; implements `api.keys.ResultHandler`."""
 
-    judge = None  # the service itself asks, and needs no permission
+    authorizer = None  # the service itself asks, and needs no permission
 
     def __init__(self, service: Service) -> None:
         self.response: asyncio.Future[BackendResponse] = asyncio.get_running_loop().create_future()

@@ -43,11 +43,11 @@ class TolerantConnection(Connection):
         if self._first is not None:
             data = (self._first + data).lstrip(b"\r\n")
             # The request line stays: pages here are for any method.
-            usual = normalize_start(data, limits.MAX_LINE_BYTES, lambda line: line)
-            self._first = data if usual is None else None
-            if usual is None:
+            normalized = normalize_start(data, limits.MAX_LINE_BYTES, lambda line: line)
+            self._first = data if normalized is None else None
+            if normalized is None:
                 return
-            data = usual
+            data = normalized
         super().data_received(data)
 
 

@@ -65,7 +65,7 @@ class DiscoverySettings(NamedTuple):
     max_connections: int
 
 
-class _Misused(Exception):
+class _UsageError(Exception):
     """The settings are invalid; the text is for the user."""
 
 
@@ -73,7 +73,7 @@ class _Parser(argparse.ArgumentParser):
     """Raises errors instead of exiting the process."""
 
     def error(self, message: str) -> NoReturn:
-        raise _Misused(message)
+        raise _UsageError(message)
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> DiscoverySettings | Exit:
@@ -95,9 +95,9 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> DiscoverySettings 
             return Exit(0, f"kvraft-discovery {__version__}\n", on_stdout=True)
         if left:
             what = "unknown flag" if left[0].startswith("-") else "unexpected argument"
-            raise _Misused(f"{what}: {left[0]}")
+            raise _UsageError(f"{what}: {left[0]}")
         return _build({name: _value(name, vars(given), environ) for name in vars(given)})
-    except _Misused as misused:
+    except _UsageError as misused:
         return Exit(SYNTAX_STATUS, f"{misused}\n{HELP}")
 
 
@@ -109,9 +109,9 @@ def _value(name: str, given: Mapping[str, object], environ: Mapping[str, str]) -
 def _build(texts: Mapping[str, str | None]) -> DiscoverySettings:
     embedded_dir = texts["embedded"] or ""
     if embedded_dir and texts["etcd"]:
-        raise _Misused("set only one of --etcd and --embedded")
+        raise _UsageError("set only one of --etcd and --embedded")
     if texts["client_url"] and not embedded_dir:
-        raise _Misused("--client-url needs --embedded")
+        raise _UsageError("--client-url needs --embedded")
     host, port = _address(texts["addr"] or DEFAULT_ADDR)
     prefix = texts["host"]
     if prefix is None:
@@ -135,9 +135,9 @@ def _address(text: str) -> tuple[str, int]:
     try:
         host, port = split_host_port(text)
     except UrlError as error:
-        raise _Misused(str(error)) from None
+        raise _UsageError(str(error)) from None
     if not (port.isascii() and port.isdigit() and int(port) <= MAX_PORT):
-        raise _Misused(f"address {text}: invalid port")
+        raise _UsageError(f"address {text}: invalid port")
     return host, int(port)
 
 
@@ -147,17 +147,17 @@ def _host_only(url: str) -> str:
         check_url(url)
         parts = urlsplit(url)
     except ValueError as error:
-        raise _Misused(f"Invalid url given: {error}") from None
+        raise _UsageError(f"Invalid url given: {error}") from None
     if not parts.netloc:
-        raise _Misused("Expected hostname (none given)")
+        raise _UsageError("Expected hostname (none given)")
     if parts.path not in ("", "/"):
-        raise _Misused(f"Expected url without path ({parts.path})")
+        raise _UsageError(f"Expected url without path ({parts.path})")
     if parts.query:
-        raise _Misused(f"Expected url without query (?{parts.query})")
+        raise _UsageError(f"Expected url without query (?{parts.query})")
     if parts.fragment:
-        raise _Misused(f"Expected url without fragment ({parts.fragment})")
+        raise _UsageError(f"Expected url without fragment ({parts.fragment})")
     if parts.scheme not in ("http", "https"):
-        raise _Misused(f"Invalid url given: the scheme must be http or https: {url}")
+        raise _UsageError(f"Invalid url given: the scheme must be http or https: {url}")
     return url.rstrip("/")
 
 
@@ -165,9 +165,9 @@ def _client_url(text: str) -> str:
     try:
         url = parse_url(text) if text else ""
     except UrlError as error:
-        raise _Misused(f"Invalid url given: {error}") from None
+        raise _UsageError(f"Invalid url given: {error}") from None
     if url.startswith("https:"):
-        raise _Misused("--client-url: an embedded member serves http only")
+        raise _UsageError("--client-url: an embedded member serves http only")
     return url
 
 
@@ -175,12 +175,12 @@ def _token_ttl_s(text: str) -> int:
     try:
         return parse_whole(text)
     except ValueError as error:
-        raise _Misused(f'invalid argument "{text}" for "--token-ttl": {error}') from None
+        raise _UsageError(f'invalid argument "{text}" for "--token-ttl": {error}') from None
 
 
 def _number(name: str, text: str | None, default: int, least: int) -> int:
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text) >= least):
-        raise _Misused(f'invalid argument "{text}" for "--{name}": a number from {least} on')
+        raise _UsageError(f'invalid argument "{text}" for "--{name}": a number from {least} on')
     return int(text)

@@ -407,9 +407,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not self._partial_start:
             self._open_s = self.port.now_s
         data = (self._partial_start + data).lstrip(b"\r\n")
-        usual = normalize_start(data, PARSE_SLICE_BYTES, normalize_request_line)
-        self._partial_start = data if usual is None else b""
-        return usual or b""
+        normalized = normalize_start(data, PARSE_SLICE_BYTES, normalize_request_line)
+        self._partial_start = data if normalized is None else b""
+        return normalized or b""
 
     def _incomplete(self, received: int) -> None:
         """Check the limits after input that ends in the middle of a request."""

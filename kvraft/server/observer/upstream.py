@@ -56,7 +56,7 @@ class ObserverUpstream:
         if not self._reject_if_stale(exchange):
             self._members.forward(exchange)
 
-    def takes(self, exchange: Exchange) -> bool:
+    def try_forward(self, exchange: Exchange) -> bool:
         path = exchange.path
         if path in _LOCAL_PATHS:
             return False

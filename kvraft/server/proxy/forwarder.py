@@ -30,7 +30,7 @@ from kvraft.lib.net.urls import join_host_port
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.proxy.director import Director
-from kvraft.server.proxy.health import HealthChecker, Wait
+from kvraft.server.proxy.health import HealthChecker, PendingResponse
 from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMetrics
 
 MAX_HOSTS: Final = 64  # endpoints whose Host header is kept; a cluster has a few
@@ -144,7 +144,7 @@ class ForwardedRequest:
         self._start_s = time.perf_counter()
         self._begun = False
         self._sized = False
-        self._wait: Wait | None = None
+        self._wait: PendingResponse | None = None
 
     def start(self) -> None:
         """Ask the first endpoint."""
@@ -157,8 +157,8 @@ class ForwardedRequest:
         self._tried += 1
         method = exchange.method
         safe = method in SAFE
-        movable = safe and self._tried < len(self._endpoints)
-        self._wait = parts.checks.waits.enter(endpoint, self._give_up, movable=movable)
+        retryable = safe and self._tried < len(self._endpoints)
+        self._wait = parts.checks.waits.enter(endpoint, self._on_timeout, retryable=retryable)
         headers = for_member(
             exchange.fields,
             client=exchange.client[0].encode(),
@@ -237,7 +237,7 @@ class ForwardedRequest:
             connection.pause()
         else:
             self._wait = self._parts.checks.waits.enter(
-                connection.endpoint, self._give_up, movable=False, begun=True
+                connection.endpoint, self._on_timeout, retryable=False, begun=True
             )
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
@@ -270,7 +270,7 @@ class ForwardedRequest:
         elif parts.director.mark_failed(endpoint):
             _log.info("marked endpoint %s unavailable", endpoint)
 
-    def _give_up(self) -> None:
+    def _on_timeout(self) -> None:
         """The member shows no sign of life."""
         was_sent = self.connection is not None
         self._parts.upstream.cancel(self)

@@ -18,29 +18,29 @@ PROBE_AFTER_MS: Final = 500  # a request waits so long until its member is asked
 PROBE_STREAM_AFTER_MS: Final = (
     5000  # and a watch, whose silence is usual: a thousand proxies may ask
 )
-CHECK_TICK_S: Final = 0.25  # between looks for endpoints that have to be asked
+PROBE_TICK_S: Final = 0.25  # between looks for endpoints that have to be asked
 MAX_FAILED_PROBES: Final = 5  # unanswered in a row: 7 s, in which a member answers what it can
 
 _NS_PER_MS: Final = 1_000_000
 
 
-class Wait:
+class PendingResponse:
     """One answer, or the next piece of one, that a client waits for."""
 
-    __slots__ = ("begun", "endpoint", "max_failed_probes", "give_up", "given_up", "since_ns")
+    __slots__ = ("begun", "endpoint", "max_failed_probes", "on_timeout", "timed_out", "since_ns")
 
     def __init__(
         self,
         endpoint: str,
         since_ns: int,
-        give_up: Callable[[], object],
+        on_timeout: Callable[[], object],
         max_failed_probes: int,
         begun: bool,
     ) -> None:
         self.endpoint = endpoint
         self.since_ns = since_ns
-        self.give_up = give_up
-        self.given_up = False
+        self.on_timeout = on_timeout
+        self.timed_out = False
         self.max_failed_probes = max_failed_probes
         self.begun = begun
 
@@ -51,13 +51,13 @@ class _Endpoint:
     __slots__ = ("probed_ns", "begun", "heads", "failed_probes")
 
     def __init__(self) -> None:
-        self.heads: dict[Wait, None] = {}
-        self.begun: dict[Wait, None] = {}
+        self.heads: dict[PendingResponse, None] = {}
+        self.begun: dict[PendingResponse, None] = {}
         self.probed_ns = 0
         self.failed_probes = 0
 
 
-class Waits:
+class PendingResponses:
     """All waits of one proxy."""
 
     def __init__(self, clock: Clock) -> None:
@@ -65,23 +65,28 @@ class Waits:
         self._endpoints: dict[str, _Endpoint] = {}
 
     def enter(
-        self, endpoint: str, give_up: Callable[[], object], *, movable: bool, begun: bool = False
-    ) -> Wait:
-        """Note a wait. `give_up` is called, once, if the endpoint is silent.
+        self,
+        endpoint: str,
+        on_timeout: Callable[[], object],
+        *,
+        retryable: bool,
+        begun: bool = False,
+    ) -> PendingResponse:
+        """Note a wait. `on_timeout` is called, once, if the endpoint is silent.
 
-        A `movable` request may go to another endpoint, so it gives up at the first check without an
+        A `retryable` request may go to another endpoint, so it gives up at the first check without an
         answer. The others get the time that a member may take. `begun`: the head of the answer is
         there, and what follows may take its time.
         """
-        checks = 1 if movable else MAX_FAILED_PROBES
-        wait = Wait(endpoint, self._clock.monotonic_ns(), give_up, checks, begun)
+        checks = 1 if retryable else MAX_FAILED_PROBES
+        wait = PendingResponse(endpoint, self._clock.monotonic_ns(), on_timeout, checks, begun)
         found = self._endpoints.get(endpoint)
         if found is None:
             found = self._endpoints[endpoint] = _Endpoint()
         (found.begun if begun else found.heads)[wait] = None
         return wait
 
-    def leave(self, wait: Wait) -> None:
+    def leave(self, wait: PendingResponse) -> None:
         """End a wait, unless it is over already."""
         found = self._endpoints.get(wait.endpoint)
         if found is None:
@@ -105,8 +110,8 @@ class Waits:
         for wait in waiting:
             if wait.max_failed_probes <= found.failed_probes:
                 self.leave(wait)
-                wait.given_up = True
-                wait.give_up()
+                wait.timed_out = True
+                wait.on_timeout()
 
 
 def _is_due(endpoint: _Endpoint, now_ns: int) -> bool:
@@ -135,7 +140,7 @@ class HealthChecker:
         self._director = director
         self._is_alive = is_alive
         self._on_fatal = on_fatal
-        self.waits = Waits(clock)
+        self.waits = PendingResponses(clock)
         self._probes: dict[str, asyncio.Task[None]] = {}
         self._running: asyncio.Task[None] | None = None
 
@@ -166,7 +171,7 @@ class HealthChecker:
 
     async def _probe_regularly(self) -> None:
         while True:
-            await asyncio.sleep(CHECK_TICK_S)
+            await asyncio.sleep(PROBE_TICK_S)
             await self.probe(self.waits.due())
 
     def _start_probe(self, endpoint: str) -> asyncio.Task[None]:

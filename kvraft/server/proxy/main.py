@@ -54,7 +54,7 @@ MAX_BODY_BYTES: Final = 16 << 20  # kept for a second try; members take forms of
 MAX_MEMBERS_BYTES: Final = 1 << 20  # a member list; a thousand members would fit
 MEMBERS_TIMEOUT_S: Final = 10  # for a member list; what etcd 2.3 allows a peer
 FIRST_REFRESH_S: Final = 2  # a start waits so long for endpoints, then it listens anyway
-CHECK_S: Final = 1  # for any answer to GET /version, which a living member gives in 1 ms
+PROBE_TIMEOUT_S: Final = 1  # for any answer to GET /version, which a living member gives in 1 ms
 RESPONSE_SLACK_MS: Final = 1000  # for the way, beyond the time that a member takes at most
 
 DRAIN_SECONDS: Final = 0.5
@@ -266,7 +266,7 @@ class ProxyServer(Server):
                     pending.add(asyncio.create_task(_members(upstream, left.pop(0))))
                 done, pending = await asyncio.wait(
                     pending,
-                    timeout=CHECK_S if left else None,
+                    timeout=PROBE_TIMEOUT_S if left else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 for task in done:
@@ -302,7 +302,7 @@ class ProxyServer(Server):
 async def _is_alive(upstream: Pool, endpoint: str) -> bool:
     """Whether a member answers at all, to a request that costs it nothing."""
     try:
-        await get(upstream, endpoint, "/version", CHECK_S)
+        await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
     except (ConnectError, ConnectionLost):
         return False
     return True

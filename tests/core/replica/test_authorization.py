@@ -36,7 +36,7 @@ class Judge:
         elif self.open:
             go_on()
 
-    def judge_read_again(self, path: object, params: object, go_on: Callable[[], None]) -> None:
+    def reauthorize_read(self, path: object, params: object, go_on: Callable[[], None]) -> None:
         raise AssertionError
 
 

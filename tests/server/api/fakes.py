@@ -96,7 +96,9 @@ class FakeService:
     def now_ns(self) -> int:
         return self.clock()
 
-    def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
+    def propose(
+        self, request: Request, done: WriteDone, authorizer: Authorizer | None = None
+    ) -> None:
         if self.unavailable is not None:
             done(self.unavailable)
         elif self.held is not None:
@@ -147,7 +149,7 @@ class FakeService:
         return [MEMBER]
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
+        self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
         self.changes.append(change)
         done(self.change_outcome)

@@ -12,7 +12,7 @@ from tests.server.proxy.fakes import TIMEOUT_S, FakeMember, proxying
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     """No fake counts as silent because the machine is busy: those that are to say so."""
-    monkeypatch.setattr("kvraft.server.proxy.main.CHECK_S", TIMEOUT_S)
+    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", TIMEOUT_S)
 
 
 @pytest.fixture

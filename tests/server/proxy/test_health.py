@@ -5,7 +5,7 @@ from kvraft.server.proxy.health import (
     MAX_FAILED_PROBES,
     PROBE_AFTER_MS,
     PROBE_STREAM_AFTER_MS,
-    Waits,
+    PendingResponses,
 )
 
 A, B = "http://a:1", "http://b:1"
@@ -14,7 +14,7 @@ A, B = "http://a:1", "http://b:1"
 class Fixture:
     def __init__(self):
         self.clock = ManualClock()
-        self.waits = Waits(self.clock)
+        self.waits = PendingResponses(self.clock)
         self.gave_up = []
 
     def enter(self, name, endpoint=A, **how):
@@ -60,10 +60,10 @@ def test_a_watch_waits_for_ever_at_a_member_that_answers():
 
 def test_movable_requests_give_up_first():
     fixture = Fixture()
-    fixture.enter("read", movable=True)
+    fixture.enter("read", retryable=True)
     fixture.enter("write")
     fixture.enter("watch", begun=True)
-    fixture.enter("elsewhere", B, movable=True)
+    fixture.enter("elsewhere", B, retryable=True)
     fixture.waits.checked(A, False)
     assert fixture.gave_up == ["read"]
     for _ in range(MAX_FAILED_PROBES - 2):
