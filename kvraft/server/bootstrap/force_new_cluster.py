@@ -27,7 +27,7 @@ from kvraft.core.raft.entry import (
 )
 from kvraft.core.replica import membership
 from kvraft.core.replica.membership import ChangeContext
-from kvraft.core.store.request import Op, Request, encode_request
+from kvraft.core.store.request import Request, encode_request
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.program import logs
@@ -130,7 +130,7 @@ def _changes(before: Replica, own_id: int, peer_urls: Sequence[str]) -> list[Con
     others = sorted(set(before.members) - {own_id})
     if own_id not in before.members:
         if before.is_removed(own_id):
-            changes.append(Request(Op.DELETE_RECORD, membership.removal_record(own_id)))
+            changes.append(Request.delete_record(membership.removal_record(own_id)))
         for member in others:
             if not set(before.members[member].peer_urls).isdisjoint(peer_urls):
                 changes.append(_change(ConfChangeKind.UPDATE, member, ()))
