@@ -18,7 +18,7 @@ from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.core.store.codec import MACHINE, NODES
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.core.store.request import Op, Request, decode_request, op_of
+from kvraft.core.store.request import Request, decode_request, op_of
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
@@ -78,7 +78,7 @@ def members_at(recovered: Recovered, store: Store, commit: int) -> Replica:
     records = Store()
     for name, value in store.records().items():
         if name.startswith(membership.SERVER_RECORDS):
-            records.apply(Request(Op.PUT_RECORD, name, value, directory=True))
+            records.apply(Request.put_record(name, value, new=True))
     entries = [
         entry if _concerns_members(entry) else entry._replace(data=b"")
         for entry in recovered.entries
