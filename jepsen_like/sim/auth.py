@@ -89,7 +89,7 @@ class AuthWorkload:
         if self.stopped:
             return
         self.start()
-        running = [one for one in self._cluster.running() if one.replica.accepting()]
+        running = [one for one in self._cluster.running() if one.replica.readiness.accepting()]
         if running:
             self._changes += 1
             member, record = self.rng.choice(running), self.rng.choice(RECORDS)

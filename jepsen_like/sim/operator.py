@@ -87,7 +87,7 @@ class Operator:
         self._schedule()
         self._start_orphans()
         careful_ns = CAREFUL_TIMEOUTS * self._cluster.config.election_ns
-        running = [one for one in self._cluster.running() if one.replica.accepting()]
+        running = [one for one in self._cluster.running() if one.replica.readiness.accepting()]
         if not running or not self._members() or self._world.now_ns - self._lost_ns < careful_ns:
             return
         member = rng.choice(running)

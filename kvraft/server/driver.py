@@ -130,7 +130,7 @@ class Driver:
         self._metrics.wal_last_index = self._replica.core.log.last
         self._hub = hub
         self._replica.wake = self.wake
-        self._replica.learn()
+        self._replica.readiness.catch_up()
         self._start_ticking()
         self._rounds.purge_regularly()
         self._spawn(self._check_paths_regularly())
@@ -250,8 +250,8 @@ class Driver:
         self._tick_handle = self._loop.call_at(self._next_tick, self._tick)
         core = self._replica.core
         self._metrics.ticked(lag_s, core.role is Role.LEADER and len(core.membership.voters) > 1)
-        self._metrics.starting(not self._replica.auth_is_current())
-        self._replica.learn()
+        self._metrics.starting(not self._replica.readiness.auth_is_current())
+        self._replica.readiness.catch_up()
         self._replica.tick()
         self._compare_clocks()
         self._warn_of_skipped_command()

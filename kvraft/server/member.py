@@ -325,7 +325,7 @@ class Member:
         return known and self.accepting()
 
     def accepting(self) -> bool:
-        return self._replica.auth_is_current()
+        return self._replica.readiness.auth_is_current()
 
     def members(self) -> list[MemberInfo]:
         return list(self._replica.members.values())

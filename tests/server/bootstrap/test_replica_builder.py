@@ -91,11 +91,11 @@ def work_off(replica):
 
 def test_a_restarted_member_applies_its_committed_entries():
     replica = restarted(recovered_log(5, commit=7), Store())
-    assert not replica.accepting()
+    assert not replica.readiness.accepting()
     work_off(replica)
     assert replica.applied_index == 7
     assert replica.core.role is Role.FOLLOWER
-    assert replica.accepting()
+    assert replica.readiness.accepting()
     assert replica.store.index == 1 + 5
     assert list(replica.members) == [1]
 
@@ -106,9 +106,9 @@ def test_what_may_have_been_committed_is_waited_for_but_not_for_ever():
     work_off(replica)
     assert replica.applied_index == 4
     clock.advance((2 * ELECTION_TICKS * TICK_MS - 1) * MS)
-    assert not replica.accepting()
+    assert not replica.readiness.accepting()
     clock.advance(MS)
-    assert replica.accepting()
+    assert replica.readiness.accepting()
 
 
 def test_the_tail_is_there_once_a_leader_has_committed_it():
@@ -117,7 +117,7 @@ def test_the_tail_is_there_once_a_leader_has_committed_it():
     replica.core.campaign()
     work_off(replica)
     assert replica.applied_index >= 7
-    assert replica.accepting()
+    assert replica.readiness.accepting()
 
 
 def test_a_member_goes_on_behind_its_snapshot():
