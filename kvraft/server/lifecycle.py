@@ -121,7 +121,7 @@ class MemberServer(Server):
     def reload(self) -> None:
         self.certificates.reload()
 
-    async def hand_over(self) -> None:
+    async def transfer_leadership(self) -> None:
         await self.member.transfer_leadership()
 
     async def stop(self) -> None:

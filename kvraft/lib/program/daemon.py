@@ -56,7 +56,7 @@ class Server(ABC):
     def reload(self) -> None:  # noqa: B027 - most have nothing to read
         """Read again what may have been renewed, such as certificates."""
 
-    async def hand_over(self) -> None:  # noqa: B027 - most have no duties
+    async def transfer_leadership(self) -> None:  # noqa: B027 - most have no duties
         """Give duties to others before stopping."""
 
     @abstractmethod
@@ -140,7 +140,7 @@ async def _serve(
     how = _logged(await shutdown.future)
     notifier.stopping()
     if isinstance(how, signal.Signals):
-        await server.hand_over()
+        await server.transfer_leadership()
     await server.stop()
     await supervised.stop()
     notifier.close()
