@@ -23,7 +23,7 @@ from jepsen_like.options import (
 )
 from jepsen_like.sim.faults import ACTIONS
 from jepsen_like.sim.operator import NAMES
-from jepsen_like.sim.run import Run, RunVerdict, prepared_run
+from jepsen_like.sim.run import Run, RunResult, prepared_run
 
 COMMAND: Final = "python -m jepsen_like sim"
 HOUR_NS: Final = 3600 * SECOND_NS
@@ -51,16 +51,16 @@ def run(options: argparse.Namespace) -> int:
             print(seed, Run(seed).config)
         return 0
     total = Total()
-    for verdict in run_seeds(partial(_run_one, options.safety_ms), seeds, options.jobs):
-        total.add(verdict)
+    for result in run_seeds(partial(_run_one, options.safety_ms), seeds, options.jobs):
+        total.add(result)
         total.show_progress(len(seeds))
-        if verdict.failure:
-            report_failure(verdict, options.safety_ms)
+        if result.failure:
+            report_failure(result, options.safety_ms)
     total.print_summary()
     return 1 if total.failed else 0
 
 
-def _run_one(safety_ms: int | None, seed: int) -> RunVerdict:
+def _run_one(safety_ms: int | None, seed: int) -> RunResult:
     return prepared_run(seed, safety_ms).execute()
 
 
@@ -74,14 +74,14 @@ class Total:
         self._events = 0
         self.failed: list[int] = []
 
-    def add(self, verdict: RunVerdict) -> None:
+    def add(self, result: RunResult) -> None:
         self._done += 1
-        self._faults.update(verdict.faults)
-        self._counts.update(verdict.counts)
-        self._virtual_ns += verdict.virtual_ns
-        self._events += verdict.events
-        if verdict.failure:
-            self.failed.append(verdict.seed)
+        self._faults.update(result.faults)
+        self._counts.update(result.counts)
+        self._virtual_ns += result.virtual_ns
+        self._events += result.events
+        if result.failure:
+            self.failed.append(result.seed)
 
     def show_progress(self, runs: int) -> None:
         hours = self._virtual_ns / HOUR_NS
@@ -113,15 +113,15 @@ def _print_counts(title: str, counts: dict[str, int]) -> None:
         print(f"    {name:<48} {count:>10}")
 
 
-def report_failure(verdict: RunVerdict, safety_ms: int | None) -> None:
+def report_failure(result: RunResult, safety_ms: int | None) -> None:
     """The last events, and below them, where it is seen: seed, reason, how to see it again."""
-    print(f"\nseed {verdict.seed}, last events:")
-    for line in verdict.trace:
+    print(f"\nseed {result.seed}, last events:")
+    for line in result.trace:
         print("   ", line)
-    print("shape:", verdict.config)
-    print(f"seed {verdict.seed} at commit {commit()} FAILED: {verdict.failure}")
+    print("shape:", result.config)
+    print(f"seed {result.seed} at commit {commit()} FAILED: {result.failure}")
     length = "" if safety_ms is None else f" --safety-ms {safety_ms}"
-    seed = f"--seed {verdict.seed}{length}"
+    seed = f"--seed {result.seed}{length}"
     print(f"again: {COMMAND} {seed}")
-    print(f"see: python -m jepsen_like replay {seed} --html seed-{verdict.seed}.html")
-    print(f"shrink: python -m jepsen_like shrink {seed} -o seed-{verdict.seed}.json", flush=True)
+    print(f"see: python -m jepsen_like replay {seed} --html seed-{result.seed}.html")
+    print(f"shrink: python -m jepsen_like shrink {seed} -o seed-{result.seed}.json", flush=True)

@@ -99,7 +99,7 @@ class KillableReplica:
         self._replica.snapshot_failed()
 
 
-class RoundsListener:
+class LedgerListener:
     """Keeps the ledger of what the disk has confirmed, and counts what it has refused."""
 
     def __init__(self, member: Member) -> None:
@@ -216,7 +216,7 @@ class Member:
         self.feeds = Feeds(self.replica, self.cluster.config.feeds_of_member, self._call_soon)
         self._busy_iterations = 0
         self.rounds = ReadyLoop(
-            KillableReplica(self), self.storage, self, RoundsListener(self),
+            KillableReplica(self), self.storage, self, LedgerListener(self),
             max_snapshots=FILES_KEPT, max_wals=FILES_KEPT,
         )  # fmt: skip
         self._decoder = FrameDecoder(frame_from_wire)

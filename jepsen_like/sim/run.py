@@ -45,7 +45,7 @@ OBSERVED_NS = 60 * SECOND_NS  # observers try one source after the other, with p
 EVENTS_PER_RUN = 400_000  # a run that needs more is in an endless loop
 
 
-class RunVerdict(NamedTuple):
+class RunResult(NamedTuple):
     seed: int
     config: SimConfig
     failure: str  # empty: passed
@@ -82,7 +82,7 @@ class Run:
         """All actions on the cluster so far: as a script, they repeat the run."""
         return self.executor.done
 
-    def execute(self) -> RunVerdict:
+    def execute(self) -> RunResult:
         """Run all phases; any broken promise ends the run with its text."""
         failure = ""
         try:
@@ -101,7 +101,7 @@ class Run:
         counts["watch events"] = sum(len(watch.events) for watch in self.history.watches)
         counts["entries"] = len(self.cluster.agreed.entries)
         world = self.world
-        return RunVerdict(
+        return RunResult(
             world.seed, self.config, failure, world.render_trace() if failure else [],
             dict(world.faults), counts, world.fingerprint, world.events, world.now_ns,
         )  # fmt: skip
@@ -264,7 +264,7 @@ class Run:
             Replacements(self.cluster).run()
 
 
-def run_seed(seed: int, config: SimConfig | None = None) -> RunVerdict:
+def run_seed(seed: int, config: SimConfig | None = None) -> RunResult:
     return Run(seed, config).execute()
 
 

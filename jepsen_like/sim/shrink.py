@@ -83,11 +83,11 @@ def _without_nested(text: str) -> str:
 
 def of_seed(run: Run) -> Scenario:
     """Execute a run and return its scenario. Raises NoFailure."""
-    verdict = run.execute()
-    if not verdict.failure:
-        raise NoFailure(f"seed {verdict.seed} passes")
-    kind = kind_of(verdict.failure)
-    return Scenario(verdict.seed, verdict.config, tuple(run.actions), kind)
+    result = run.execute()
+    if not result.failure:
+        raise NoFailure(f"seed {result.seed} passes")
+    kind = kind_of(result.failure)
+    return Scenario(result.seed, result.config, tuple(run.actions), kind)
 
 
 def shrink(
@@ -132,8 +132,8 @@ class _Search:
             return False
         self._runs += 1
         self._on_progress(Progress(self._runs, len(self.best.actions), self._what))
-        verdict = Run(candidate.seed, candidate.config, candidate.actions).execute()
-        found = self._known[key] = kind_of(verdict.failure) == candidate.fails
+        result = Run(candidate.seed, candidate.config, candidate.actions).execute()
+        found = self._known[key] = kind_of(result.failure) == candidate.fails
         return found
 
     def _keep_if_fails(self, candidate: Scenario) -> bool:

@@ -42,9 +42,9 @@ class ReferenceStates:
 class StateComparison:
     """One member's part of it; the listener of its replica's checks."""
 
-    def __init__(self, number: int, known: ReferenceStates, agreed: AgreedLog) -> None:
+    def __init__(self, number: int, reference: ReferenceStates, agreed: AgreedLog) -> None:
         self._number = number
-        self._known = known
+        self._reference = reference
         self._agreed = agreed
 
     def received(self, frame: CheckFrame) -> None:
@@ -92,7 +92,7 @@ class StateComparison:
 
     def compare_batch(self, before: int, applied: int, store: Store, tally: Tally | None) -> None:
         """Compare what was changed since store index `before`, and where that has led to."""
-        events = self._known.events
+        events = self._reference.events
         latest = list(islice(reversed(store._history.slots), store.index - before))
         for index, event in enumerate(reversed(latest), store.index - len(latest) + 1):
             if event is None:
@@ -101,19 +101,19 @@ class StateComparison:
             if index not in events:
                 ends_ns = _expiration_ns(event.node), _expiration_ns(event.prev)
                 check_event(body, ends_ns, self._agreed.model.changes[index - 1])
-            who, known = events.setdefault(index, (self._number, body))
-            if known != body:
+            who, reference = events.setdefault(index, (self._number, body))
+            if reference != body:
                 raise Violation(
                     f"at store index {index} members {who} and {self._number} saw different "
-                    f"events: {known!r} and {body!r}"
+                    f"events: {reference!r} and {body!r}"
                 )
         summary: Summary = (store.index, store.now_ns, _counters(store.stats))
         if tally is None:
-            who, other = self._known.summaries.get(applied, (self._number, summary))
+            who, other = self._reference.summaries.get(applied, (self._number, summary))
             other = other[: len(summary)]
         else:
             summary = (*summary, tally.state)
-            who, other = self._known.summaries.setdefault(applied, (self._number, summary))
+            who, other = self._reference.summaries.setdefault(applied, (self._number, summary))
         if other != summary:
             raise Violation(
                 f"at log index {applied} members {who} and {self._number} differ: {other} and "

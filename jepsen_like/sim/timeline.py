@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from jepsen_like.check.history import Operation
     from jepsen_like.sim.config import SimConfig
-    from jepsen_like.sim.run import Run, RunVerdict
+    from jepsen_like.sim.run import Run, RunResult
     from jepsen_like.sim.trace import Event, Frame, State
 
 KINDS: Final = ("frame", "state", "member", "fault", "client", "note")
@@ -75,15 +75,15 @@ def record(run: Run) -> Timeline:
     return collect(run, recorder, run.execute())
 
 
-def collect(run: Run, recorder: Recorder, verdict: RunVerdict) -> Timeline:
+def collect(run: Run, recorder: Recorder, result: RunResult) -> Timeline:
     """Put together a finished run and its recorder."""
     names = {number: member.name for number, member in run.cluster.members.items()}
     for frame in recorder.frames:
         names.setdefault(frame.to, f"{frame.to:x}")
-    healed_ns = min(verdict.config.safety_ms * MILLISECOND_NS, verdict.virtual_ns)
+    healed_ns = min(result.config.safety_ms * MILLISECOND_NS, result.virtual_ns)
     return Timeline(
-        verdict.seed, verdict.config, verdict.failure,
-        healed_ns, verdict.virtual_ns, names, recorder.frames, recorder.states, recorder.events,
+        result.seed, result.config, result.failure,
+        healed_ns, result.virtual_ns, names, recorder.frames, recorder.states, recorder.events,
         run.history.operations, bands(run.actions, healed_ns),
     )  # fmt: skip
 

@@ -205,14 +205,14 @@ class SimulatedClient:
                 return
             if not member.up or member.incarnation != incarnation:
                 # No process listens there: the request was never sent.
-                self._respond(member, operation, lambda: _outcome(operation, Outcome.FAILED))
+                self._respond(member, operation, lambda: _set_outcome(operation, Outcome.FAILED))
             elif not member.accepting():
                 self._world.after(RETRY_MS * MILLISECOND_NS, arrive)
             else:
                 member.deliver(incarnation, action)
 
         def time_out() -> None:
-            self._ended(operation, lambda: _outcome(operation, Outcome.UNKNOWN))
+            self._ended(operation, lambda: _set_outcome(operation, Outcome.UNKNOWN))
 
         self._world.after(self._delay_ns(), arrive)
         self._world.after(timeout_ns, time_out)
@@ -281,8 +281,8 @@ class SimulatedClient:
 
         def done(outcome: Event | StoreError | Unavailable) -> None:
             if isinstance(outcome, Unavailable):
-                known = _known(outcome)
-                self._respond(member, operation, lambda: _outcome(operation, known))
+                known = _outcome_of(outcome)
+                self._respond(member, operation, lambda: _set_outcome(operation, known))
             elif isinstance(outcome, StoreError):
                 error = outcome
                 self._respond(member, operation, lambda: _rejected(operation, error))
@@ -315,8 +315,8 @@ class SimulatedClient:
 
         def done(outcome: Applied | Unavailable) -> None:
             if isinstance(outcome, Unavailable):
-                known = _known(outcome)
-                self._respond(member, operation, lambda: _outcome(operation, known))
+                known = _outcome_of(outcome)
+                self._respond(member, operation, lambda: _set_outcome(operation, known))
             else:
                 applied = outcome
                 self._respond(member, operation, lambda: _applied(operation, applied))
@@ -345,7 +345,7 @@ class SimulatedClient:
 
         def ready(failure: Unavailable | None) -> None:
             if failure is not None:
-                self._respond(member, operation, lambda: _outcome(operation, Outcome.FAILED))
+                self._respond(member, operation, lambda: _set_outcome(operation, Outcome.FAILED))
             elif member.up and member.incarnation == incarnation:
                 read_store()
 
@@ -422,11 +422,11 @@ def _looked_up(member: Source, path: bytes, recursive: bool) -> tuple[int, Any]:
     return store.index, json.loads(body)
 
 
-def _outcome(operation: Operation, outcome: Outcome) -> None:
+def _set_outcome(operation: Operation, outcome: Outcome) -> None:
     operation.outcome = outcome
 
 
-def _known(outcome: Unavailable) -> Outcome:
+def _outcome_of(outcome: Unavailable) -> Outcome:
     return Outcome.FAILED if outcome.definite else Outcome.UNKNOWN
 
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from jepsen_like.options import natural, set_help
 from jepsen_like.sim.storage import corruption, cuts
-from jepsen_like.sim.storage.history import StartOutcome, StartVerdict
+from jepsen_like.sim.storage.history import RecoveryOutcome, RecoveryResult
 
 ALL_BITS: Final = 8
 MOST: Final = 256
@@ -30,18 +30,18 @@ EXAMPLES: Final = {
 class FuzzCase(NamedTuple):
     kind: str
     name: str
-    verdict: StartVerdict
+    result: RecoveryResult
 
 
 class Tally:
     def __init__(self) -> None:
-        self.counts: Counter[tuple[str, StartOutcome]] = Counter()
+        self.counts: Counter[tuple[str, RecoveryOutcome]] = Counter()
         self.wrong: list[str] = []
 
     def add(self, case: FuzzCase) -> None:
-        outcome, reason = case.verdict
+        outcome, reason = case.result
         self.counts[case.kind, outcome] += 1
-        if outcome is StartOutcome.WRONG:
+        if outcome is RecoveryOutcome.WRONG:
             self.wrong.append(f"{case.kind}: {case.name}: {reason}")
         total = self.counts.total()
         if total % BAR_EVERY == 0 and sys.stderr.isatty():
@@ -73,14 +73,14 @@ def corruptions(bits: int, seed: int) -> Iterator[FuzzCase]:
     for stored in corruption.histories():
         for case in corruption.cases(stored, bits, rng):
             yield FuzzCase(
-                case.kind, f"{stored.history}: {case.name}", corruption.verdict(stored, case)
+                case.kind, f"{stored.history}: {case.name}", corruption.check(stored, case)
             )
 
 
 def power_cuts(most: int, seed: int) -> Iterator[FuzzCase]:
     """All power cuts, each with what came of it; of one about so many outcomes at `most`."""
     for cut in cuts.cuts(most, random.Random(seed)):
-        yield FuzzCase(cut.kind, cut.name, cuts.verdict(cut))
+        yield FuzzCase(cut.kind, cut.name, cuts.check(cut))
 
 
 def run(options: argparse.Namespace) -> int:

@@ -16,8 +16,8 @@ from jepsen_like.sim.storage.history import (
     BOOTSTRAPPED,
     HISTORIES,
     Model,
-    StartOutcome,
-    StartVerdict,
+    RecoveryOutcome,
+    RecoveryResult,
     StepRunner,
     check_recovery,
 )
@@ -116,27 +116,27 @@ def cases(stored: Stored, bits: int, rng: random.Random) -> Iterator[CorruptionC
         yield CorruptionCase("file gone", path, rest, earlier, spared)
 
 
-def expected(case: CorruptionCase) -> tuple[StartOutcome, ...]:
+def expected(case: CorruptionCase) -> tuple[RecoveryOutcome, ...]:
     if case.kind == "untouched" or case.spared:
-        return (StartOutcome.WHOLE,)
+        return (RecoveryOutcome.WHOLE,)
     if case.earlier:
-        return (StartOutcome.WHOLE, StartOutcome.SHORTER, StartOutcome.REFUSED)
-    return (StartOutcome.WHOLE, StartOutcome.REFUSED)
+        return (RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.REFUSED)
+    return (RecoveryOutcome.WHOLE, RecoveryOutcome.REFUSED)
 
 
-def verdict(stored: Stored, case: CorruptionCase) -> StartVerdict:
+def check(stored: Stored, case: CorruptionCase) -> RecoveryResult:
     """Start a member on the damaged files. A refusal must not have changed them."""
     files = _written(case.files)
     try:
         found = check_recovery(files, SEGMENT_BYTES, stored.states, case.earlier)
     except Corrupt as error:  # found out only after the start
-        return StartVerdict(StartOutcome.WRONG, f"started, yet cannot go on: {error}")
-    if found.outcome is StartOutcome.REFUSED:
+        return RecoveryResult(RecoveryOutcome.WRONG, f"started, yet cannot go on: {error}")
+    if found.outcome is RecoveryOutcome.REFUSED:
         for path, data in case.files.items():
             if not files.exists(path) or files.read(path) != data:
-                return StartVerdict(StartOutcome.WRONG, f"refused, but {path} was changed")
+                return RecoveryResult(RecoveryOutcome.WRONG, f"refused, but {path} was changed")
     if found.outcome not in expected(case):
-        return StartVerdict(StartOutcome.WRONG, found.reason or found.outcome)
+        return RecoveryResult(RecoveryOutcome.WRONG, found.reason or found.outcome)
     return found
 
 

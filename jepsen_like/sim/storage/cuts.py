@@ -25,8 +25,8 @@ from jepsen_like.sim.storage.history import (
     HISTORIES,
     TORN,
     Model,
-    StartOutcome,
-    StartVerdict,
+    RecoveryOutcome,
+    RecoveryResult,
     Step,
     StepRunner,
     check_recovery,
@@ -184,19 +184,19 @@ def _crash_states(
             yield "power cut, of 4096", left
 
 
-def verdict(cut: PowerCutCase) -> StartVerdict:
+def check(cut: PowerCutCase) -> RecoveryResult:
     files = DiskFiles(cut.disk)
     try:
         there = exists(files)
     except Corrupt as error:
-        return StartVerdict(StartOutcome.WRONG, f"neither a member nor none: {error}")
+        return RecoveryResult(RecoveryOutcome.WRONG, f"neither a member nor none: {error}")
     if not there:
         return (
-            StartVerdict(StartOutcome.WRONG, "the member is gone")
+            RecoveryResult(RecoveryOutcome.WRONG, "the member is gone")
             if cut.created
-            else StartVerdict(StartOutcome.NONE)
+            else RecoveryResult(RecoveryOutcome.NONE)
         )
     found = check_recovery(files, cut.segment_bytes, cut.states, cut.earlier)
-    if found.outcome is StartOutcome.REFUSED:
-        return StartVerdict(StartOutcome.WRONG, f"refused: {found.reason}")
+    if found.outcome is RecoveryOutcome.REFUSED:
+        return RecoveryResult(RecoveryOutcome.WRONG, f"refused: {found.reason}")
     return found

@@ -357,7 +357,7 @@ TORN: Final[list[Step]] = [Save((100,), advance=1), Save((3000, 11000), advance=
 """The last write spans many blocks."""
 
 
-class StartOutcome(StrEnum):
+class RecoveryOutcome(StrEnum):
     WHOLE = "everything found"
     SHORTER = "an earlier end found, as of a write that never arrived"
     REFUSED = "refused"
@@ -365,14 +365,14 @@ class StartOutcome(StrEnum):
     WRONG = "WRONG"
 
 
-class StartVerdict(NamedTuple):
-    outcome: StartOutcome
+class RecoveryResult(NamedTuple):
+    outcome: RecoveryOutcome
     reason: str = ""
 
 
 def check_recovery(
     files: Files, segment_bytes: int, states: Sequence[Model], earlier: int
-) -> StartVerdict:
+) -> RecoveryResult:
     """Start from these files, twice, and compare with the last `states`.
 
     Of them the last one is expected; one of the `earlier` before it counts as SHORTER.
@@ -381,22 +381,22 @@ def check_recovery(
         storage, found = reopen(files, segment_bytes)
     except StorageError as error:
         if isinstance(error, Corrupt | ForeignData):
-            return StartVerdict(StartOutcome.REFUSED, str(error))
-        return StartVerdict(StartOutcome.WRONG, f"ended with {error!r}")
+            return RecoveryResult(RecoveryOutcome.REFUSED, str(error))
+        return RecoveryResult(RecoveryOutcome.WRONG, f"ended with {error!r}")
     except Exception as error:
-        return StartVerdict(StartOutcome.WRONG, f"did not refuse, but failed: {error!r}")
-    verdict = _compare(storage, found, states, earlier)
+        return RecoveryResult(RecoveryOutcome.WRONG, f"did not refuse, but failed: {error!r}")
+    result = _compare(storage, found, states, earlier)
     storage.close()
-    if verdict.outcome is StartOutcome.WRONG:
-        return verdict
+    if result.outcome is RecoveryOutcome.WRONG:
+        return result
     try:
         again, same = reopen(files, segment_bytes)
     except StorageError as error:
-        return StartVerdict(StartOutcome.WRONG, f"the second start was refused: {error}")
+        return RecoveryResult(RecoveryOutcome.WRONG, f"the second start was refused: {error}")
     again.close()
     if same._replace(repaired=[]) != found._replace(repaired=[]):
-        return StartVerdict(StartOutcome.WRONG, f"the second start found {same}, the first {found}")
-    return verdict
+        return RecoveryResult(RecoveryOutcome.WRONG, f"the second start found {same}, the first {found}")
+    return result
 
 
 def exists(files: Files) -> bool:
@@ -406,14 +406,14 @@ def exists(files: Files) -> bool:
 
 def _compare(
     storage: Storage, found: Recovered, states: Sequence[Model], earlier: int
-) -> StartVerdict:
+) -> RecoveryResult:
     reasons = []
     for distance, state in enumerate(reversed(states[-1 - earlier :])):
         reason = difference(storage, found, state)
         if not reason:
-            return StartVerdict(StartOutcome.SHORTER if distance else StartOutcome.WHOLE)
+            return RecoveryResult(RecoveryOutcome.SHORTER if distance else RecoveryOutcome.WHOLE)
         reasons.append(reason)
-    return StartVerdict(StartOutcome.WRONG, reasons[0])
+    return RecoveryResult(RecoveryOutcome.WRONG, reasons[0])
 
 
 def difference(storage: Storage, found: Recovered, state: Model) -> str:

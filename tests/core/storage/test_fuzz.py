@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.storage import command, corruption, cuts
-from jepsen_like.sim.storage.history import HISTORIES, StartOutcome
+from jepsen_like.sim.storage.history import HISTORIES, RecoveryOutcome
 from kvraft.core.storage import record
 from kvraft.core.storage.record import Tail
 
@@ -34,7 +34,7 @@ def test_damage_cuts_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
     assert tally.wrong == []
     assert {kind for kind, _ in tally.counts} == DAMAGES
     found = {outcome for _, outcome in tally.counts}
-    assert found == {StartOutcome.WHOLE, StartOutcome.SHORTER, StartOutcome.REFUSED}
+    assert found == {RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.REFUSED}
 
 
 def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
@@ -42,22 +42,22 @@ def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> N
     assert tally.wrong == []
     assert {kind for kind, _ in tally.counts} == POWER_CUTS
     found = {outcome for _, outcome in tally.counts}
-    assert found == {StartOutcome.WHOLE, StartOutcome.SHORTER, StartOutcome.NONE}
+    assert found == {RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.NONE}
 
 
 def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
     history = cuts.History("whole", HISTORIES["whole"], cuts.SEGMENT_BYTES)
     for cut in cuts.after_a_full_disk(history, most=4, rng=random.Random(1)):
-        outcome, reason = cuts.verdict(cut)
-        assert outcome is not StartOutcome.WRONG, f"{cut.name}: {reason}"
+        outcome, reason = cuts.check(cut)
+        assert outcome is not RecoveryOutcome.WRONG, f"{cut.name}: {reason}"
 
 
 def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
     for stored in corruption.histories():
         for case in corruption.cases(stored, 0, random.Random(1)):
             if case.spared:
-                outcome, reason = corruption.verdict(stored, case)
-                assert outcome is StartOutcome.WHOLE, f"{stored.history}, {case.name}: {reason}"
+                outcome, reason = corruption.check(stored, case)
+                assert outcome is RecoveryOutcome.WHOLE, f"{stored.history}, {case.name}: {reason}"
 
 
 def _cut_at_the_first_bad_record(*_: object) -> tuple[Tail, str, None]:
@@ -70,12 +70,12 @@ def _no_sync(files: DiskFiles, what: int | str) -> None:
 
 def test_cutting_at_the_first_bad_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record, "_classify_tail", _cut_at_the_first_bad_record)
-    found = (case.verdict.outcome for case in command.corruptions(bits=1, seed=1))
-    assert StartOutcome.WRONG in found  # and looks no further
+    found = (case.result.outcome for case in command.corruptions(bits=1, seed=1))
+    assert RecoveryOutcome.WRONG in found  # and looks no further
 
 
 @pytest.mark.parametrize("name", ["sync", "sync_dir"])
 def test_a_missing_sync_is_found(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setattr(DiskFiles, name, _no_sync)
-    found = (case.verdict.outcome for case in command.power_cuts(most=12, seed=1))
-    assert StartOutcome.WRONG in found
+    found = (case.result.outcome for case in command.power_cuts(most=12, seed=1))
+    assert RecoveryOutcome.WRONG in found

@@ -29,8 +29,8 @@ def test_every_fault_can_be_drawn_and_every_end_has_its_beginning() -> None:
 def test_a_run_with_this_fault_alone_passes(name: str) -> None:
     config = SimConfig(observers=2, faults=(name,), fault_every_ms=300, safety_ms=4000)
     run = Run(7, config)
-    verdict = run.execute()
-    assert not verdict.failure, verdict.failure
+    result = run.execute()
+    assert not result.failure, result.failure
     assert run.actions
 
 

@@ -8,7 +8,7 @@ from jepsen_like.base import SECOND_NS
 from jepsen_like.sim.config import OBSERVER_FAULTS, SimConfig
 from jepsen_like.sim.run import Run
 
-SHAPE = SimConfig(
+CONFIG = SimConfig(
     observers=200, feeds_of_member=1, feeds_of_observer=14, digest_every=256, think_ms=2000,
     faults=("kill leader", "pause", "partition", *OBSERVER_FAULTS * 3), fault_every_ms=100,
     safety_ms=6000, snapshot_count=1000, snapshot_keep_entries=50,
@@ -18,13 +18,13 @@ SHAPE = SimConfig(
 @pytest.mark.slow
 def test_two_hundred_observers(seed: int) -> None:
     print(f"seed {seed}")
-    run = Run(seed, SHAPE)
+    run = Run(seed, CONFIG)
     run.safety()
     run.executor.stopped = True
     members = [*run.cluster.members.values()]
     run.cluster.heal(members)
     run.world.run_until(run.world.now_ns + 5 * SECOND_NS)
-    while sum(found := levels(run)) < SHAPE.observers:  # a run without an end is a violation
+    while sum(found := levels(run)) < CONFIG.observers:  # a run without an end is a violation
         run.world.run_until(run.world.now_ns + SECOND_NS)
     print(f"observers at each level: {found}")
     assert found[0] <= 3, "each member feeds one"

@@ -115,5 +115,5 @@ FOUND = (
 
 @pytest.mark.parametrize("found", FOUND, ids=lambda found: str(found.seed))
 def test_a_run_that_once_failed(found: Found) -> None:
-    verdict = run_seed(found.seed, found.config)
-    assert not verdict.failure, f"seed {found.seed}, once because {found.bug}: {verdict.failure}"
+    result = run_seed(found.seed, found.config)
+    assert not result.failure, f"seed {found.seed}, once because {found.bug}: {result.failure}"

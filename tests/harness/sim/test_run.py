@@ -31,42 +31,42 @@ OBSERVED = FULL._replace(
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_seed_passes(seed: int) -> None:
-    verdict = run_seed(seed)
-    assert not verdict.failure, f"seed {seed}: {verdict.failure}"
-    assert verdict.counts["ok"] > 20
+    result = run_seed(seed)
+    assert not result.failure, f"seed {seed}: {result.failure}"
+    assert result.counts["ok"] > 20
 
 
 def test_a_seed_passes_with_every_fault_at_once() -> None:
-    verdict = run_seed(5, SimConfig(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=8000))
-    assert not verdict.failure, verdict.failure
-    assert len(verdict.faults) > 15
+    result = run_seed(5, SimConfig(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=8000))
+    assert not result.failure, result.failure
+    assert len(result.faults) > 15
 
 
 def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
     config = SimConfig(observers=4, feeds_of_member=1, safety_ms=1000, replacements=4)
-    verdict = Run(1, config).execute()
-    assert not verdict.failure, verdict.failure
-    assert verdict.faults["observer exited after a replacement"] > 0
-    assert verdict.faults["disk of a source full until it is left"] > 0
+    result = Run(1, config).execute()
+    assert not result.failure, result.failure
+    assert result.faults["observer exited after a replacement"] > 0
+    assert result.faults["disk of a source full until it is left"] > 0
 
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
     run = Run(seed, OBSERVED)
-    verdict = run.execute()
-    assert not verdict.failure, verdict.failure
-    assert verdict.faults["observer sent elsewhere"] > 0
+    result = run.execute()
+    assert not result.failure, result.failure
+    assert result.faults["observer sent elsewhere"] > 0
     assert any(len(observer.feeds) for observer in run.cluster.observers.values())
 
 
 def test_nothing_is_under_way_in_the_end() -> None:
     run = Run(5, SimConfig(members=3, auth_every_ms=50, safety_ms=2000))
-    verdict = run.execute()
-    assert not verdict.failure, verdict.failure
+    result = run.execute()
+    assert not result.failure, result.failure
     entries = run.cluster.agreed.entries
     changes = [each.at_ns for each in entries if each.request and each.request.path in RECORDS]
     assert len(changes) > 20
-    assert verdict.virtual_ns - changes[-1] > SETTLE_NS / 2
+    assert result.virtual_ns - changes[-1] > SETTLE_NS / 2
 
 
 def test_the_shapes_of_a_few_seeds_differ() -> None:
@@ -186,9 +186,9 @@ def test_a_cluster_whose_members_were_all_removed_ends() -> None:
     ]
     for seed in range(1, 6):  # which of the six requests come through is a matter of luck
         run = Run(seed, config, script)
-        verdict = run.execute()
-        assert not verdict.failure, verdict.failure
-        if "everybody removed" in verdict.faults:
+        result = run.execute()
+        assert not result.failure, result.failure
+        if "everybody removed" in result.faults:
             break
-    assert verdict.faults["removed member left"] == 3
+    assert result.faults["removed member left"] == 3
     assert not run.cluster.running()

@@ -20,13 +20,13 @@ GOOD: dict[str, Any] = {"format": 1, "seed": 3, "shape": {"members": 5, "drift":
 
 def test_a_drawn_run_can_be_written_down(tmp_path: Path) -> None:
     run = Run(9)
-    verdict = run.execute()
+    result = run.execute()
     scenario = Scenario(9, run.config, tuple(run.actions), "something")
     path = tmp_path / "scenario.json"
     save(scenario, path)
     assert load(path) == scenario
     again = load(path).prepare()
-    assert again.execute().fingerprint == verdict.fingerprint
+    assert again.execute().fingerprint == result.fingerprint
     assert [one.describe() for one in again.history.operations] == [
         one.describe() for one in run.history.operations
     ]

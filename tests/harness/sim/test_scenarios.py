@@ -112,4 +112,4 @@ def test_local_reads_in_the_place_of_quorum_reads_are_noticed(
 ) -> None:
     monkeypatch.setattr(Replica, "read_barrier", lambda replica, done: done(None))
     failures = [Run(seed, QUIET._replace(faults=("slow link",))).execute() for seed in range(1, 4)]
-    assert any("comes before it" in verdict.failure for verdict in failures)
+    assert any("comes before it" in result.failure for result in failures)

@@ -22,7 +22,7 @@ from kvraft.core.raft.core import RaftCore
 from kvraft.core.store.store import Store
 
 BOUNDS = Limits(runs=40, seconds=60.0)
-SHAPE = SimConfig(
+CONFIG = SimConfig(
     faults=("kill", "power", "kill leader"), fault_every_ms=400, safety_ms=3_000, think_ms=30,
     clients=2, check_core=False,
 )  # fmt: skip
@@ -43,7 +43,7 @@ def planted(name: str) -> Iterator[None]:
 def failing() -> Scenario:
     for seed in range(1, 20):
         try:
-            return of_seed(Run(seed, SHAPE))
+            return of_seed(Run(seed, CONFIG))
         except NoFailure:
             continue
     raise AssertionError("not caught")
@@ -54,26 +54,28 @@ def failing() -> Scenario:
     [pytest.param("promise before sync", marks=pytest.mark.slow), "no sync", "compare ignored"],
 )
 def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
-    told: list[Progress] = []
+    progress_reports: list[Progress] = []
     with planted(name):
         long = failing()
-        short = shrink(long, BOUNDS, told.append)
+        short = shrink(long, BOUNDS, progress_reports.append)
         assert shrink(long, BOUNDS) == short, "not deterministic"
         again = parse(dump(short)).prepare().execute()
         assert kind_of(again.failure) == short.fails == long.fails
     assert short.prepare().execute().failure == "", "fails without the bug, too"
     assert len(short.actions) <= 4
     assert short.config.safety_ms < long.config.safety_ms
-    assert [progress.runs for progress in told] == list(range(1, len(told) + 1))
+    assert [progress.runs for progress in progress_reports] == list(
+        range(1, len(progress_reports) + 1)
+    )
 
 
 def test_the_bounds_hold() -> None:
     name = "no sync"
     with planted(name):
         long = failing()
-        told: list[Progress] = []
-        short = shrink(long, Limits(runs=5, seconds=60.0), told.append)
-        assert len(told) == 5
+        progress_reports: list[Progress] = []
+        short = shrink(long, Limits(runs=5, seconds=60.0), progress_reports.append)
+        assert len(progress_reports) == 5
         assert kind_of(short.prepare().execute().failure) == long.fails
         with pytest.raises(NoFailure):
             shrink(long, Limits(runs=5, seconds=-1.0))

@@ -17,11 +17,11 @@ from kvraft.core.store.store import Store
 
 def pair() -> tuple[StateComparison, StateComparison]:
     """Two members of a cluster whose log sets /a to x, then to y."""
-    known, agreed = ReferenceStates(), AgreedLog(TagOf())
+    reference, agreed = ReferenceStates(), AgreedLog(TagOf())
     for index, value in enumerate((b"x", b"y"), 1):
         data = encode_request(index, Request(Op.SET, b"/a", value))
         agreed.observe(1, index - 1, [Entry(1, index, EntryKind.NORMAL, data)])
-    return StateComparison(1, known, agreed), StateComparison(2, known, agreed)
+    return StateComparison(1, reference, agreed), StateComparison(2, reference, agreed)
 
 
 def store(*values: bytes) -> Store:
@@ -83,12 +83,12 @@ def test_digests_are_taken_at_the_same_indexes_everywhere() -> None:
     run = Run(
         3, SimConfig(members=3, safety_ms=3000, think_ms=20, digest_every=16, faults=("check",))
     )
-    verdict = run.execute()
-    assert not verdict.failure
+    result = run.execute()
+    assert not result.failure
     digests = run.cluster.agreed.digests
     assert {index for index in digests if index % 16 == 0} >= set(range(16, 64, 16))
     assert any(index % 16 for index in digests), "none at a CHECK"
-    assert len(run.cluster.known.events) > 50
+    assert len(run.cluster.reference.events) > 50
 
 
 def command(tag: bytes, outcome: Outcome, index: int = 0, answer: str = "") -> Operation:

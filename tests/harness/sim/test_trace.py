@@ -9,15 +9,15 @@ from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.trace import DOWN, Recorder
 
-SHAPE = SimConfig(
+CONFIG = SimConfig(
     members=3, safety_ms=3000, fault_every_ms=200, faults=("kill", "power", "pause", "loss", "clog")
 )
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_recorded_run_is_the_same_run(seed: int) -> None:
-    plain = Run(seed, SHAPE)
-    watched = Run(seed, SHAPE)
+    plain = Run(seed, CONFIG)
+    watched = Run(seed, CONFIG)
     watched.world.recorder = Recorder(watched.world)
     before, after = plain.execute(), watched.execute()
     assert before.failure == after.failure == ""
@@ -25,10 +25,10 @@ def test_a_recorded_run_is_the_same_run(seed: int) -> None:
 
 
 def test_everything_is_told() -> None:
-    run = Run(2, SHAPE)
+    run = Run(2, CONFIG)
     recorder = run.world.recorder = Recorder(run.world)
-    verdict = run.execute()
-    assert verdict.failure == ""
+    result = run.execute()
+    assert result.failure == ""
     assert {state.member for state in recorder.states} == {1, 2, 3}
     assert {state.role for state in recorder.states} >= {"leader", "follower", DOWN}
     times = [state.at_ns for state in recorder.states]
@@ -36,7 +36,7 @@ def test_everything_is_told() -> None:
     ends = [event for event in recorder.events if event.kind == "end"]
     assert len(ends) == sum(state.role == DOWN for state in recorder.states)
     lost = sum(frame.why in ("lost", "cut off") for frame in recorder.frames)
-    assert lost == verdict.faults.get("frame lost", 0) + verdict.faults.get("frame cut off", 0)
+    assert lost == result.faults.get("frame lost", 0) + result.faults.get("frame cut off", 0)
     arrived = [frame for frame in recorder.frames if frame.arrived_ns]
     assert all(frame.at_ns <= frame.arrived_ns[0] for frame in arrived)
     assert len(arrived) > len(recorder.frames) // 2
@@ -56,7 +56,7 @@ class Taking(Recorder):
 
 
 def test_no_frame_reaches_a_process_that_started_after_it_was_sent() -> None:
-    run = Run(2, SHAPE._replace(faults=("kill", "delay"), encoded=False))
+    run = Run(2, CONFIG._replace(faults=("kill", "delay"), encoded=False))
     recorder = run.world.recorder = Taking(run.world)
     assert run.execute().failure == ""
     late = [frame for frame in recorder.frames if frame.why == "receiver started anew"]
