@@ -138,7 +138,7 @@ def progress(text: str) -> None:
 
 
 def machine(servers: Servers) -> dict[str, str]:
-    """The figures depend on these, beside the servers' code."""
+    """Versions and hardware that the figures depend on."""
     etcd = first_line(servers.commands["etcd"][0], "--version")
     return {
         "date": time.strftime("%Y-%m-%d"),
@@ -160,7 +160,7 @@ def python_of(kvraft: Sequence[str]) -> str:
 
 
 def first_line(*command: str) -> str:
-    """Of what a program prints; empty where there is no such program."""
+    """The first line that a command prints; empty if the program does not exist."""
     with contextlib.suppress(OSError):
         run = subprocess.run(command, capture_output=True, text=True, check=False)
         return run.stdout.partition("\n")[0]

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks.report import aligned
+from benchmarks.runner import aligned
 from jepsen_like.campaign import plan
 from jepsen_like.campaign.report.formatting import OUTCOMES
 from jepsen_like.campaign.stages import run_stage

@@ -1,3 +1,0 @@
-from benchmarks.runner import aligned
-
-__all__ = ["aligned"]
