@@ -120,7 +120,7 @@ def evidence_of(trial: Trial) -> Evidence:
         command=f"{trial.job.fault.name}, {trial.job.members} members, seed {trial.job.seed}",
         operations=history.operations,
         watches=history.watches,
-        sessions=[session for watcher in trial.watchers for session in watcher.sessions],
+        sessions=trial.recorder.sessions,
         finals=_looks(trial),
         moments=moments,
         writes_expected=MIN_WRITES,

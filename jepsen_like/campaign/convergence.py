@@ -7,7 +7,6 @@ history for watchers) the members compare themselves, by digests at one place of
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,9 +14,9 @@ from jepsen_like.base import Violation
 from jepsen_like.check.history import Outcome
 from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.workloads.clients import ROOT, Client, Recorder
-from jepsen_like.workloads.watchers import ServerWatcher
+from jepsen_like.workloads.clients import ROOT, Client
+from jepsen_like.workloads.followers import wait_for_watchers
+from jepsen_like.workloads.workload import Context
 from kvraft.core.store.request import Op, Request
 
 SETTLE_LIMIT_S: Final = 60.0
@@ -37,19 +36,14 @@ class SharedState(NamedTuple):
 
 
 class Convergence:
-    def __init__(
-        self,
-        cluster: ProcessCluster,
-        recorder: Recorder,
-        client: Client,
-        watchers: Callable[[], list[ServerWatcher]],
-        directory: Path,
-    ) -> None:
-        """`watchers`: those of present members. `directory`: for what members show at odds."""
-        self._cluster = cluster
-        self._recorder = recorder
-        self._client = client
-        self._watchers = watchers
+    """Waits until all servers take writes and show the same state."""
+
+    def __init__(self, context: Context, directory: Path) -> None:
+        """If members keep showing different trees, these are saved in `directory`."""
+        self._context = context
+        self._cluster = context.cluster
+        self._recorder = context.recorder
+        self._client = Client(context.cluster, context.recorder, context.rng)
         self._directory = directory
         self._deadline = Deadline(SETTLE_LIMIT_S, RETRY_S)
 
@@ -68,9 +62,7 @@ class Convergence:
             # that records nothing wrote elsewhere. Only a later event tells the watchers how far
             # they have seen everything.
             await self._write_through(self._cluster.numbers()[0])
-            marker = self._recorder.highest_index
-            while min(watcher.next_index for watcher in self._watchers()) <= marker:
-                await self._deadline.wait("a watch does not catch up after all faults ended")
+            await wait_for_watchers(self._context, self._recorder.highest_index, self._deadline)
             index, body = await self._agreed()
             if index == self._recorder.highest_index:
                 return SharedState(index, body, time.monotonic() - began_s)

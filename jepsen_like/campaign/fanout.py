@@ -13,13 +13,14 @@ import sys
 import time
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from jepsen_like.campaign.plan import SIZES
 from jepsen_like.campaign.report.result import Stage
 from jepsen_like.campaign.runner import Bar
-from jepsen_like.campaign.stages import run_stage
+from jepsen_like.campaign.stages import run_test
 from jepsen_like.campaign.testrun import Job, Trial
 from jepsen_like.cluster.connection import Connection, NotSentError
 from jepsen_like.cluster.deadline import Deadline
@@ -41,13 +42,19 @@ class Run(Trial):
     """A trial whose clients are the watchers."""
 
     def __init__(self, job: Job, directory: Path, watchers: int) -> None:
+        self._watchers = watchers
         super().__init__(job, directory)
-        self.crowd = CrowdWork(self.cluster, self.recorder, str(job.seed), watchers, self.watchers)
-        self.load = self.crowd
+
+    def add_workloads(self) -> None:
+        self.crowd = self.load.add("crowd", partial(CrowdWork, watchers=self._watchers))
 
     async def execute(self) -> None:
+        def progress() -> str:
+            return f", {self.crowd.open} watching, {self.crowd.events} events"
+
         try:
-            await super().execute()
+            with Bar(0, 1, self.job, sys.stderr, progress):
+                await super().execute()
         finally:
             await self.crowd.close()
 
@@ -105,21 +112,12 @@ def run(options: argparse.Namespace) -> int:
         f"{options.members} members, {options.minutes:g} minutes of faults",
         flush=True,
     )
-    runs: list[Run] = []
-
-    def make(job: Job, directory: Path) -> Trial:
-        runs.append(Run(job, directory, options.watchers))
-        return runs[0]
-
-    def more() -> str:
-        crowd = runs[0].crowd if runs else None
-        return f", {crowd.open} watching, {crowd.events} events" if crowd else ""
-
     mix = Mix("members and observers struck", observers.ROW, faults)
     job = Job(mix, options.members, options.seed, options.minutes * 60)
-    with output_directory("kvraft-observing-") as place, Bar(0, 1, job, sys.stderr, more):
-        stage = run_stage(job, place / "run", keep=options.keep, make=make)
-    for text in told(stage, runs[0].crowd.figures if runs else []):
+    with output_directory("kvraft-observing-") as place:
+        make = partial(Run, watchers=options.watchers)
+        stage, trial = run_test(make, job, place / "run", keep=options.keep)
+    for text in told(stage, trial.crowd.figures if trial else []):
         print(text)
     return stage.verdict.exit_status
 

@@ -34,7 +34,6 @@ from jepsen_like.options import (
 from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.flannel import FlannelPackets
 from jepsen_like.workloads.fleet import FleetUnits
-from jepsen_like.workloads.load import always
 from jepsen_like.workloads.workload import Context
 
 MEMBERS: Final = 3
@@ -119,7 +118,7 @@ class IdleDaemons:
         cluster.start(cluster.numbers())
         await asyncio.to_thread(cluster.wait_ready)
         rng = random.Random(options.seed)
-        context = Context(cluster, Recorder(), rng, b"/c/rest", always)
+        context = Context(cluster, Recorder(), rng, b"/c/rest")
         began_s = time.monotonic()
         if options.machines:
             await FleetUnits(context, options.machines, options.units, AGENT_TTL_S).begin()

@@ -32,7 +32,6 @@ from jepsen_like.cluster.members import ETCD, Member
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.options import USAGE_ERROR, add_seed, count, natural, positive, set_help
 from jepsen_like.workloads.clients import Client, Recorder
-from jepsen_like.workloads.load import always
 from jepsen_like.workloads.workload import Context, work
 from kvraft.core.store.request import Op, Request
 
@@ -255,7 +254,7 @@ async def _migrate(
     kills: int,
 ) -> MigrationOutcome:
     recorder, rng, stopped = Recorder(), random.Random(seed), asyncio.Event()
-    context = Context(source, recorder, rng, b"", always, rate_per_s=rate * len(KINDS))
+    context = Context(source, recorder, rng, b"", rate_per_s=rate * len(KINDS))
     writers = [
         MixedWriter(source, recorder, random.Random(f"{seed}.{n}")) for n in range(len(KINDS))
     ]

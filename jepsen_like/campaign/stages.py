@@ -10,7 +10,7 @@ import time
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from jepsen_like.base import Violation
 from jepsen_like.campaign.checks import HARNESS_LOG, all_verdicts, evidence_of
@@ -26,22 +26,26 @@ HISTORY: Final = "history.jsonl"
 """In the directory of a stage that is kept: for `python -m jepsen_like check`."""
 
 
-def run_stage(
-    job: Job,
-    directory: Path,
-    *,
-    keep: bool = False,
-    make: Callable[[Job, Path], Trial] = Trial,
-) -> Stage:
-    """Try it; `directory` must not exist yet.
+R = TypeVar("R", bound=Trial)
 
-    Never raises but for an interruption, which leaves nothing behind unless all is kept.
+
+def run_stage(job: Job, directory: Path, *, keep: bool = False) -> Stage:
+    """Run an ordinary stage; see `run_test`."""
+    return run_test(Trial, job, directory, keep=keep)[0]
+
+
+def run_test(
+    make: Callable[[Job, Path], R], job: Job, directory: Path, *, keep: bool = False
+) -> tuple[Stage, R | None]:
+    """Run a test in `directory`, which must not exist yet; the test is None if `make` failed.
+
+    Raises only on an interruption, which leaves nothing behind unless `keep` is set.
     """
     fault = job.fault
     stage = Stage(fault.name, fault.row, job.members, job.seed, Verdict.UNKNOWN, again=again(job))
     began_s = time.monotonic()
     directory.mkdir(parents=True)
-    trial: Trial | None = None
+    trial: R | None = None
     try:
         try:
             trial = make(job, directory)
@@ -62,7 +66,7 @@ def run_stage(
             records.save(evidence_of(trial), directory / HISTORY)
     else:
         shutil.rmtree(directory, ignore_errors=True)
-    return stage
+    return stage, trial
 
 
 def skipped(job: Job, reason: str) -> Stage:

@@ -15,21 +15,21 @@ import asyncio
 import random
 import time
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from jepsen_like.campaign.convergence import Convergence, SharedState
 from jepsen_like.campaign.report.result import Strike
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Fault, Mix, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
-from jepsen_like.workloads.clients import Client, Recorder
+from jepsen_like.workloads.clients import ROOT, Recorder
+from jepsen_like.workloads.followers import watch_new_servers, watched_indexes
 from jepsen_like.workloads.load import Load, work_of
-from jepsen_like.workloads.watchers import ServerWatcher, watch_all
+from jepsen_like.workloads.workload import Context
 
 ELECTION_MS: Final = 1000
 MEMBER_FLAGS: Final = ("--heartbeat-interval=100", f"--election-timeout={ELECTION_MS}")
@@ -65,17 +65,6 @@ class Job(NamedTuple):
     """Empty for those that the fault is about."""
 
 
-class TrialLoad(Protocol):
-    async def run(self, stopped: asyncio.Event) -> None:
-        """Until `stopped` is set."""
-
-    async def finish(self) -> None:
-        """After all faults have ended and all members are up. Raises Violation."""
-
-    def check(self) -> dict[str, CheckResult]:
-        """The findings of each part."""
-
-
 class Trial:
     def __init__(self, job: Job, directory: Path) -> None:
         self.job = job
@@ -86,16 +75,15 @@ class Trial:
             job.members, directory, self._flags(), self.work.setting, job.kind, mutant=job.mutant
         )
         self.arena = StageArena(self.cluster, self.recorder, self._rng("fault"))
-        self.watchers: list[ServerWatcher] = []
-        self.load: TrialLoad = Load(
+        self.context = Context(
             self.cluster,
             self.recorder,
-            f"{self._seed()}/load",
-            self.work.names,
-            rate_per_s=self.work.rate_per_s,
-            may_continue=self.watchers_follow,
+            self._rng("watchers"),
+            ROOT,
+            self.watchers_follow,
             resuming_streams=not self._foreign,
         )
+        self.load = Load(self.context, f"{self._seed()}/load")
         self.began_ns = 0
         self.ended_ns = 0
         self.healed_ns: list[int] = []
@@ -106,6 +94,11 @@ class Trial:
         self._pauses = self._rng("pauses")
         self._deck: list[Fault] = []
         self._struck = 0
+        self.add_workloads()
+
+    def add_workloads(self) -> None:
+        """Fill `load`. Commands with workloads of their own override this."""
+        self.load.add_named(self.work.names, self.work.rate_per_s)
 
     async def execute(self) -> None:
         """Run it from the first start to the last answer. Raises Violation, in a group maybe."""
@@ -122,11 +115,6 @@ class Trial:
         finally:
             self.recorder.close_clients()
             self.ended_ns = self.ended_ns or time.monotonic_ns()
-
-    def live_watchers(self) -> list[ServerWatcher]:
-        """The watchers at present members and at observers."""
-        present = set(self.cluster.servers())
-        return [watcher for watcher in self.watchers if watcher.member in present]
 
     def _seed(self) -> str:
         return f"{self.job.seed}/{self.job.fault.name}/{self.job.members}"
@@ -151,13 +139,12 @@ class Trial:
             await asyncio.sleep(GUARD_S)
 
     def _watch_all(self, group: asyncio.TaskGroup) -> None:
-        known = self.recorder.highest_index
-        for watcher in watch_all(self.cluster, self.watchers, known, poll=self._foreign):
+        for watcher in watch_new_servers(self.context):
             self._follow.add(group.create_task(watcher.run()))
 
     def watchers_follow(self) -> bool:
         """Whether the watchers see every change before the members forget it."""
-        seen = max((watcher.next_index for watcher in self.live_watchers()), default=0)
+        seen = max(watched_indexes(self.context), default=0)
         return self.recorder.highest_index - seen < UNSEEN_LIMIT
 
     async def _work(self) -> None:
@@ -240,10 +227,7 @@ class Trial:
 
     async def settle(self) -> SharedState:
         """Wait until all members are up and show the same. Raises Violation."""
-        client = Client(self.cluster, self.recorder, self._rng("last"))
-        convergence = Convergence(
-            self.cluster, self.recorder, client, self.live_watchers, self._directory
-        )
+        convergence = Convergence(self.context._replace(rng=self._rng("last")), self._directory)
         await convergence.writes()
         await self.load.finish()
         shown = await convergence.same()

@@ -15,15 +15,15 @@ from __future__ import annotations
 import argparse
 import contextlib
 import itertools
-import random
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from jepsen_like.campaign.report.result import Stage
 from jepsen_like.campaign.runner import Bar
-from jepsen_like.campaign.stages import place_of, run_stage
+from jepsen_like.campaign.stages import place_of, run_test
 from jepsen_like.campaign.testrun import ELECTION_MS, Job, Trial
 from jepsen_like.check.result import Verdict, worst
 from jepsen_like.cluster import packages
@@ -34,9 +34,8 @@ from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.versions import stop
 from jepsen_like.options import NO_VERDICT, add_seed, output_directory, set_help
-from jepsen_like.workloads.load import Load, always
 from jepsen_like.workloads.steady import Steady
-from jepsen_like.workloads.workload import Context
+from jepsen_like.workloads.workload import always
 
 MEMBERS: Final = 3
 WORKLOADS: Final = ("keys", "register", "watch")
@@ -58,11 +57,8 @@ class Upgrade(Trial):
         self._new = new
         for number in self.cluster.numbers():
             self.cluster.install(number, old)
-        rng = random.Random(job.seed)
-        context = Context(self.cluster, self.recorder, rng, b"/c/steady", always)
-        self.steady = Steady(context, LONGEST_S)
-        assert isinstance(self.load, Load)
-        self.load.workloads[Steady.name] = self.steady
+        steady = partial(Steady, longest_s=LONGEST_S)
+        self.steady = self.load.add("steady", steady, may_continue=always)
 
     async def strikes(self) -> None:
         await self.steady.during(ALONE[0], self._hand_over())
@@ -141,20 +137,15 @@ def run(options: argparse.Namespace) -> int:
 
 def upgraded(job: Job, place: Path, programs: Sequence[Program]) -> tuple[Stage, list[str]]:
     """One upgrade: its verdict, and the figures of its row."""
-    trials: list[Upgrade] = []
-
-    def make(job: Job, directory: Path) -> Trial:
-        trials.append(Upgrade(job, directory, *programs))
-        return trials[0]
-
-    stage = run_stage(job, place_of(job, place), make=make)
-    if not trials:
+    old, new = programs
+    stage, trial = run_test(partial(Upgrade, old=old, new=new), job, place_of(job, place))
+    if trial is None:
         return stage, ["-"] * 5
-    steady = trials[0].steady
-    lost = "-" if trials[0].shown is None else str(len(steady.lost()))
+    steady = trial.steady
+    lost = "-" if trial.shown is None else str(len(steady.lost()))
     pauses = [steady.pauses_s.get(name) for name in (UPGRADE, *ALONE)]
     told = ["-" if pause_s is None else f"{pause_s * 1000:.0f} ms" for pause_s in pauses]
-    return stage, [str(trials[0].recorder.acknowledged), lost, *told]
+    return stage, [str(trial.recorder.acknowledged), lost, *told]
 
 
 def installed(wanted: Sequence[Package]) -> dict[str, Program]:

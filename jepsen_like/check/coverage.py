@@ -72,21 +72,27 @@ class Coverage(NamedTuple):
 
 def merge(sessions: Sequence[Session]) -> Coverage:
     """Put the sessions together. Raises Violation where two of them disagree."""
-    events: dict[int, Seen] = {}
     roots: dict[bytes, list[Session]] = defaultdict(list)
     for session in sessions:
         roots[session.root].append(session)
         _check_ascending(session)
-        for seen in session.events:
-            known = events.setdefault(seen.change_index, seen)
-            if known.text != seen.text and not _same(known.document, seen.document):
-                raise Violation(f"two events at one index: {known.text!r} and {seen.text!r}")
-            if 0 <= seen.at_ns < known.at_ns:
-                events[seen.change_index] = seen
+    events = by_index(seen for session in sessions for seen in session.events)
     for root, under in roots.items():
         _check_complete(under, sorted(i for i, seen in events.items() if below(root, seen.key)))
     joined = [join((s.first_index, s.last_index) for s in under) for under in roots.values()]
     return Coverage(events, intersect(joined), tuple(sorted(roots)))
+
+
+def by_index(received: Iterable[Seen]) -> dict[int, Seen]:
+    """The earliest copy of each event. Raises Violation if two copies differ."""
+    events: dict[int, Seen] = {}
+    for seen in received:
+        known = events.setdefault(seen.change_index, seen)
+        if known.text != seen.text and not _same(known.document, seen.document):
+            raise Violation(f"two events at one index: {known.text!r} and {seen.text!r}")
+        if 0 <= seen.at_ns < known.at_ns:
+            events[seen.change_index] = seen
+    return events
 
 
 def _check_ascending(session: Session) -> None:

@@ -98,15 +98,6 @@ class Connection:
             raise BrokenError(repr(error)) from error
         return Answer(status, headers, body)
 
-    async def follow(self, target: str, timeout_s: float) -> AsyncIterator[Answer]:
-        """The lines of a watch that streams, each as an answer. Raises BrokenError.
-
-        An answer that is no stream is the only one. The end of the stream ends the iteration.
-        """
-        status, headers = await self.begin(target, timeout_s)
-        async for line in self.lines(headers):
-            yield Answer(status, headers, line)
-
     async def begin(self, target: str, timeout_s: float) -> tuple[int, dict[str, str]]:
         """Ask for something that may take long: status and headers, which come at once.
 

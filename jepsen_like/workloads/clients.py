@@ -13,8 +13,9 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from jepsen_like.check.coverage import Seen, Session
 from jepsen_like.check.explain import previous_of, value_of
 from jepsen_like.check.history import History, Operation, Outcome
 from jepsen_like.cluster.connection import (
@@ -27,6 +28,9 @@ from jepsen_like.cluster.connection import (
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from kvraft.core.store.request import Op, Request
+
+if TYPE_CHECKING:
+    from jepsen_like.workloads.followers import Follower
 
 ROOT: Final = b"/c"
 TIMEOUT_S: Final = 2.0
@@ -53,6 +57,12 @@ class Recorder:
         self.history = History()
         self.acknowledged = 0
         self.highest_index = 0
+        self.server_watchers: dict[int, Follower] = {}
+        """The watcher of everything at each server, by the server's number."""
+        self.sessions: list[Session] = []
+        """The events that these watchers received."""
+        self.events: dict[bytes, Seen] = {}
+        """Every distinct event that any watcher received, by its text."""
         self._clients: list[Client] = []
 
     def add_client(self, client: Client) -> int:

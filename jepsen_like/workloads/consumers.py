@@ -12,22 +12,23 @@ from __future__ import annotations
 
 import asyncio
 import random
-from bisect import bisect_right
-from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.coverage import merge
 from jepsen_like.check.explain import Explanation
-from jepsen_like.check.history import Operation
-from jepsen_like.check.result import CheckResult, Verdict
+from jepsen_like.check.history import ANY_INDEX, Delivered, Watch
+from jepsen_like.check.model import Change, Model
+from jepsen_like.check.replay import replay
+from jepsen_like.check.result import CheckResult
+from jepsen_like.check.watches import check_watches
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.clients import Recorder
+from jepsen_like.workloads.followers import wait_for_watchers
 from jepsen_like.workloads.keys import Keys, keys_below, queue_below
-from jepsen_like.workloads.memberwatches import MemberWatches
 from jepsen_like.workloads.workload import Context
 from kvraft.client.client import Client
-from kvraft.client.model import KeyNode, Resync, WatchEvent
+from kvraft.client.model import Resync, WatchEvent
 from kvraft.core.store.request import Op, Request
 
 FORGOTTEN: Final = 1500  # changes during a sleep: more than the 1000 that members remember
@@ -37,17 +38,6 @@ SLOW_S: Final = 0.03
 LEAVES: Final = 0.01  # how often a returning consumer ends its watch
 CATCH_UP_S: Final = 60.0
 POLL_S: Final = 0.05
-
-
-class KeyChange(NamedTuple):
-    """One change of a key in the order that all answers and watches together show."""
-
-    at: int
-    key: str
-    action: str
-    value: str | None
-    event: dict[str, Any] | None
-    """As a raw watch has seen it, if one has."""
 
 
 class Consumer:
@@ -129,12 +119,9 @@ class Returning(Consumer):
 
 
 class Consumers(Keys):
-    name = "consumers"
-
     def __init__(self, context: Context) -> None:
         super().__init__(context._replace(may_continue=self._may_continue))
         self._others_may_continue = context.may_continue
-        self._member_watches = MemberWatches(context)
         self._tasks: list[asyncio.Task[None]] = []
         root, rng = context.root.decode(), context.rng
         urls = context.cluster.client_urls()
@@ -166,7 +153,6 @@ class Consumers(Keys):
         return behind < KEEP_UP and self._others_may_continue()
 
     async def run(self, stopped: asyncio.Event) -> None:
-        self._member_watches.start()
         begin = (await self._clients[0].last_read(self._context.root)).index
         self._tasks = [asyncio.create_task(one.run(begin)) for one in self._consumers]
         await super().run(stopped)
@@ -180,10 +166,9 @@ class Consumers(Keys):
             lambda: Request(Op.SET, self._last.encode(), client.value()),
         )
         deadline = Deadline(CATCH_UP_S, POLL_S)
-        while self._member_watches.behind(last.index):
-            await deadline.wait("a watch does not catch up after all faults ended")
+        await wait_for_watchers(self._context, last.index, deadline)
         newest: dict[str, int] = {}
-        for seen in self._member_watches.events():
+        for seen in self._context.recorder.events.values():
             key = seen.key.decode()
             newest[key] = max(newest.get(key, 0), seen.change_index)
         for one in self._consumers:
@@ -192,28 +177,23 @@ class Consumers(Keys):
                 await deadline.wait(
                     f"consumer {one.name} is at {one.position}, not {goal}, after all faults ended"
                 )
-        await self._member_watches.stop()
         for failure in await end_tasks(self._tasks):
             raise failure
 
     def check(self) -> CheckResult:
-        """Compare what each consumer was told with the order of all changes."""
-        try:
-            return CheckResult(Verdict.PASSED, self._compared())
-        except Violation as violation:
-            return CheckResult(Verdict.FAILED, str(violation))
+        return CheckResult.of(self._compared)
 
     def _compared(self) -> str:
-        order = changes(Explanation(self._operations(), merge(self._member_watches.sessions())))
+        recorder = self._context.recorder
+        model = replay(Explanation(recorder.history.operations, merge(recorder.sessions)))
         for consumer in self._consumers:
-            check_events(consumer, order)
-        check_trees(self._consumers, order)
+            check_consumer(consumer, model)
         if self._fast.resyncs():
             raise Violation("a consumer that kept up was told to start over")
         told = sum(len(consumer.items) for consumer in self._consumers)
         resyncs = sum(len(consumer.resyncs()) for consumer in self._consumers)
         return (
-            f"{len(order)} changes, {told} times told to {len(self._consumers)} consumers, "
+            f"{len(model.changes)} changes, {told} times told to {len(self._consumers)} consumers, "
             f"{resyncs} times as a Resync"
         )
 
@@ -221,94 +201,69 @@ class Consumers(Keys):
 # --- the check ----------------------------------------------------------------------------------
 
 
-def changes(explanation: Explanation) -> list[KeyChange]:
-    """All changes in their order."""
-    found = []
-    for index, operation in sorted(explanation.by_index.items()):
-        seen = explanation.coverage.events.get(index)
-        found.append(_acknowledged(index, operation) if seen is None else _seen(seen.document))
-    return found
-
-
-def _seen(event: dict[str, Any]) -> KeyChange:
-    node = event["node"]
-    return KeyChange(node["modifiedIndex"], node["key"], event["action"], node.get("value"), event)
-
-
-def _acknowledged(index: int, operation: Operation) -> KeyChange:
-    """A change that no raw watch has seen, as its writer was told it."""
-    value = None if operation.node_value is None else operation.node_value.decode()
-    return KeyChange(index, operation.node_path.decode(), operation.action, value, None)
-
-
-def check_events(consumer: Consumer, order: list[KeyChange]) -> None:
-    """Every change once and in order, but for what a Resync covers. Raises Violation."""
+def check_consumer(consumer: Consumer, model: Model) -> None:
+    """Check a consumer's events as watches, a new one after each Resync. Raises Violation."""
     who = f"consumer {consumer.name} of {consumer.key}"
-    mine = {change.at: change for change in order if consumer.wants(change.key)}
-    indices = sorted(mine)
+    changes = {change.index: change for change in model.changes}
     position = consumer.begin
+    watches = [_watch_after(consumer, position)]
     for item in consumer.items:
         if isinstance(item, Resync):
             if item.index < position:
                 raise Violation(f"{who}: a Resync goes back from {position} to {item.index}")
-            position = item.index
-            continue
-        if item.index <= position:
-            raise Violation(f"{who}: {item.index} ({item.key}) was told again, after {position}")
-        missed = indices[bisect_right(indices, position) : bisect_right(indices, item.index - 1)]
-        if missed:
-            raise Violation(f"{who}: not told of {missed[:10]} between {position} and {item.index}")
-        if item.index not in mine:
-            raise Violation(f"{who}: was told of {item}, which is no change of its keys")
-        _compare(who, item, mine[item.index])
+            _check_tree(consumer, item, model)
+            watches[-1].ended = "overflow"
+            watches.append(_watch_after(consumer, item.index))
+        else:
+            previous = item.prev_node and _encoded(item.prev_node.value)
+            event = Delivered(item.index, item.action, item.key.encode(), previous)
+            watches[-1].events.append(event)
+            change = changes.get(item.index)
+            if change is not None and not _has_nodes_of(item, change):
+                raise Violation(f"{who}: at {item.index} was told {item}, it was {change}")
         position = item.index
-    missed = [index for index in indices if index > position]
-    if missed:
-        raise Violation(f"{who}: not told of {missed[:10]}, its last was {position}")
+    try:
+        check_watches(watches, model)
+    except Violation as violation:
+        raise Violation(f"{who}: {violation}") from None
 
 
-def _compare(who: str, event: WatchEvent, change: KeyChange) -> None:
-    told = (event.key, event.action, event.value)
-    if told != (change.key, change.action, change.value):
-        raise Violation(f"{who}: at {event.index} was told {told}, it was {change}")
-    if change.event is not None:
-        previous = change.event.get("prevNode")
-        expected = None if previous is None else (previous["value"], previous["modifiedIndex"])
-        found = event.prev_node and (event.prev_node.value, event.prev_node.modified_index)
-        if found != expected or event.node.created_index != change.event["node"]["createdIndex"]:
-            raise Violation(f"{who}: at {event.index} was told {event}, it was {change.event}")
+def _watch_after(consumer: Consumer, index: int) -> Watch:
+    watch = Watch(0, 0, consumer.key.encode())
+    watch.recursive, watch.stream = consumer.recursive, True
+    watch.first_index, watch.reached_index = index + 1, ANY_INDEX
+    return watch
 
 
-def check_trees(consumers: Iterable[Consumer], order: list[KeyChange]) -> None:
-    """The tree of each Resync is the state of its index. Raises Violation."""
-    waiting = [(resync.index, one, resync) for one in consumers for resync in one.resyncs()]
-    waiting.sort(key=lambda entry: entry[0])
-    state: dict[str, tuple[str, int]] = {}
-    done = 0
-    for index, consumer, resync in waiting:
-        while done < len(order) and order[done].at <= index:
-            _apply(state, order[done])
-            done += 1
-        expected = {key: entry for key, entry in state.items() if consumer.wants(key)}
-        found = files_of(resync.node)
-        if found != expected:
-            keys = sorted(expected.keys() | found.keys())
-            wrong = [(k, found.get(k), expected.get(k)) for k in keys]
-            wrong = [entry for entry in wrong if entry[1] != entry[2]]
-            raise Violation(
-                f"consumer {consumer.name}: the tree of the Resync at {index} is wrong in "
-                f"{len(wrong)} keys, first (key, found, expected): {wrong[:3]}"
-            )
+def _has_nodes_of(event: WatchEvent, change: Change) -> bool:
+    """Compare what `check_watches` does not: the value, and the indexes of both nodes."""
+    node = change.node or change.previous
+    assert node is not None
+    found = event.prev_node and event.prev_node.modified_index
+    return (_encoded(event.value), event.node.created_index, found) == (
+        change.node and change.node.value,
+        node.created,
+        change.previous and change.previous.modified,
+    )
 
 
-def _apply(state: dict[str, tuple[str, int]], change: KeyChange) -> None:
-    if change.action in ("delete", "compareAndDelete", "expire"):
-        state.pop(change.key, None)
-    else:
-        state[change.key] = (change.value or "", change.at)
+def _check_tree(consumer: Consumer, resync: Resync, model: Model) -> None:
+    """The tree of a Resync must be the state at its index."""
+    path, index = consumer.key.encode(), resync.index
+    nodes = {path: model.at(path, index), **model.tree(path, index)}
+    expected = {
+        (key, node.value, node.modified)
+        for key, node in nodes.items()
+        if node is not None and node.value is not None
+    }
+    files = [one for one in resync.node.walk() if not one.dir] if resync.node else []
+    found = {(one.key.encode(), (one.value or "").encode(), one.modified_index) for one in files}
+    if found != expected:
+        raise Violation(
+            f"consumer {consumer.name}: the tree of the Resync at {index} is wrong: it has "
+            f"{sorted(found - expected)[:3]}, and lacks {sorted(expected - found)[:3]}"
+        )
 
 
-def files_of(node: KeyNode | None) -> dict[str, tuple[str, int]]:
-    """Value and version of every file in a tree."""
-    nodes = () if node is None else node.walk()
-    return {one.key: (one.value or "", one.modified_index) for one in nodes if not one.dir}
+def _encoded(value: str | None) -> bytes | None:
+    return None if value is None else value.encode()

@@ -20,8 +20,6 @@ ORDERED_SHARE: Final = 0.3  # of the increments; their keys stay
 
 
 class Counter(ClientWorkload):
-    name = "counter"
-
     def __init__(self, context: Context) -> None:
         super().__init__(context, clients_of(context, CLIENTS), self._act)
         self._swapped = context.root + b"/swapped"

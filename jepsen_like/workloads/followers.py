@@ -1,21 +1,28 @@
-"""Watchers with different settings, each of which notes what it asked for and what it was shown.
+"""The recording watch client: it notes every request and every event that it receives.
 
-Each request is one `Watch` of the history. A follower continues where its last watch ended. If that
-is forgotten (error 401) it reads the key at the same member and continues after what it has read,
-as the manual tells clients to.
+Each request is one `Watch` of the history, for `check/watches.py`. A watcher resumes after its last
+event. If the server has cleared that index (error 401), the watcher reads the key at the same
+member and resumes after that read, as the manual advises.
+
+One watcher at each member and observer follows everything. Each of its requests is also a `Session`
+with the range of indexes in which it missed nothing, so that an event which one session shows and
+another omits is found. On a real etcd streams are replaced by one-shot watches: its streams fall
+silent after the first event that lies in the past.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
-import random
-from collections.abc import Callable
+import time
 from typing import Any, Final, NamedTuple
 
-from jepsen_like.check.explain import previous_of, value_of
+from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.explain import previous_of
 from jepsen_like.check.history import ANY_INDEX, Delivered, Outcome, Watch
 from jepsen_like.cluster.connection import LINE_BYTES, BrokenError, Connection, NotSentError
+from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import Context
 
@@ -24,36 +31,9 @@ SLOW_BUFFER_BYTES: Final = 4096
 PAUSES_AFTER: Final = 5  # events of one watch, if it is slow
 RETRY_S: Final = (0.1, 0.8)
 ABANDONED_S: Final = (2.0, 8.0)
+COMPLETE_RETRY_S: Final = 0.05  # quickly, or the server forgets changes that no watcher has seen
 POLL_S: Final = 0.1
 CLEARED: Final = 401
-
-
-class ToldEvent(NamedTuple):
-    """One event: action, key, value, and value and version before it."""
-
-    action: str
-    key: bytes
-    value: bytes | None
-    previous: tuple[bytes | None, int] | None
-
-
-class ShownEvents:
-    """All events that any follower was shown."""
-
-    def __init__(self) -> None:
-        self.events: dict[int, ToldEvent] = {}
-        self.conflicts: list[str] = []
-
-    def note(self, document: dict[str, Any]) -> Delivered:
-        """One more event, compared with what others were shown at its index."""
-        node = document["node"]
-        index, key = node["modifiedIndex"], node["key"].encode()
-        previous = previous_of(document)
-        told = ToldEvent(document["action"], key, value_of(node), previous)
-        known = self.events.setdefault(index, told)
-        if known != told:
-            self.conflicts.append(f"at index {index} one was shown {known}, another {told}")
-        return Delivered(index, told.action, key, previous and previous[0])
 
 
 class FollowerSettings(NamedTuple):
@@ -72,6 +52,8 @@ class FollowerSettings(NamedTuple):
     """Asks for no index: what happens between its watches is lost on purpose."""
     abandons: bool = False
     """Reads nothing, but keeps its connection for a while."""
+    complete: bool = False
+    """Reports all changes at its member to the checkers, as sessions; see `watch_new_servers`."""
 
     def must_follow(self) -> bool:
         """Whether such a follower is told of everything sooner or later."""
@@ -79,27 +61,29 @@ class FollowerSettings(NamedTuple):
 
 
 class Follower:
-    def __init__(self, context: Context, shown: ShownEvents, settings: FollowerSettings) -> None:
+    """Watches a key or a directory, and resumes after every interruption."""
+
+    def __init__(self, context: Context, settings: FollowerSettings, position: int = 0) -> None:
         self.settings = settings
-        self.position = 0
-        """The index of the last event it was shown, or after which it begins."""
+        self.position = position
+        """The index of the last event it received, or after which it begins."""
         self.watches: list[Watch] = []
+        self.hurry = False
+        """Set when the load is over; a slow watcher stops pausing then."""
         self._context = context
-        self._shown = shown
-        self._rng: random.Random = context.rng
+        self._rng = context.rng
         self._slow = settings.slow_s > 0
         self._reader = Client(context.cluster, context.recorder, context.rng, context.timeout_s)
 
-    async def run(self, hurry: Callable[[], bool]) -> None:
-        """Watch until cancelled; a slow one stops pausing as soon as `hurry` says so."""
+    async def run(self) -> None:
+        """Watch until cancelled."""
         while True:
-            try:
-                await self._connect(hurry)
-            except (NotSentError, BrokenError):
-                pass
-            await asyncio.sleep(self._rng.uniform(*RETRY_S))
+            with contextlib.suppress(NotSentError, BrokenError):
+                await self._connect()
+            complete = self.settings.complete
+            await asyncio.sleep(COMPLETE_RETRY_S if complete else self._rng.uniform(*RETRY_S))
 
-    async def _connect(self, hurry: Callable[[], bool]) -> None:
+    async def _connect(self) -> None:
         cluster, settings = self._context.cluster, self.settings
         member = cluster.pick_server(self._rng) if settings.member is None else settings.member
         buffer_bytes = SLOW_BUFFER_BYTES if self._slow or settings.abandons else LINE_BYTES
@@ -112,7 +96,7 @@ class Follower:
                 watch = self._begin(life)
                 reusable = False
                 try:
-                    reusable = await self._watch(connection, watch, hurry)
+                    reusable = await self._watch(connection, watch)
                 except BrokenError:
                     watch.ended = "crash"
                     raise
@@ -130,13 +114,13 @@ class Follower:
         watch = Watch(len(history.watches), life, self.settings.path)
         watch.recursive = self.settings.recursive
         watch.stream = self.settings.stream and self._context.resuming_streams
-        if self.position and not self.settings.begins_now:
+        if self.settings.complete or (self.position and not self.settings.begins_now):
             watch.first_index = self.position + 1 + self.settings.ahead
         history.watches.append(watch)
         self.watches.append(watch)
         return watch
 
-    async def _watch(self, connection: Connection, watch: Watch, hurry: Callable[[], bool]) -> bool:
+    async def _watch(self, connection: Connection, watch: Watch) -> bool:
         """One request; whether the connection is good for another one."""
         status, headers = await connection.begin(_target(watch), HEAD_TIMEOUT_S)
         watch.registered_index = int(headers.get("x-etcd-index", "0"))
@@ -149,22 +133,23 @@ class Follower:
         if self.settings.abandons:
             await asyncio.sleep(self._rng.uniform(*ABANDONED_S))
             return False
+        session = Session(self.settings.member or 0, watch.first_index, watch.path)
+        if self.settings.complete:
+            self._context.recorder.sessions.append(session)
         async for line in connection.lines(headers):
             if not line:
                 continue
-            document = json_of(line)
             if status != 200:
-                return self._refused(watch, document)
-            event = self._shown.note(document)
-            watch.events.append(event)
-            watch.reached_index = event.index
-            self.position = max(self.position, event.index)
+                return self._refused(watch, self._parse(line))
+            seen = self._record(watch, line)
+            if self.settings.complete:
+                session.events.append(seen)
             if self._slow:
-                if hurry():
+                if self.hurry:
                     self._slow = False
                     return False  # what waits for it in small buffers would take too long
                 if len(watch.events) == PAUSES_AFTER:
-                    await self._pause(hurry)
+                    await self._pause()
             if watch.stream and self._rng.random() < self.settings.leaves:
                 return False
         if watch.stream or not watch.events:
@@ -172,12 +157,33 @@ class Follower:
             return False
         return self._rng.random() >= self.settings.leaves
 
-    async def _pause(self, hurry: Callable[[], bool]) -> None:
-        loop = asyncio.get_running_loop()
-        until_s = loop.time() + self._rng.uniform(0.7, 1.3) * self.settings.slow_s
-        while loop.time() < until_s:
-            if hurry():
-                return
+    def _record(self, watch: Watch, line: bytes) -> Seen:
+        """Record an event. Equal lines share one document: values are long, watchers many."""
+        shown = self._context.recorder.events
+        if line not in shown:
+            document = self._parse(line)
+            shown[line] = Seen(document["node"]["modifiedIndex"], line, document)
+        seen = shown[line]
+        index, previous = seen.change_index, previous_of(seen.document)
+        action = seen.document["action"]
+        watch.events.append(Delivered(index, action, seen.key, previous and previous[0]))
+        watch.reached_index = index
+        self.position = max(self.position, index)
+        return seen._replace(at_ns=time.monotonic_ns())
+
+    def _parse(self, line: bytes) -> dict[str, Any]:
+        """Raises BrokenError for a truncated line, or ValueError if the watcher is `complete`."""
+        try:
+            document: dict[str, Any] = json.loads(line)
+        except ValueError as error:
+            if self.settings.complete:
+                raise
+            raise BrokenError(repr(error)) from error
+        return document
+
+    async def _pause(self) -> None:
+        until_s = time.monotonic() + self._rng.uniform(0.7, 1.3) * self.settings.slow_s
+        while time.monotonic() < until_s and not self.hurry:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
     def _refused(self, watch: Watch, document: dict[str, Any]) -> bool:
@@ -189,20 +195,14 @@ class Follower:
 
     async def _catch_up(self, member: int) -> None:
         """Read what is there now: the next watch may begin after that."""
+        if self.settings.complete:  # the changes in between stay unseen at this member
+            self.position = self.watches[-1].registered_index
+            return
         self._reader.go_to(member)
         operation = await self._reader.read(self.settings.path)
         self._reader.change_member()
         if operation.outcome in (Outcome.OK, Outcome.REFUSED):
             self.position = max(self.position, operation.index)
-
-
-def json_of(line: bytes) -> dict[str, Any]:
-    """The document of one line. Raises BrokenError if it was cut."""
-    try:
-        found: dict[str, Any] = json.loads(line)
-    except ValueError as error:
-        raise BrokenError(repr(error)) from error
-    return found
 
 
 def _target(watch: Watch) -> str:
@@ -211,3 +211,31 @@ def _target(watch: Watch) -> str:
     query += "&stream=true" if watch.stream else ""
     query += f"&waitIndex={watch.first_index}" if watch.first_index else ""
     return f"/v2/keys{watch.path.decode()}{query}"
+
+
+def watch_new_servers(context: Context) -> list[Follower]:
+    """Create a watcher of everything for each member and observer that has none yet.
+
+    Together they see all changes, acknowledged or not. The caller has to run them.
+    """
+    recorder = context.recorder
+    settings = FollowerSettings(context.root, recursive=True, stream=True, complete=True)
+    new = {
+        number: Follower(context, settings._replace(member=number), recorder.highest_index)
+        for number in context.cluster.servers()
+        if number not in recorder.server_watchers
+    }
+    recorder.server_watchers |= new
+    return list(new.values())
+
+
+def watched_indexes(context: Context) -> list[int]:
+    """The position of the watcher of everything at each present member and observer."""
+    watchers = context.recorder.server_watchers
+    return [watchers[number].position for number in context.cluster.servers() if number in watchers]
+
+
+async def wait_for_watchers(context: Context, index: int, deadline: Deadline) -> None:
+    """Wait until every server has delivered the event at `index`. Raises Violation."""
+    while min(watched_indexes(context)) < index:
+        await deadline.wait("a watch does not catch up after all faults ended")

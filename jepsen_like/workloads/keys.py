@@ -93,8 +93,6 @@ class KeyWriter(Client):
 
 
 class Keys(ClientWorkload):
-    name = "keys"
-
     def __init__(self, context: Context) -> None:
         cluster, recorder, rng = context.cluster, context.recorder, context.rng
         writers = [

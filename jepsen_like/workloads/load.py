@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import Setting, Wires
-from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.client_locks import ClientLocks
-from jepsen_like.workloads.clients import ROOT, Recorder
 from jepsen_like.workloads.confd import ConfdFiles
 from jepsen_like.workloads.consumers import Consumers
 from jepsen_like.workloads.counter import Counter
@@ -78,38 +76,34 @@ WITNESS: Final = "register"
 """Tells whether the store works, where there are only daemons."""
 
 
-def always() -> bool:
-    """For a load that never has to wait for watchers."""
-    return True
+W = TypeVar("W", bound=Workload)
 
 
 class Load:
-    def __init__(
-        self,
-        cluster: ProcessCluster,
-        recorder: Recorder,
-        seed: object,
-        names: Sequence[str] = DEFAULT,
-        *,
-        root: bytes = ROOT,
-        rate_per_s: float = RATE_PER_S,
-        may_continue: Callable[[], bool] = always,
-        **settings: Any,
-    ) -> None:
-        """`settings` are further fields of `Context`, the same for all workloads."""
-        total = sum(SHARES.get(name, 0) for name in names)
+    """The workloads of one test run."""
+
+    def __init__(self, context: Context, seed: str) -> None:
+        """Each workload gets a copy of `context`, with a directory of its own below the root."""
         self.workloads: dict[str, Workload] = {}
+        self._context = context
+        self._seed = seed
+
+    def add(self, name: str, make: Callable[[Context], W], **fields: Any) -> W:
+        """Add one workload; `fields` override those of its `Context`."""
+        rng = random.Random(f"{self._seed}/{name}")
+        root = b"%b/%b" % (self._context.root, name.encode())
+        workload = make(self._context._replace(rng=rng, root=root, **fields))
+        self.workloads[name] = workload
+        return workload
+
+    def add_named(self, names: Sequence[str], rate_per_s: float) -> None:
+        """Add workloads of the table, which share this rate."""
+        total = sum(SHARES.get(name, 0) for name in names)
         for name in names:
-            context = Context(
-                cluster,
-                recorder,
-                random.Random(f"{seed}/{name}"),
-                b"%b/%b" % (root, name.encode()),
-                may_continue,
-                rate_per_s=rate_per_s * SHARES.get(name, 0) / total,
-                clients=CLIENTS.get(name, USUAL),
+            share_per_s = rate_per_s * SHARES.get(name, 0) / total
+            self.add(
+                name, WORKLOADS[name], rate_per_s=share_per_s, clients=CLIENTS.get(name, USUAL)
             )
-            self.workloads[name] = WORKLOADS[name](context._replace(**settings))
 
     async def run(self, stopped: asyncio.Event) -> None:
         """Work until `stopped` is set; the failure of one ends all."""

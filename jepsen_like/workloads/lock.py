@@ -82,8 +82,6 @@ class Contender:
 
 
 class Lock:
-    name = "lock"
-
     def __init__(self, context: Context) -> None:
         self._context = context
         self._journals = [LockJournal(context.root, number) for number in range(LOCKS)]

@@ -28,8 +28,6 @@ Members = dict[str, tuple[str, ...]]
 
 
 class Membership:
-    name = "membership"
-
     def __init__(self, context: Context) -> None:
         self._context = context
         self._seen: dict[int, list[Members]] = defaultdict(list)

@@ -41,8 +41,6 @@ class QueueJournal:
 
 
 class Queue(ClientWorkload):
-    name = "queue"
-
     def __init__(self, context: Context) -> None:
         super().__init__(context, clients_of(context, CLIENTS), self._act)
         self._path = context.root + b"/items"

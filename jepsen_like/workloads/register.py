@@ -48,8 +48,6 @@ class Slot:
 
 
 class Register(ClientWorkload):
-    name = "register"
-
     def __init__(self, context: Context) -> None:
         super().__init__(context, clients_of(context, CLIENTS), self._act)
         self._slots = [Slot(context.root, number) for number in range(KEYS)]

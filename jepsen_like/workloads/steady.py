@@ -34,8 +34,6 @@ class Loyal(Client):
 
 
 class Steady(ClientWorkload):
-    name = "steady"
-
     def __init__(self, context: Context, longest_s: float = LONGEST_S) -> None:
         """`longest_s`: what a client may wait for its next acknowledged write."""
         members = context.cluster.numbers()

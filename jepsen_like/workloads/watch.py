@@ -15,12 +15,13 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from jepsen_like.base import Violation
+from jepsen_like.check.coverage import by_index
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.result import CheckResult
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.deadline import end_tasks
-from jepsen_like.workloads import watchverdict
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.followers import Follower, FollowerSettings, ShownEvents
+from jepsen_like.workloads.followers import Follower, FollowerSettings
 from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
@@ -40,13 +41,10 @@ POLL_S: Final = 0.05
 
 
 class WatchWork(ClientWorkload):
-    name = "watch"
-
     def __init__(self, context: Context, crowd: int = CROWD) -> None:
         root = context.root
         super().__init__(context, clients_of(context, CLIENTS), self._act)
         self._crowd = crowd
-        self._shown = ShownEvents()
         self._hot = [b"%b/hot/k%02d" % (root, number) for number in range(HOT_KEYS)]
         self._quiet = [b"%b/quiet/q%02d" % (root, number) for number in range(QUIET_KEYS)]
         self._directories = [b"%b/dirs/d%02d" % (root, number) for number in range(DIRECTORIES)]
@@ -54,21 +52,19 @@ class WatchWork(ClientWorkload):
         """In the end: key -> index of its last write."""
         self._followers: list[Follower] = []
         self._tasks: list[asyncio.Task[None]] = []
-        self._hurry = False
         self._behind: list[str] = []
 
     async def run(self, stopped: asyncio.Event) -> None:
         self._followers = [
-            Follower(self._context, self._shown, settings) for settings in self._follower_settings()
+            Follower(self._context, settings) for settings in self._follower_settings()
         ]
-        self._tasks = [
-            asyncio.create_task(follower.run(lambda: self._hurry)) for follower in self._followers
-        ]
+        self._tasks = [asyncio.create_task(follower.run()) for follower in self._followers]
         await super().run(stopped)
 
     async def finish(self) -> None:
         """Write each key once more, and wait until all watchers were told."""
-        self._hurry = True
+        for follower in self._followers:
+            follower.hurry = True
         client = self._clients[0]
         for path in [*self._hot, *self._quiet]:
             operation = await client.last_write(partial(_fresh, path, client))
@@ -88,18 +84,22 @@ class WatchWork(ClientWorkload):
             raise failures[0]
 
     def check(self) -> CheckResult:
+        """All watchers agree on each event. Gaps, order and filters are `check/watches.py`'s."""
         watches = [watch for follower in self._followers for watch in follower.watches]
-        problems = self._shown.conflicts + watchverdict.judge(watches, self._shown.events)
-        problems += self._behind
+        try:
+            by_index(self._context.recorder.events.values())
+        except Violation as violation:
+            return CheckResult(Verdict.FAILED, str(violation))
+        changes = {event.index for watch in watches for event in watch.events}
         shown = sum(len(watch.events) for watch in watches)
         refused = sum(watch.refused_cause is not None for watch in watches)
         overflows = sum(watch.ended == "overflow" for watch in watches)
         text = (
             f"{len(self._followers)} watchers, {len(watches)} watches, {shown} events shown of "
-            f"{len(self._shown.events)} changes, {refused} too late for the history, "
+            f"{len(changes)} changes, {refused} too late for the history, "
             f"{overflows} ended for slowness"
         )
-        return CheckResult.from_problems(problems, text, shown)
+        return CheckResult.from_problems(self._behind, text, shown)
 
     # --- watchers ---------------------------------------------------------------------------
 

@@ -20,7 +20,6 @@ from kvraft.core.store.request import Op
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable
 
     from jepsen_like.cluster.process_cluster import ProcessCluster
     from jepsen_like.workloads.clients import Recorder
@@ -33,13 +32,18 @@ MENDED_S: Final = AGENT_TTL_S + 5.0
 """After any single fault everything has to work again by then."""
 
 
+def always() -> bool:
+    """For a load that never has to wait for watchers."""
+    return True
+
+
 class Context(NamedTuple):
     cluster: ProcessCluster
     recorder: Recorder
     rng: random.Random
     root: bytes
     """The directory it may use, such as `/c/register`."""
-    may_continue: Callable[[], bool]
+    may_continue: Callable[[], bool] = always
     """False while the watchers have fallen too far behind to vouch for what happens."""
     rate_per_s: float = 50.0
     """Operations per second of this workload, all its clients together."""
@@ -55,9 +59,6 @@ class Context(NamedTuple):
 
 
 class Workload(Protocol):
-    @property
-    def name(self) -> str: ...
-
     async def run(self, stopped: asyncio.Event) -> None:
         """Work until `stopped` is set; errors of servers are recorded, not raised."""
 

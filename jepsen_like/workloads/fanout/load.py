@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import random
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -20,11 +19,9 @@ from jepsen_like.base import SECOND_NS
 from jepsen_like.check.coverage import Session, below, merge
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.workloads.clients import ROOT, Client, Recorder
+from jepsen_like.workloads.clients import ROOT, Client
 from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, CrowdStatus, Directory, HolderSettings
-from jepsen_like.workloads.watchers import ServerWatcher
-from jepsen_like.workloads.workload import Context, clients_of, work
+from jepsen_like.workloads.workload import Context, always, clients_of, work
 from kvraft.core.store.request import Op, Request
 
 REACHED: Final = (1 / 40, 1 / 20, 1 / 8, 1 / 4, 1 / 2, 1.0)
@@ -89,31 +86,20 @@ class Holder:
 class CrowdWork:
     """See the module's description, and `campaign.trial.Work`."""
 
-    def __init__(
-        self,
-        cluster: ProcessCluster,
-        recorder: Recorder,
-        seed: str,
-        watchers: int,
-        server_watchers: Sequence[ServerWatcher],
-    ) -> None:
-        """`server_watchers`: the trial's own watchers, which see all changes at each server."""
+    def __init__(self, context: Context, watchers: int) -> None:
+        self.watchers = watchers
         self.holders: list[Holder] = []
         self.opened = asyncio.Event()
-        """Set once each watcher is being answered."""
+        """Set once every watcher has received its response headers."""
         self.figures: list[str] = []
-        """What happened, in numbers; after `check`."""
-        self._cluster = cluster
-        self._seed = seed
-        self.watchers = watchers
-        self._server_watchers = server_watchers
-        self._rng = random.Random(f"{seed}/crowd")
+        """The summary of the run; available after `check`."""
+        self._context = context._replace(may_continue=always, rate_per_s=RATE_PER_S, timeout_s=1.0)
+        self._cluster = context.cluster
+        self._rng = context.rng
         self._begin = 0
         self._last = 0
         self._listening: list[asyncio.Task[None]] = []
-        context = Context(cluster, recorder, self._rng, paths()[0], lambda: True, RATE_PER_S)
-        self._context = context._replace(timeout_s=1.0)
-        self._clients = clients_of(self._context, self._context.clients)
+        self._clients = clients_of(self._context, context.clients)
 
     async def run(self, stopped: asyncio.Event) -> None:
         """Open all watchers, and make changes until `stopped` is set."""
@@ -140,9 +126,9 @@ class CrowdWork:
         for holder in self.holders:
             await holder.close()
 
-    def check(self) -> dict[str, CheckResult]:
+    def check(self) -> CheckResult:
         """Compare what the watchers were told with what the trial's own have seen."""
-        sessions = [session for one in self._server_watchers for session in one.sessions]
+        sessions = self._context.recorder.sessions
         seen = merge(sessions).events
         expected = {
             path.decode(): [
@@ -159,11 +145,9 @@ class CrowdWork:
             f"{self.breaks} times a watcher went on after a break",
             f"an observer was behind for {behind_s(sessions):.1f} s at most, faults included",
         ]
-        return {
-            "crowd": CheckResult.from_problems(
-                self._problems(expected), "; ".join(self.figures), self.events
-            )
-        }
+        return CheckResult.from_problems(
+            self._problems(expected), "; ".join(self.figures), self.events
+        )
 
     # --- figures --------------------------------------------------------------------------
 
@@ -209,7 +193,7 @@ class CrowdWork:
             share = (self.watchers + number) // count
             holder = Holder()
             await holder.start(
-                HolderSettings(addresses, spread(share), self._begin, f"{self._seed}/{number}")
+                HolderSettings(addresses, spread(share), self._begin, str(self._rng.random()))
             )
             self.holders.append(holder)
             self._listening.append(asyncio.create_task(holder.listen()))

@@ -20,7 +20,7 @@ from jepsen_like import options
 from jepsen_like.campaign import runner
 from jepsen_like.campaign.plan import Planned
 from jepsen_like.campaign.report.result import Campaign
-from jepsen_like.campaign.stages import run_stage
+from jepsen_like.campaign.stages import run_test
 from jepsen_like.campaign.testrun import Job, Trial
 from tests.harness.campaign.faults import FakeFault
 
@@ -239,10 +239,10 @@ def test_an_interrupted_stage_leaves_nothing_behind(tmp_path: Path) -> None:
 
     job = Job(FakeFault("one"), 3, 1, 1.0)
     with pytest.raises(KeyboardInterrupt):
-        run_stage(job, tmp_path / "stage", make=make)
+        run_test(make, job, tmp_path / "stage")
     assert not (tmp_path / "stage").exists()
     with pytest.raises(KeyboardInterrupt):
-        run_stage(job, tmp_path / "stage", keep=True, make=make)
+        run_test(make, job, tmp_path / "stage", keep=True)
     assert (tmp_path / "stage" / "log").exists()
 
 

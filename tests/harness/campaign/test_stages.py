@@ -11,8 +11,10 @@ import pytest
 from jepsen_like.campaign.stages import again, place_of, run_stage, skipped
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
+from jepsen_like.cluster.members import ETCD
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.registry import BY_NAME, FAULTS
+from jepsen_like.workloads.load import DEFAULT
 from tests.harness.campaign.faults import BROKEN, FakeFault
 
 LOAD_S = 4.0
@@ -51,6 +53,7 @@ def test_the_leader_is_killed_and_every_answer_is_explained(
     assert 0 < stage.availability <= 1
     assert sum(part.ok for part in stage.slices) <= stage.counts["ok"]
     assert stage.strikes
+    assert {f"workload {name}" for name in DEFAULT} <= {one.checker for one in stage.verdicts}
     assert not (tmp_path / "stage").exists()
     record_property("stage s", f"{stage.seconds:.1f}")
 
@@ -90,4 +93,12 @@ def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> N
     if reason:
         pytest.skip(reason)
     stage = run_stage(Job(fault, max(3, fault.smallest), seed, LOAD_S), tmp_path / "stage")
+    assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
+
+
+@pytest.mark.slow
+@pytest.mark.realetcd
+@pytest.mark.timeout(240)
+def test_all_workloads_on_a_real_etcd(tmp_path: Path, seed: int) -> None:
+    stage = run_stage(Job(FakeFault(), 3, seed, LOAD_S, kind=ETCD), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)

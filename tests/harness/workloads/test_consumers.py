@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.workloads.consumers import Consumer, KeyChange, check_events, check_trees
+from jepsen_like.check.model import Change, Model
+from jepsen_like.workloads.consumers import Consumer, check_consumer
 from kvraft.client.client import Client
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 
+MODEL = Model()
 ORDER = [
-    KeyChange(4, "/c/a", "set", "1", None),
-    KeyChange(5, "/c/b", "set", "2", None),
-    KeyChange(7, "/c/a", "set", "3", None),
-    KeyChange(8, "/c/b", "delete", None, None),
-    KeyChange(9, "/c/a", "set", "4", None),
+    MODEL.set(b"/c/a", b"1", None, refresh=False),
+    MODEL.set(b"/c/b", b"2", None, refresh=False),
+    MODEL.set(b"/c/a", b"3", None, refresh=False),
+    MODEL.delete(b"/c/b", directory=False, recursive=False),
+    MODEL.set(b"/c/a", b"5", None, refresh=False),
 ]
 
 
-def event(change: KeyChange) -> WatchEvent:
-    return WatchEvent(change.action, KeyNode(change.key, change.value), None, change.at)
+def event(change: Change) -> WatchEvent:
+    key, new, old = change.path.decode(), change.node, change.previous
+    node = KeyNode(key, new and new.value.decode(), False, (new or old).created, change.index)
+    previous = old and KeyNode(key, old.value.decode(), False, old.created, old.modified)
+    return WatchEvent(change.action, node, previous, change.index)
 
 
 def tree(**files: tuple[str, int]) -> KeyNode:
@@ -43,38 +49,33 @@ EVENTS = [event(place) for place in ORDER]
     "accepted",
     [
         consumer(*EVENTS),
-        consumer(*EVENTS[2:], begin=5),
+        consumer(*EVENTS[2:], begin=2),
         consumer(EVENTS[0], EVENTS[2], EVENTS[4], key="/c/a"),
-        consumer(EVENTS[0], Resync(tree(a=("3", 7)), 8, "cleared"), EVENTS[4]),
-        consumer(Resync(tree(a=("4", 9)), 12, "initial")),
+        consumer(EVENTS[0], Resync(tree(a=("3", 3)), 4, "cleared"), EVENTS[4]),
+        consumer(Resync(tree(a=("5", 5)), 12, "initial")),
     ],
 )
 def test_complete_ones_pass(accepted: Consumer) -> None:
-    check_events(accepted, ORDER)
-    check_trees([accepted], ORDER)
+    check_consumer(accepted, MODEL)
 
 
 @pytest.mark.parametrize(
-    ("refused", "why"),
+    ("rejected", "why"),
     [
-        (consumer(*EVENTS[:2], *EVENTS[3:]), r"not told of \[7\] between 5 and 8"),
-        (consumer(*EVENTS[:4]), r"not told of \[9\], its last was 8"),
-        (consumer(*EVENTS[1:]), r"not told of \[4\]"),
-        (consumer(*EVENTS[:2], *EVENTS[1:]), r"5 \(/c/b\) was told again"),
-        (consumer(EVENTS[1], EVENTS[0]), "not told of"),
-        (consumer(*EVENTS, Resync(None, 3, "?")), "goes back from 9 to 3"),
-        (consumer(*EVENTS, event(KeyChange(10, "/c/x", "set", "", None))), "no change of its keys"),
-        (consumer(event(ORDER[0]._replace(value="9")), *EVENTS[1:]), "at 4 was told"),
-        (consumer(Resync(tree(a=("1", 4)), 9, "late")), None),
-        (consumer(Resync(tree(a=("4", 9), b=("2", 5)), 9, "late")), None),
-        (consumer(Resync(None, 9, "late")), None),
+        (consumer(*EVENTS[:2], *EVENTS[3:]), r"index 4 .* owed is Change\(index=3"),
+        (consumer(*EVENTS[:4]), "index=5.* was never delivered"),
+        (consumer(*EVENTS[1:]), r"owed is Change\(index=1"),
+        (consumer(*EVENTS[:2], *EVENTS[1:]), "delivered index 2"),
+        (consumer(EVENTS[1], EVENTS[0]), "delivered index 2"),
+        (consumer(*EVENTS, Resync(None, 3, "?")), "goes back from 5 to 3"),
+        (consumer(*EVENTS, event(replace(ORDER[0], index=6))), "owed is nothing more"),
+        (consumer(event(replace(ORDER[0], node=ORDER[1].node))), "at 1 was told"),
+        (consumer(*EVENTS[:2], event(replace(ORDER[2], previous=None))), "at 3 was told"),
+        (consumer(Resync(tree(a=("1", 1)), 5, "late")), "Resync at 5 is wrong"),
+        (consumer(Resync(tree(a=("5", 5), b=("2", 2)), 5, "late")), "Resync at 5 is wrong"),
+        (consumer(Resync(None, 5, "late")), "Resync at 5 is wrong"),
     ],
 )
-def test_others_do_not(refused: Consumer, why: str | None) -> None:
-    if why is None:
-        check_events(refused, ORDER)
-        with pytest.raises(Violation, match="the tree of the Resync at 9 is wrong"):
-            check_trees([refused], ORDER)
-    else:
-        with pytest.raises(Violation, match=why):
-            check_events(refused, ORDER)
+def test_others_do_not(rejected: Consumer, why: str) -> None:
+    with pytest.raises(Violation, match=why):
+        check_consumer(rejected, MODEL)

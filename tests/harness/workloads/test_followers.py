@@ -14,7 +14,7 @@ from jepsen_like.base import Violation
 from jepsen_like.check.model import Model
 from jepsen_like.check.watches import check_watch
 from jepsen_like.workloads.clients import Recorder
-from jepsen_like.workloads.followers import Follower, FollowerSettings, ShownEvents
+from jepsen_like.workloads.followers import Follower, FollowerSettings
 from jepsen_like.workloads.workload import Context
 from tests.harness.workloads.scripted import Answering, OneMember, answer, server, stream
 
@@ -30,8 +30,8 @@ def event(index: int) -> dict[str, Any]:
 
 def follower_of(member: OneMember, settings: FollowerSettings) -> Follower:
     cluster = member.as_cluster()
-    context = Context(cluster, Recorder(), random.Random(1), b"/c/watch", lambda: True)
-    return Follower(context, ShownEvents(), settings)
+    context = Context(cluster, Recorder(), random.Random(1), b"/c/watch")
+    return Follower(context, settings)
 
 
 async def follow(
@@ -40,7 +40,7 @@ async def follow(
     """Let it watch until something has come about."""
     async with server(answering) as member:
         follower = follower_of(member, settings)
-        task = asyncio.create_task(follower.run(lambda: False))
+        task = asyncio.create_task(follower.run())
         deadline_s = time.monotonic() + 20
         while not done(follower):
             assert time.monotonic() < deadline_s, [one.describe() for one in follower.watches]
@@ -140,3 +140,16 @@ async def test_a_watch_of_the_future_asks_for_it() -> None:
 
     await follow(answering, FollowerSettings(KEY, ahead=30), lambda one: one.position >= 200)
     assert "waitIndex=131" in lines[1]
+
+
+async def test_a_watcher_of_everything_records_sessions_and_skips_cleared_history() -> None:
+    cleared = answer(400, {"errorCode": 401, "index": 1900})
+    responses = iter([stream(event(21)), cleared, stream(event(1950))])
+    settings = FollowerSettings(KEY, stream=True, complete=True)
+    follower = await follow(lambda _: next(responses, b""), settings, lambda w: w.position >= 1950)
+    sessions = follower._context.recorder.sessions
+    assert [(one.first_index, one.last_index) for one in sessions] == [
+        (1, 21),
+        (22, 21),
+        (1901, 1950),
+    ]

@@ -1,0 +1,76 @@
+"""Local reads that are meant to be stale: the control that shows that the search finds them."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from jepsen_like.check.registers import judge_registers
+from jepsen_like.check.result import CheckResult, Verdict
+from jepsen_like.workloads.clients import Client
+from jepsen_like.workloads.workload import Context, work
+from kvraft.core.store.request import Op, Request
+
+WRITERS: Final = 2
+READERS_PER_MEMBER: Final = 2
+WRITES_PER_KEY: Final = 40
+READ_TIMEOUT_S: Final = 0.5
+CALLS_MAX: Final = 3000  # on one key; while writes stand still readers go on, and that is the point
+
+
+class StaleReads:
+    """Plain reads at every member while others write: stale ones are allowed, and looked for.
+
+    A reader stays at its member whatever happens, and asks again when it is not answered. While the
+    member is stopped, requests wait in the kernel; when it goes on it answers them from what it
+    knew before, unless it hears of the newer writes first. A key is given up for a fresh one after
+    some writes, so that the search stays short.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        cluster, recorder, rng = context.cluster, context.recorder, context.rng
+        self._writers = [Client(cluster, recorder, rng, context.timeout_s) for _ in range(WRITERS)]
+        self._readers = [
+            (number, Client(cluster, recorder, rng, READ_TIMEOUT_S))
+            for number in cluster.numbers()
+            for _ in range(READERS_PER_MEMBER)
+        ]
+        self._writes = 0
+
+    @property
+    def _path(self) -> bytes:
+        return b"%b/g%d" % (self._context.root, self._writes // WRITES_PER_KEY)
+
+    async def run(self, stopped: asyncio.Event) -> None:
+        steps = [partial(self._write, client) for client in self._writers]
+        reads = [partial(self._read, number, client) for number, client in self._readers]
+        await work(self._context, [*steps, *reads], stopped)
+        for client in (*self._writers, *(client for _, client in self._readers)):
+            client.change_member()
+
+    async def finish(self) -> None:
+        await self._writers[0].last_read(self._path)
+
+    def check(self) -> CheckResult:
+        """The checkers of the whole history find all that can be wrong here."""
+        return CheckResult(
+            Verdict.PASSED, f"{self._writes} writes; {self.stale_keys()} keys read stale"
+        )
+
+    def stale_keys(self) -> int:
+        """How many keys have plain reads that no linearizable order explains."""
+        clients = {client.number for client in self._writers}
+        clients |= {client.number for _, client in self._readers}
+        mine = [o for o in self._context.recorder.history.operations if o.client in clients]
+        results = judge_registers(mine, local=True, clients_max=len(clients), calls_max=CALLS_MAX)
+        return sum(result.verdict is Verdict.FAILED for result in results.values())
+
+    async def _write(self, client: Client) -> None:
+        self._writes += 1
+        await client.write(Request(Op.SET, self._path, client.value()))
+
+    async def _read(self, number: int, client: Client) -> None:
+        client.go_to(number)
+        await client.read(self._path)
