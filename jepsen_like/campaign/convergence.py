@@ -15,7 +15,7 @@ from jepsen_like.check.history import Outcome
 from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import ROOT, Client
-from jepsen_like.workloads.followers import wait_for_watchers
+from jepsen_like.workloads.watch_client import wait_for_watchers
 from jepsen_like.workloads.workload import Context
 from kvraft.core.store.request import Op, Request
 

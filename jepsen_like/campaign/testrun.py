@@ -27,8 +27,8 @@ from jepsen_like.faults.fault import Fault, Mix, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from jepsen_like.workloads.clients import ROOT, Recorder
-from jepsen_like.workloads.followers import watch_new_servers, watched_indexes
 from jepsen_like.workloads.load import Load, work_of
+from jepsen_like.workloads.watch_client import watch_new_servers, watched_indexes
 from jepsen_like.workloads.workload import Context
 
 ELECTION_MS: Final = 1000

@@ -30,7 +30,7 @@ from jepsen_like.cluster.process_cluster import ProcessCluster
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
-    from jepsen_like.workloads.followers import Follower
+    from jepsen_like.workloads.watch_client import Follower
 
 ROOT: Final = b"/c"
 TIMEOUT_S: Final = 2.0

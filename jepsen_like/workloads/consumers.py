@@ -24,8 +24,8 @@ from jepsen_like.check.result import CheckResult
 from jepsen_like.check.watches import check_watches
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.clients import Recorder
-from jepsen_like.workloads.followers import wait_for_watchers
 from jepsen_like.workloads.keys import Keys, keys_below, queue_below
+from jepsen_like.workloads.watch_client import wait_for_watchers
 from jepsen_like.workloads.workload import Context
 from kvraft.client.client import Client
 from kvraft.client.model import Resync, WatchEvent

@@ -21,7 +21,7 @@ from jepsen_like.check.history import Outcome
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.followers import Follower, FollowerSettings
+from jepsen_like.workloads.watch_client import Follower, FollowerSettings
 from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 

@@ -14,7 +14,7 @@ from jepsen_like.base import Violation
 from jepsen_like.check.model import Model
 from jepsen_like.check.watches import check_watch
 from jepsen_like.workloads.clients import Recorder
-from jepsen_like.workloads.followers import Follower, FollowerSettings
+from jepsen_like.workloads.watch_client import Follower, FollowerSettings
 from jepsen_like.workloads.workload import Context
 from tests.harness.workloads.scripted import Answering, OneMember, answer, server, stream
 
