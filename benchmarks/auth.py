@@ -29,7 +29,7 @@ from benchmarks.runner import (
 )
 from jepsen_like.cluster.members import Member
 
-CONNECTIONS: Final = 8  # etcd takes some 50 ms for a password, and all have to be served in a run
+CONNECTIONS: Final = 8  # etcd checks a password in about 50 ms, and all must be served within a run
 KINDS: Final = {"get": "GET", "put": "PUT"}
 OFF, GUEST, USER = "auth off", "auth on, a guest with permission", "auth on, a user with a password"
 ROOT: Final = ("root", "secret")
@@ -48,7 +48,7 @@ def basic(user: tuple[str, str]) -> str:
 
 
 def change(member: Member, method: str, path: str, document: object = None) -> None:
-    """A request of the administrator. Raises RuntimeError if it is refused."""
+    """Send a request as the administrator. Raises RuntimeError if it is rejected."""
     target = urlsplit(member.client_url)
     connection = http.client.HTTPConnection(target.netloc, timeout=10)
     name, _, content = basic(ROOT).partition(": ")
@@ -69,7 +69,7 @@ def add_users(member: Member) -> None:
 
 
 def request_us(member: Member, kind: str, seconds: int, headers: Sequence[str] = ()) -> float:
-    """The member's processor time for one request. Raises RuntimeError if one failed."""
+    """The member's CPU time per request. Raises RuntimeError if a request failed."""
     before_s = member.cpu_seconds()
     seen = run_wrk(member.client_url, kind, CONNECTIONS, seconds, headers=headers)
     if seen.failed or not seen.requests:

@@ -51,13 +51,13 @@ class Step(NamedTuple):
 
 
 def with_memory(what: str, held: int, member: Member, before: int, already: int = 0) -> Step:
-    """A step that has settled; `already` so many were there before."""
+    """Measure the memory after a step; `already` items existed before the first step."""
     now = member.resident_bytes()
     return Step(what, held, now, (now - before) / max(1, held - already))
 
 
 async def add_connections(member: Member, counts: Sequence[int], steps: list[Step]) -> None:
-    """Each has had one answer, and is kept."""
+    """Open connections that get one response each and then stay idle."""
     before = member.resident_bytes()
     async with ConnectionGroup(
         [(member.host, member.ports[0])], 0, get(member.host, "/version")
@@ -89,7 +89,7 @@ async def add_watchers(
 
 
 def add_keys(member: Member, counts: Sequence[int], steps: list[Step]) -> None:
-    load_keys(member.client_url, KEYS)  # buffers and pools are there from now on
+    load_keys(member.client_url, KEYS)  # buffers and pools are allocated by now
     time.sleep(SETTLE_S)
     before = member.resident_bytes()
     for count in counts:

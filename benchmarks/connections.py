@@ -1,11 +1,10 @@
-"""Very many connections of one process, cheap enough to hold tens of thousands beside the server.
+"""Connections that are cheap enough to hold tens of thousands in one process next to the server.
 
-Used by `watchers.py`, `capacity.py` and `observers.py`. Each sends one request, or none, and then
-only counts: heads of answers, and events, of which each ends with `}` and a line feed in both
-servers' answers. Nothing else is parsed.
+Each sends at most one request and then only counts: response headers, and events, which end with
+`}` and a line feed in both servers' responses. Nothing else is parsed.
 
-Knows HTTP and nothing of the servers. One address has 28 000 ports for outgoing connections, so the
-crowd comes from as many loopback addresses as it needs.
+One address has 28,000 ports for outgoing connections, so the connections come from as many loopback
+addresses as they need.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from typing import Final, Self, cast
 
 from benchmarks.load import VALUE_BYTES
 
-RESPONSE_TIMEOUT_S: Final = 120.0  # for all of a crowd; the machine may be small
+RESPONSE_TIMEOUT_S: Final = 120.0  # for a whole group; the machine may be small
 PER_ADDRESS: Final = 25_000  # below the 28 232 ports that Linux gives out
 OPENING: Final = 200  # connections begun at once: less than any server's backlog
 # See ip(7): without it each socket searches all ports that are taken, which costs seconds in all.
@@ -28,7 +27,7 @@ EVENT_END: Final = b"}\n"
 
 
 def get(host: str, target: str) -> bytes:
-    """A request without anything that is not needed."""
+    """A minimal GET request."""
     return f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
 
 
@@ -69,7 +68,7 @@ class CountingConnection(asyncio.Protocol):
 
 
 class ConnectionGroup:
-    """Connections to one or more servers by turns; leaving it closes them."""
+    """Connections spread round-robin over one or more servers; closed when the context exits."""
 
     def __init__(
         self, addresses: Sequence[tuple[str, int]], count: int, request: bytes = b""
@@ -87,7 +86,7 @@ class ConnectionGroup:
         self._changed = asyncio.Event()
 
     async def __aenter__(self) -> Self:
-        """Open all, a few at a time; returns when each has the head of its answer."""
+        """Open all connections, a few at a time, and wait for the response headers of each."""
         try:
             await self.grow(self.count)
         except BaseException:
@@ -120,7 +119,7 @@ class ConnectionGroup:
 
     async def __aexit__(self, *_error: object) -> None:
         self.close()
-        await asyncio.sleep(0)  # the loop closes sockets in its next turn
+        await asyncio.sleep(0)  # the loop closes sockets in its next iteration
 
     def close(self) -> None:
         self._closing = True
@@ -129,14 +128,14 @@ class ConnectionGroup:
                 one.transport.abort()
 
     def expect(self, events: int) -> None:
-        """From now on wait for so many further events at each."""
+        """Start waiting for so many further events on each connection."""
         self._wanted = events
         self.arrivals_s = []
         for one in self.connections:
             one.events = 0
 
     async def arrived(self) -> list[float]:
-        """When each had all of them, by the monotonic clock, the earliest first."""
+        """The monotonic times at which the connections had all expected events, earliest first."""
         await self._until(lambda: len(self.arrivals_s) == len(self.connections), "its events")
         return self.arrivals_s
 
@@ -159,7 +158,7 @@ class ConnectionGroup:
             self._changed.set()
 
     async def _until(self, done: Callable[[], bool], what: str) -> None:
-        """Raises ConnectionError as soon as a server gives up on one, TimeoutError if it waits."""
+        """Wait for `done`. Raises ConnectionError if a connection is lost, or TimeoutError."""
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             while self.rejection or not done():
                 if self.lost or self.rejection:
@@ -173,7 +172,7 @@ class ConnectionGroup:
 
 
 class Writer:
-    """One kept connection that changes a key again and again."""
+    """A persistent connection that changes a key repeatedly."""
 
     def __init__(self, host: str, port: int) -> None:
         self._address = host, port
@@ -188,7 +187,7 @@ class Writer:
         self._writer.transport.abort()
 
     async def change(self, key: str) -> None:
-        """Set the key and wait for the answer."""
+        """Set the key and wait for the response."""
         body = b"value=" + b"v" * VALUE_BYTES
         head = (
             f"PUT /v2/keys{key} HTTP/1.1\r\nHost: {self._address[0]}\r\n"

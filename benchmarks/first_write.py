@@ -52,7 +52,8 @@ def first_write_s(members: Sequence[Member]) -> tuple[float, float]:
             assert member.running, member.log_tail()
             try:
                 answer = member.call("PUT", "/v2/keys/first", {"value": "1"}, 1)
-                if answer.status in (200, 201):  # 200: an attempt before was not heard of in time
+                # 200: an earlier attempt timed out, but was applied
+                if answer.status in (200, 201):
                     return True
             except OSError:
                 continue

@@ -1,7 +1,7 @@
 """Load on one URL: timed load by wrk, and a given number of keys written as fast as possible.
 
-wrk measures, because it costs far less per request than the server it measures; its Lua script
-stands in ``lua/load.lua``.
+wrk does the measuring because it costs far less per request than the server. Its script is
+`lua/load.lua`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ KEYS: Final = 1_000  # enough that no key is hot, few enough to load at once
 VALUE_BYTES: Final = 100  # as in lua/load.lua
 THREADS: Final = 1  # wrk's: on two cores a second one would take its time from the server
 LOADERS: Final = 16  # connections that load keys, so that writes share a disk sync
-PIPELINE: Final = 64  # requests sent before their answers are read, when keys are loaded
+PIPELINE: Final = 64  # requests sent before their responses are read, when keys are loaded
 
 
 class Measured(NamedTuple):
@@ -70,7 +70,7 @@ def run_wrk(
 
 
 def key_path(number: int) -> str:
-    """Where the key of this number lies, as in lua/load.lua."""
+    """The path of the key with this number, as in lua/load.lua."""
     return f"/v2/keys/bench/{number % 100:02}/key-{number:09}"
 
 
@@ -102,7 +102,7 @@ def load_range(url: str, path: Callable[[int], str], first: int, end: int) -> No
 
 
 def read_responses(connection: socket.socket, count: int) -> None:
-    """Read that many answers to writes; each ends with its JSON document and a line feed."""
+    """Read so many responses to writes; each ends with its JSON document and a line feed."""
     received = b""
     while received.count(b"}\n") < count:
         data = connection.recv(1 << 20)

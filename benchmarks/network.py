@@ -121,7 +121,7 @@ def _run(line: str) -> None:
 
 
 def _serve(server: socket.socket) -> None:
-    """Answer questions about the hosts, for ever."""
+    """Serve DNS queries for the hosts indefinitely."""
     while True:
         data, caller = server.recvfrom(1 << 16)
         server.sendto(_respond(dns.message.from_wire(data)).to_wire(), caller)

@@ -54,7 +54,7 @@ OPTIONS: Final = {
 
 class Sample(NamedTuple):
     observers: int
-    most_ms: float  # processor time of the busiest member for a write
+    most_ms: float  # CPU time of the busiest member per write
     least_ms: float
     event_ms: float
     reads_per_s: float
@@ -73,7 +73,7 @@ def started(servers: Servers, count: int, *flags: str) -> Iterator[tuple[Cluster
 
 
 def start_observer(cluster: Cluster, number: int) -> Observer:
-    """One more, which is up to date when this returns."""
+    """Start another observer and wait until it is up to date."""
     client_port, peer_port = free_ports(2)
     member = cluster.members[0]
     directory = member.data_dir.parent
@@ -86,7 +86,7 @@ def start_observer(cluster: Cluster, number: int) -> Observer:
 
 
 def event_s(leader: Member, observer: Member) -> float:
-    """From a change to its event; the median of some."""
+    """The median time from a change to its event."""
     times = []
     url = f"{observer.client_url}/v2/keys/event?wait=true&stream=true"
     with urllib.request.urlopen(url, timeout=60) as events:
@@ -113,17 +113,17 @@ def measure(servers: Servers, count: int) -> Sample:
 
 
 def cpu_s(cluster: Cluster) -> list[float]:
-    """Processor time of each member so far."""
+    """CPU time of each member so far."""
     return [member.cpu_seconds() for member in cluster.members]
 
 
 def spent_ms(cluster: Cluster, before: Sequence[float], changes: int) -> list[float]:
-    """Processor time of each member since then, for each of so many changes."""
+    """CPU time of each member since `before`, per change."""
     return [1000 * (s - b) / changes for s, b in zip(cpu_s(cluster), before, strict=True)]
 
 
 async def busy_percent(cluster: Cluster, frontends: Sequence[Member], watchers: int) -> float:
-    """How busy a core is with the busiest member while so many watchers hear of each change."""
+    """CPU usage of the busiest member while so many watchers receive each change."""
     leader = cluster.leader()
     addresses = [(frontend.host, frontend.ports[0]) for frontend in frontends]
     async with (

@@ -100,7 +100,7 @@ def until_ms(page: Page, act: str, selector: str) -> float:
 
 
 def first_paint_ms(browser: Browser, url: str) -> float:
-    """From the address to the first keys, in a browser that has never been there."""
+    """Time from opening the URL to the first keys, with an empty browser cache."""
     context = browser.new_context()
     page = context.new_page()
     begun = time.perf_counter()

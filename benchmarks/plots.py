@@ -51,7 +51,7 @@ SCALES: Final = {
     "keys": "keys held by one member, 32 connections",
 }
 MEASURES: Final = {"requests_per_s": "requests a second", "p99_ms": "p99 in ms"}
-# The same for everybody: text is not turned into outlines, and equal figures give equal files.
+# For reproducible files: text is not turned into outlines, and equal figures give equal bytes.
 SETTINGS: Final = {
     "svg.fonttype": "none",
     "svg.hashsalt": "kvraft",
@@ -170,7 +170,7 @@ def caption(result: Mapping[str, Any]) -> str:
 
 
 def draw(result: Mapping[str, Any], scale: str, file: Path) -> None:
-    """One picture: a row for each kind of request, throughput on the left, p99 on the right."""
+    """One chart: a row for each kind of request, throughput on the left, p99 on the right."""
     with matplotlib.rc_context(SETTINGS):
         figure = Figure((WIDTH_INCHES, HEIGHT_INCHES), facecolor=GROUND, layout="constrained")
         figure.get_layout_engine().set(w_pad=0.09, h_pad=0.07)
@@ -215,7 +215,7 @@ def draw_lines(axes: Axes, result: Mapping[str, Any], scale: str, kind: str, mea
 
 
 def draw_all(result: Mapping[str, Any], directory: Path) -> list[Path]:
-    """A picture for each scale that has points; the files."""
+    """Draw a chart for each scale that has points; returns the files."""
     measured = {point["scale"] for point in result["points"]}
     files = {scale: directory / f"{scale}.svg" for scale in SCALES if scale in measured}
     for scale, file in files.items():

@@ -83,7 +83,7 @@ async def until_written(members: Sequence[Member], begun_s: float) -> float:
                 return took_s
             if took_s > GIVE_UP_S:
                 raise TimeoutError(f"no write was acknowledged within {GIVE_UP_S} s")
-            if done:  # answered at once, with an error: not a reason to ask more often
+            if done:  # an immediate error is no reason to send more often
                 await asyncio.sleep(ATTEMPT_EVERY_S)
     finally:
         for task in attempts:

@@ -50,7 +50,7 @@ def first_writes(servers: Servers, server: str) -> Iterator[tuple[str, float]]:
 
 
 def restart_s(member: Member, keys: int) -> float:
-    """Stop a member in order, start it, and ask for its last key."""
+    """Stop a member gracefully, start it, and time the first successful read of its last key."""
 
     def responds() -> bool:
         assert member.running, member.log_tail()

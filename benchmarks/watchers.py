@@ -83,7 +83,7 @@ class Delivery(NamedTuple):
 
 
 def max_watchers(wanted: int, proxies: int, files: int) -> int:
-    """How many watchers a way can carry, where a process may open so many files."""
+    """How many watchers a topology can hold if a process may open so many files."""
     room = files - SPARE_FILES
     if proxies:
         return min(wanted, room, proxies * min(PROXY_WATCHERS, room // 2))
@@ -129,7 +129,7 @@ async def measure(
         ConnectionGroup(addresses, watchers, watch(member.host, KEY)) as group,
         Writer(member.host, member.ports[0]) as writer,
     ):
-        await one_change(group, writer)  # what comes with a first event is there from now on
+        await one_change(group, writer)  # whatever the first event allocates exists from now on
         held = member.resident_bytes()
         times = [await one_change(group, writer) for _ in range(CHANGES)]
         rate = await changes_per_s(group, member, seconds)

@@ -1,7 +1,7 @@
-"""`python -m jepsen_like`: everything that looks for a broken promise, under one command.
+"""`python -m jepsen_like`: the entry point of all fault tests, simulations and checkers.
 
-Each subcommand is a module with `add_arguments(parser)` and `run(options) -> exit status`, loaded
-only when it is asked for.
+Each subcommand is a module with `add_arguments(parser)` and `run(options) -> exit status`. Only the
+chosen one is imported.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "run": ("jepsen_like.campaign.command", "strike real members, judge every answer"),
     "faults": ("jepsen_like.faults.registry", "the fault matrix, and what can run here"),
     "sim": ("jepsen_like.sim.command", "simulate whole clusters, many seeds"),
-    "fates": ("jepsen_like.sim.layers.command", "fleets, networks, locks and files under faults"),
+    "sim-layers": (
+        "jepsen_like.sim.layers.command",
+        "fleets, networks, locks and files under faults",
+    ),
     "replay": ("jepsen_like.sim.replay", "show a simulated run, as text or as a page"),
     "shrink": ("jepsen_like.sim.shrink", "make a failing simulated run short"),
     "mutants": ("jepsen_like.campaign.mutants", "plant known bugs, see that each is caught"),
@@ -43,16 +46,18 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         "damage and cut the power on a small log, everywhere",
     ),
     "upgrades": ("jepsen_like.campaign.upgrades", "from released packages to those of today"),
-    "observing": (
+    "fanout": (
         "jepsen_like.campaign.fanout",
         "watch through observers while all of them die",
     ),
     "migrate": ("jepsen_like.campaign.migrate", "move from a real etcd to kvraft under load"),
     "control": ("jepsen_like.campaign.control.command", "the same on a real etcd, side by side"),
-    "rest": ("jepsen_like.campaign.idle_cost", "what large fleets and networks cost at rest"),
+    "idle-cost": ("jepsen_like.campaign.idle_cost", "what large fleets and networks cost at rest"),
     "probe": ("jepsen_like.cluster.probes", "what this machine allows"),
     "report": ("jepsen_like.campaign.report.text", "the result of a campaign as text and page"),
 }
+# Earlier names of commands; they keep working.
+ALIASES: Final = {"fates": "sim-layers", "observing": "fanout", "rest": "idle-cost"}
 
 EXAMPLES: Final = f"""\
 examples:
@@ -72,6 +77,7 @@ def main(arguments: list[str] | None = None) -> int:
         print(usage())
         return 0
     name, *rest = words
+    name = ALIASES.get(name, name)
     if name not in COMMANDS:
         near = difflib.get_close_matches(name, COMMANDS)
         hint = f"; did you mean {' or '.join(near)}?" if near else ""
@@ -97,9 +103,9 @@ def usage() -> str:
 
 
 def run_main() -> int:
-    """`main`, to be interrupted, or by a reader who has seen enough (`| head`).
+    """Run `main`, and turn interruptions, closed pipes (`| head`) and errors into exit statuses.
 
-    What goes wrong on the way is no verdict: a status of 1 would say that a promise was broken.
+    An error in the harness is not a verdict: status 1 would report a violation.
     """
     try:
         with interruptible():
@@ -122,7 +128,7 @@ def run_main() -> int:
 
 
 def _discard_stdout() -> None:
-    """Else Python would try to write what is still buffered at its end."""
+    """Keep Python from flushing buffered output at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

@@ -1,4 +1,4 @@
-"""The verdict that a promise was broken, and units of time, for every part of the harness."""
+"""What all parts of the harness share: `Violation`, units of time and `Closing`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ SECOND_NS: Final = 1_000_000_000
 
 
 class Violation(Exception):
-    """A promise was broken; the text says which one and how."""
+    """A guarantee was violated; the message says which one and how."""
 
 
 class Closing:

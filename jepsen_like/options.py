@@ -1,4 +1,4 @@
-"""What the commands share: help, numbers within bounds, files, interruptions, many seeds."""
+"""What the commands share: help, validated options, interruption, and running many seeds."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 PROGRAM: Final = "python -m jepsen_like"
-EXAMPLE_CHARS: Final = 32  # what explains longer ones follows them at once
+EXAMPLE_CHARS: Final = 32  # longer examples are not aligned with their explanations
 USAGE_ERROR: Final = 2  # the exit status
 NO_VERDICT: Final = 3
 DEFAULT_RUNS: Final = 2000
@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 
 def set_help(parser: argparse.ArgumentParser, description: str, examples: dict[str, str]) -> None:
-    """Set the text of `--help` around the flags. Examples: words behind PROGRAM -> their effect."""
+    """Set the description and epilog of `--help`. `examples` maps arguments to their effect."""
     width = min(EXAMPLE_CHARS, max(len(words) for words in examples))
     lines = [f"  {PROGRAM} {words:<{width}}  {what}" for words, what in examples.items()]
     parser.description = description
@@ -43,7 +43,7 @@ def set_help(parser: argparse.ArgumentParser, description: str, examples: dict[s
 
 
 def add_seed(parser: argparse.ArgumentParser) -> None:
-    """`--seed` of a command that draws another one each time."""
+    """Add `--seed` with a random default."""
     drawn = random.SystemRandom().randrange(1 << 32)
     parser.add_argument("--seed", type=int, default=drawn, help="repeat what was drawn")
 
@@ -94,7 +94,7 @@ def count(text: str) -> int:
 
 
 def output(text: str) -> Path:
-    """A file that can be written. It is checked before the work, not after it."""
+    """A writable file. It is checked before the work, not after it."""
     path = Path(text)
     if path.is_dir():
         raise argparse.ArgumentTypeError(f"{text} is a directory")
@@ -106,7 +106,7 @@ def output(text: str) -> Path:
 
 
 def error_text(error: Exception) -> str:
-    """The text of an error; for one of the system's, file and reason."""
+    """The text of an error; for an OSError, the file and the reason."""
     if isinstance(error, OSError) and error.filename is not None and error.strerror:
         return f"{error.filename}: {error.strerror}"
     return str(error) or repr(error)
@@ -114,7 +114,7 @@ def error_text(error: Exception) -> str:
 
 @contextlib.contextmanager
 def interruptible() -> Iterator[None]:
-    """SIGTERM ends a command as Ctrl-C does, also where a shell had that ignored (`&`)."""
+    """Make SIGTERM act like Ctrl-C, even if a shell had SIGINT ignored (`&`)."""
     before = (
         signal.signal(signal.SIGINT, signal.default_int_handler),
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT)),
@@ -127,9 +127,9 @@ def interruptible() -> Iterator[None]:
 
 
 def run_interruptibly(coroutine: Coroutine[object, object, None]) -> None:
-    """`asyncio.run`, where an interruption stays one, however what it struck has ended.
+    """Like `asyncio.run`, but Ctrl-C always ends in KeyboardInterrupt, whatever the task raises.
 
-    Ctrl-C reaches the members, too. That they die of it breaks no promise.
+    Ctrl-C also reaches the members. Their exit is not a violation.
     """
     interrupted = False
 
@@ -139,12 +139,12 @@ def run_interruptibly(coroutine: Coroutine[object, object, None]) -> None:
         def interrupt() -> None:
             nonlocal interrupted
             if interrupted:
-                raise KeyboardInterrupt  # at once: who asks twice does not want to wait
+                raise KeyboardInterrupt  # a second Ctrl-C does not wait for the cleanup
             interrupted = True
             assert task is not None
             task.cancel()
 
-        # The task does not tell: a group whose member has failed leaves it cancelled, too.
+        # The task's state is not enough: a failure inside a TaskGroup also cancels it.
         loop.add_signal_handler(signal.SIGINT, interrupt)
         try:
             await coroutine
@@ -159,15 +159,15 @@ def run_interruptibly(coroutine: Coroutine[object, object, None]) -> None:
 
 
 def init_worker() -> None:
-    """Prepare a process of a pool. Ctrl-C is for the parent, which ends this one by SIGTERM."""
-    # a handler, for programs started here must not ignore it as this process does
+    """Prepare a pool process. The parent handles Ctrl-C, and stops this process with SIGTERM."""
+    # a handler rather than SIG_IGN, which child processes would inherit
     signal.signal(signal.SIGINT, lambda *_: None)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 @contextlib.contextmanager
 def output_directory(prefix: str) -> Iterator[Path]:
-    """A temporary directory. It goes in the end unless something is left in it."""
+    """A temporary directory that is removed afterwards only if it is empty."""
     path = Path(tempfile.mkdtemp(prefix=prefix))
     try:
         yield path
@@ -180,7 +180,7 @@ def output_directory(prefix: str) -> Iterator[Path]:
 
 
 def add_seeds(parser: argparse.ArgumentParser) -> None:
-    """`--seed`, `--runs` and `--jobs` of a command that runs many seeds, or one again."""
+    """Add `--seed`, `--runs` and `--jobs`, for a command that runs many seeds or repeats one."""
     cores = multiprocessing.cpu_count()
     parser.add_argument("--seed", type=int, help="the first, or only, seed (1)")
     parser.add_argument("--runs", type=natural, help=f"how many seeds ({DEFAULT_RUNS})")
@@ -193,7 +193,7 @@ def seeds_of(options: argparse.Namespace) -> range:
 
 
 def run_seeds(run: Callable[[int], T], seeds: range, jobs: int) -> Iterator[T]:
-    """The results as they come, on so many processes."""
+    """Run the seeds in `jobs` processes, and yield the results as they complete."""
     work = partial(_run_one, run)
     with gc_disabled():
         if jobs == 1:
@@ -206,15 +206,15 @@ def run_seeds(run: Callable[[int], T], seeds: range, jobs: int) -> Iterator[T]:
 
 def _run_one(run: Callable[[int], T], seed: int) -> T:
     result = run(seed)
-    gc.collect()  # a run is full of cycles: its members know it, and it knows them
+    gc.collect()  # a run is full of reference cycles
     return result
 
 
 @contextlib.contextmanager
 def gc_disabled() -> Iterator[None]:
-    """Collect cycles between runs only: during one it takes a tenth of the time for nothing.
+    """Disable automatic garbage collection, which wastes 10% of a run; collect between runs.
 
-    What the caller has hidden from the collector stays hidden.
+    Objects that the caller has frozen stay frozen.
     """
     hidden = gc.get_freeze_count()
     gc.collect()
@@ -229,7 +229,7 @@ def gc_disabled() -> Iterator[None]:
 
 
 def show_progress(done: int, runs: int, began_s: float, more: str) -> None:
-    """On a terminal: how far many runs are."""
+    """Draw a progress bar if stderr is a terminal."""
     if not sys.stderr.isatty() or runs == 1:
         return
     left_s = (time.monotonic() - began_s) * (runs - done) / done

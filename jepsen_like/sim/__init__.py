@@ -1,7 +1,10 @@
-"""A whole cluster in one thread; one seed decides about its time, network, disks and faults.
+"""Deterministic simulation: a whole cluster in one thread, where one seed decides everything.
 
-What runs inside is the production code: consensus core, storage, store and replica. Only the edges
-are replaced: `net` for the peer connections, `disk` for the file system, `clock` for the two clocks
-of a machine, `workload` for the clients. The same seed gives the same run, step for step, in any
-process; a failure is therefore a number.
+The production core runs inside: Raft, storage, store and replica. Only the edges are simulated:
+`net` (peer connections), `disk` (file system), `world` (time and clocks) and `workload` (clients).
+The same seed gives the same run in any process, so a seed reproduces a failure.
+
+Start with `run.py`, then `member.py`. `config` draws the settings; `nemesis` and `faults` inject
+faults; `replay` and `shrink` help with a failure. `layers` simulates fleet, flannel, confd and
+locks; `storage` tests a small log against every corruption and power cut.
 """

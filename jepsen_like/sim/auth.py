@@ -55,15 +55,15 @@ class WriteAuthorizer:
         world = self._member.world
         world.faults["write judged again"] += 1
 
-        def authorizer() -> None:
+        def recheck() -> None:
             self._read_records()
             resume()
 
         delay_ns = self._auth.rng.choice((0, 0, PASSWORD_MS)) * MILLISECOND_NS
         if delay_ns:
-            world.after(delay_ns, partial(self._member.deliver, self._incarnation, authorizer))
+            world.after(delay_ns, partial(self._member.deliver, self._incarnation, recheck))
         else:
-            authorizer()
+            recheck()
 
     def reauthorize_read(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
         """Reads are not judged here."""
@@ -125,8 +125,8 @@ class AuthWorkload:
                 present = {name: records.get(name) for name in authorizer.records}
                 if authorizer.seen != present:
                     raise Violation(
-                        f"log index {applied.entry.index} was judged by {authorizer.seen}, but the log "
-                        f"before it has {present}"
+                        f"log index {applied.entry.index} was judged by {authorizer.seen}, "
+                        f"but the log before it has {present}"
                     )
             request = applied.request
             if request is not None and request.path in RECORDS:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
 from jepsen_like.check.history import Delivered, Watch
-from jepsen_like.sim.workload import WATCHED
 from kvraft.core.store import limits
 from kvraft.core.store.errors import ErrorKind, StoreError
 
@@ -20,11 +19,12 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster, Source
     from kvraft.core.store.watch import Watcher
 
+WATCHED = (b"/", b"/r", b"/r/k0", b"/d", b"/d/s", b"/d/s/a", b"/t", b"/t/a", b"/q", b"/_x")
 MAX_WATCHES = 300  # of one run
-STUCK_NS = 500 * MILLISECOND_NS  # until a client that is cut off looks again
+STUCK_NS = 500 * MILLISECOND_NS  # until a client that is cut off checks again
 RESUME_NS = 50 * MILLISECOND_NS
 NEVER = -1
-OLDEST = limits.HISTORY_EVENTS - 1  # changes ago: just within the promise
+OLDEST = limits.HISTORY_EVENTS - 1  # changes ago: the oldest that is guaranteed
 MOST_EVENTS = limits.HISTORY_EVENTS + limits.WATCH_QUEUE  # may wait for one client
 
 
@@ -36,7 +36,7 @@ class ClientWatches:
         self.stopped: Callable[[], bool] = lambda: False
 
     def begin(self, member: Source) -> None:
-        """A watch on anything, from now or from some changes ago."""
+        """Start a watch on a random path, from now or from some changes ago."""
         rng, config = self._rng, self._cluster.config
         watch = self._new(member, rng.choice(WATCHED))
         if watch is None:
@@ -95,7 +95,7 @@ class ClientWatches:
         self._resume_later(watch, last)
 
     def _resume_later(self, old: Watch, index: int) -> None:
-        """From this index on, at any member or observer."""
+        """Sometimes resume the watch from this index, at any member or observer."""
         world, config = self._cluster.world, self._cluster.config
         if self._rng.random() >= config.resumed_watch_share:
             return
@@ -150,7 +150,7 @@ class WatchOwner:
 
     def _drain_later(self) -> None:
         self._drain_scheduled = False
-        if not self._member.up or self._member.incarnation != self._incarnation:
+        if not self._member.is_running(self._incarnation):
             return
         if self._stuck():
             self._drain_in(STUCK_NS)
@@ -187,7 +187,7 @@ class WatchOwner:
             self._ended(self.watch)
 
 
-@lru_cache(limits.HISTORY_EVENTS)  # many watchers are told of the same changes
+@lru_cache(limits.HISTORY_EVENTS)  # many watchers receive the same events
 def _delivered(body: bytes) -> Delivered:
     document = json.loads(body)
     node, previous = document["node"], document.get("prevNode", {})

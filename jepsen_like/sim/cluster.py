@@ -1,7 +1,7 @@
-"""The members of one run, what they share, and when they count as healthy.
+"""The members and observers of one run, their shared state, and the conditions for convergence.
 
-Owns the agreed log, the ledger of promises and the network; restarts members that have ended. Knows
-nothing of clients or of who injects faults.
+The cluster owns the agreed log, the ledger and the network, and restarts members that have exited.
+It is independent of clients and of fault injection.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.state_comparison import LogHistory
 
 Source = Member | Observer
-"""An observer may follow one, and a client may ask it."""
+"""A process that observers can follow and clients can send requests to."""
 
 
 class Cluster:
@@ -37,7 +37,7 @@ class Cluster:
         self.network = Network(world)
         self.agreed = AgreedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
-        self.known = ReferenceStates()
+        self.reference = ReferenceStates()
         self.auth = AuthWorkload(self)
         self.without_clients: set[int] = set()  # members that no client reaches
         self.frozen = False  # the liveness phase: only healed members are restarted
@@ -58,7 +58,7 @@ class Cluster:
         self.histories: list[LogHistory] = []  # from the phase of replacements on
 
     def start(self) -> None:
-        """Start all members, not quite at once, and those who observe them."""
+        """Start all members and observers, each after a random delay."""
         for member in self.members.values():
             self.world.after(self._rng.randint(0, 50) * MILLISECOND_NS, member.start)
         for observer in self.observers.values():
@@ -81,7 +81,7 @@ class Cluster:
         return number in self.agreed.removed
 
     def staying(self) -> list[Member]:
-        """The members that are neither removed nor lost for good."""
+        """The members that are neither removed nor permanently lost."""
         return [
             member
             for member in self.members.values()
@@ -89,7 +89,7 @@ class Cluster:
         ]
 
     def restart_later(self, member: Source, down_ms: int | None = None) -> None:
-        """A process has ended by a fault: its supervisor starts it again, at once or not."""
+        """Have the supervisor restart a process that a fault has ended."""
         if down_ms is None:
             down_ms = self._rng.choice((1, 20, 100, 500, 2000))
         self.world.after(down_ms * MILLISECOND_NS, lambda: self._restart(member))
@@ -104,7 +104,7 @@ class Cluster:
         self._owners.setdefault(member.number, []).append(owner)
 
     def owners_at(self, member: Source) -> list[WatchOwner]:
-        """The watches that end with the member's process; they are forgotten here."""
+        """Remove and return the watches that end with this process."""
         return self._owners.pop(member.number, [])
 
     def live_owners(self) -> list[tuple[Source, WatchOwner]]:
@@ -134,9 +134,9 @@ class Cluster:
         invariants.check_cluster([member.replica.core for member in self.running()])
 
     def heal(self, members: list[Member]) -> int:
-        """End all faults for these members, and freeze the others out for good.
+        """End all faults for these members, and stop the others permanently.
 
-        Returns when the last one is over: a slow disk still ends what it has begun.
+        Returns the time when the last fault is over: a slow disk still finishes its current job.
         """
         self.frozen = True
         self.healed = members
@@ -173,12 +173,12 @@ class Cluster:
         return applied == {leader.replica.core.commit}
 
     def observers_caught_up(self) -> bool:
-        """Whether all observers show the whole log."""
+        """Whether all observers have applied the whole log."""
         last = len(self.agreed.entries)
         return all(one.up and one.replica.applied_index == last for one in self.observers.values())
 
     def learners(self) -> list[int]:
-        """The healed members that follow a leader, and have not been given a vote yet."""
+        """The healed members that have not been promoted to voters yet."""
         leader = self.leader()
         learners = leader.replica.core.membership.learners if leader is not None else ()
         return [member.number for member in self._healed() if member.number in learners]

@@ -1,4 +1,4 @@
-"""`python -m jepsen_like sim`: many seeds, or one again.
+"""`python -m jepsen_like sim`: run many seeds, or repeat one.
 
 A single `--seed` without `--runs` repeats exactly that run. Exit status 1 if any seed failed.
 """
@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     seeds = seeds_of(options)
-    if options.config:
+    if options.shape:
         for seed in seeds:
             print(seed, Run(seed).config)
         return 0
@@ -114,7 +114,7 @@ def _print_counts(title: str, counts: dict[str, int]) -> None:
 
 
 def report_failure(result: RunResult, safety_ms: int | None) -> None:
-    """The last events, and below them, where it is seen: seed, reason, how to see it again."""
+    """Print the last events, then the seed, the reason and the commands that reproduce it."""
     print(f"\nseed {result.seed}, last events:")
     for line in result.trace:
         print("   ", line)

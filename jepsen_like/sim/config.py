@@ -1,4 +1,4 @@
-"""The settings of a run, chosen by its seed. Scenario files have them by these names."""
+"""The settings of a run, drawn from its seed. Scenario files store them under the key `shape`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class SimConfig(NamedTuple):
     request_timeout_ms: int = 7000
     digest_every: int = 64  # entries
     faults: tuple[str, ...] = ()
-    rates: tuple[int, ...] = ()  # how often each of them, compared to the others; empty: equally
+    rates: tuple[int, ...] = ()  # relative frequency of each fault; empty: all equal
     fault_every_ms: int = 700
     safety_ms: int = 20_000
     watch_share: float = 0.1
@@ -42,13 +42,13 @@ class SimConfig(NamedTuple):
     command_share: float = 0.05
     change_every_ms: int = 0  # between changes of the membership; 0: there are none
     strict_reconfig: bool = True
-    check_core: bool = True  # off: only what clients and disks show is judged
-    auth_every_ms: int = 0  # between changes of users and roles; 0: writes are not judged
+    check_core: bool = True  # off: only what clients and disks show is checked
+    auth_every_ms: int = 0  # between changes of users and roles; 0: no authorization
     observers: int = 0
-    feeds_of_member: int = 2  # so many observers may follow one member, or
-    feeds_of_observer: int = 2  # one observer; others are sent on
+    feeds_of_member: int = 2  # observers that may follow one member
+    feeds_of_observer: int = 2  # or one observer; further ones are redirected
     replacements: int = 0  # of the cluster's history below its observers, at the end of the run
-    encoded: bool = True  # off: frames are not turned into bytes, for a sixth of the time
+    encoded: bool = True  # off: frames are not serialized, which saves a sixth of the time
 
     @property
     def tick_ns(self) -> int:
@@ -114,12 +114,12 @@ SNAPSHOT_FAULTS = (
 ENCODED_SHARE = 0.25  # of the runs: frames are turned into bytes and back
 
 
-AUTH_SHARE = 0.3  # of the runs: users and roles change, and writes are judged by them
+AUTH_SHARE = 0.3  # of the runs: users and roles change, and writes are authorized
 AUTH_EVERY_MS = (50, 300, 1500)
 
 
-SHORT_TIMEOUT_SHARE = 0.25  # of the runs: members give up on requests long before production would
-SHORT_TIMEOUTS_MS = (200, 1000)  # so late answers, which take a long run else, come all the time
+SHORT_TIMEOUT_SHARE = 0.25  # of the runs: requests time out much sooner than in production
+SHORT_TIMEOUTS_MS = (200, 1000)  # makes late responses, otherwise rare, frequent
 
 
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms
@@ -128,7 +128,7 @@ CORRUPTION_FAULTS = ("bit flip", "empty disk")
 
 
 def draw_config(rng: random.Random) -> SimConfig:
-    """A cluster, what is done to it, and for how long its members keep a request."""
+    """Draw a cluster, its faults, request timeout, authorization and observers."""
     config = _draw_cluster(rng)
     if rng.random() < SHORT_TIMEOUT_SHARE:
         config = config._replace(request_timeout_ms=rng.choice(SHORT_TIMEOUTS_MS))
@@ -183,7 +183,7 @@ def _draw_cluster(rng: random.Random) -> SimConfig:
 
 
 def _draw_settings(rng: random.Random) -> tuple[tuple[bool, bool], ...]:
-    """As in production, another combination for all, or mixed."""
+    """Pre-vote and check-quorum: as in production, another combination for all, or mixed."""
     draw = rng.random()
     if draw < 0.5:
         return ()
@@ -202,7 +202,7 @@ def _with_election_storms(rng: random.Random, config: SimConfig) -> SimConfig:
 
 
 def _with_membership_changes(rng: random.Random, config: SimConfig) -> SimConfig:
-    """Members come and go. No damaged disks: the operator decides which members are lost."""
+    """Add membership changes, and drop disk corruption: the operator decides who is lost."""
     kept = [place for place, name in enumerate(config.faults) if name not in CORRUPTION_FAULTS]
     return config._replace(
         change_every_ms=rng.choice((100, 400, 1500)),
@@ -213,7 +213,7 @@ def _with_membership_changes(rng: random.Random, config: SimConfig) -> SimConfig
 
 
 def _with_observers(rng: random.Random, config: SimConfig) -> SimConfig:
-    """A few observers, so little room at each source that they form a tree."""
+    """Add a few observers, with so few slots per source that they form a tree."""
     rates = config.rates or (1,) * len(config.faults)
     return config._replace(
         observers=rng.choice((1, 2, 3, 5)),

@@ -1,6 +1,6 @@
-"""Frames, requests and answers as one short line each, for `timeline.py` and `page.py`.
+"""Frames, requests and responses as one short line each, for `timeline.py` and `page.py`.
 
-Everything is shortened to a bounded length, since values and lists of entries are not bounded.
+Every line is truncated, since values and lists of entries can be of any length.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def request(command: Request) -> str:
 
 
 def text(part: object) -> str:
-    """One value as it is read best."""
+    """One value in its most readable form."""
     if isinstance(part, bytes):
         return part.decode("utf-8", "backslashreplace")
     if isinstance(part, Request):

@@ -1,40 +1,29 @@
-"""One member's disk: what a power cut leaves is decided here and nowhere else.
+"""One member's disk. Only this module decides what survives a power cut.
 
-The fault model. A write changes the cached content; it reaches the platter with the next successful
-sync of that file. Until then each block of 512 bytes may or may not be there after a power cut, in
-any combination, and so may the new length; what was written and truncated since may have reached
-it, too, since the system writes when it likes. A new, renamed or removed name is certain only after
-the directory was synced; before that any subset of the changes may have happened. A failed sync
-forgets what it should have written: the cache keeps showing it, a later sync does not write it, the
-next power cut takes it (as ext4 and XFS do). A write may end early, for want of space or of power,
-but not within a block: the system copies it by pages, and a device keeps a block whole. Stored bits
+The fault model. A write changes the cached content, and becomes durable with the next successful
+sync of that file. Until then each 512-byte block, and the new length, may or may not survive a
+power cut, in any combination. Data that was written and then truncated may survive too, since the
+kernel writes back at any time. A created, renamed or removed name is durable only after its
+directory is synced; before that, any subset of the changes may survive. A failed sync drops the
+dirty blocks: the cache keeps showing them, a later sync does not write them, and the next power cut
+loses them (as in ext4 and XFS). A write may be short, for lack of space or power, but never ends
+within a block: the kernel copies whole pages, and a device writes a block atomically. Stored bits
 may flip while the member is down.
 
-A process that is only killed loses nothing. `PowerCut` is no `Exception`, so that production code
-cannot handle it: armed with a countdown, it strikes between any two disk calls, and in the middle
-of a write.
+A process that is only killed loses nothing. `PowerCut` is not an `Exception`, so production code
+cannot catch it. Armed with a countdown, it is raised between any two disk calls, or during a write.
 """
 
 from __future__ import annotations
 
 import errno
 import random
-from collections import deque
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, NamedTuple
 
-from jepsen_like.base import Violation
-from kvraft.errors import StorageError
-
-if TYPE_CHECKING:
-    from jepsen_like.sim.member import Member
-
-LATE_SHARE: Final = 0.3  # of the writes to a full disk: refused at their sync only
+LATE_SHARE: Final = 0.3  # of the writes to a full disk: they fail only at the sync
 BLOCK: Final = 512
 MODES: Final = ("nothing", "everything", "some", "torn")
 """How much of what was not synced survives a power cut; torn: only what was written first."""
-Job = Callable[[], Any]
-Finished = Callable[[Any, Exception | None], None]
 
 
 class PowerCut(BaseException):
@@ -47,7 +36,7 @@ def up_to_a_block(offset: int, size: int) -> int:
 
 
 class Inode:
-    """One file: what programs see, what the platter has, and which blocks may differ."""
+    """One file: its cached content, its durable content, and the blocks that may differ."""
 
     __slots__ = ("cached", "dirty", "end", "stable")
 
@@ -113,16 +102,13 @@ class Inode:
         self.dirty = set()
 
 
-class NameChange:
-    """One change of a directory that is not certain yet."""
+class NameChange(NamedTuple):
+    """A change of a directory that is not durable yet."""
 
-    __slots__ = ("add", "directory", "inode", "remove")
-
-    def __init__(self, directory: str, add: str, inode: Inode | None, remove: str) -> None:
-        self.directory = directory
-        self.add = add
-        self.inode = inode
-        self.remove = remove
+    directory: str
+    add: str
+    inode: Inode | None
+    remove: str
 
 
 class Disk:
@@ -144,7 +130,7 @@ class Disk:
         return Inode()
 
     def put(self, path: str, content: bytes | bytearray) -> Inode:
-        """A file that is there for certain, in place of what had this name."""
+        """Create or replace a file, durably."""
         inode = self.names[path] = self.stable_names[path] = self.new_inode()
         inode.cached = bytearray(content)
         inode.stable = bytearray(content)
@@ -154,7 +140,7 @@ class Disk:
     # --- the calls ----------------------------------------------------------------------
 
     def call(self) -> None:
-        """Every call passes here; an armed power cut may strike before it."""
+        """Count a disk call; an armed power cut may happen before it."""
         self.calls += 1
         if self.cut_after_calls:
             self.cut_after_calls -= 1
@@ -167,9 +153,9 @@ class Disk:
         return inode
 
     def write(self, inode: Inode, offset: int, data: bytes) -> int:
-        """Write as much as there is room for; returns how much. May be cut in the middle.
+        """Write as much as there is space for, and return how much. A power cut may interrupt it.
 
-        Some file systems take what they have no room for, and say so at the sync.
+        Some file systems accept data that they have no space for, and fail at the sync.
         """
         if self.cut_after_calls == 1:
             taken = self._rng.randint(0, len(data))
@@ -195,13 +181,12 @@ class Disk:
         inode.lengthen(size)
 
     def need_space(self) -> None:
-        """Some file systems need space for any change; a full one may refuse, or may not."""
+        """Sometimes fail if the disk is full: some file systems need space for any change."""
         if self.full and self._rng.random() < 0.2:
             raise OSError(errno.ENOSPC, "no space left on device")
 
     def sync(self, inode: Inode) -> bool:
-        """Make a file's content certain; False if the device failed. A full disk forgets what it
-        had no space for."""
+        """Make a file durable; False if the device failed. A full disk may drop dirty blocks."""
         self.call()
         self.syncs += 1
         if self.full and inode.dirty and self._rng.random() < LATE_SHARE:
@@ -242,7 +227,7 @@ class Disk:
     # --- faults -------------------------------------------------------------------------
 
     def power_cut(self, mode: str = "", rng: random.Random | None = None) -> str:
-        """Lose what is not certain, in one of the `MODES` (without a name: any); returns which."""
+        """Lose unsynced data in one of the `MODES` (default: a random one); returns the mode."""
         rng = rng or self._rng
         mode = mode or rng.choice(MODES)
         prefix = rng.randint(0, len(self.pending))
@@ -277,7 +262,7 @@ class Disk:
         return mode
 
     def lose_directory(self, lost: str) -> None:
-        """Remove it with all below it, as if it had never been made."""
+        """Remove a directory and its contents, as if it had never been created."""
         below = lost + "/"
         for path in [name for name in self.stable_names if name.startswith(below)]:
             del self.stable_names[path]
@@ -292,8 +277,7 @@ class Disk:
             self.stable_names[change.add] = change.inode
 
     def make_data_dir(self, path: str) -> None:
-        """Make a directory that no power cut removes, as an operator does before the first
-        start."""
+        """Create a durable directory, as an operator does before the first start."""
         self.directories.add(path)
 
     def byte_to_corrupt(self, rng: random.Random) -> tuple[str, int] | None:
@@ -309,7 +293,7 @@ class Disk:
         return path, rng.randrange(len(self.names[path].cached) // 2)
 
     def copy(self) -> Disk:
-        """Another disk with what programs see on this one, all of it durable."""
+        """A new disk on which the cached content of this one is durable."""
         copy = Disk(self._rng)
         copy.directories = set(self.directories)
         for path, inode in self.names.items():
@@ -317,7 +301,7 @@ class Disk:
         return copy
 
     def corrupt_bit(self, seed: int) -> bool:
-        """Flip one stored bit; False if there is none that may be damaged."""
+        """Flip one stored bit; False if no file is suitable."""
         rng = random.Random(seed)
         place = self.byte_to_corrupt(rng)
         if place is None:
@@ -435,7 +419,7 @@ class DiskFiles:
         return 0o700 if path in self._disk.directories else 0o600
 
     def set_mode(self, path: str, mode: int) -> None:
-        """See `Files.set_mode`: nobody else has this disk."""
+        """Does nothing: the disk has no other users."""
 
     def free_bytes(self, path: str) -> int:
         return 0 if self._disk.full else 1 << 40
@@ -444,72 +428,9 @@ class DiskFiles:
         return self._handle(Inode())
 
     def is_gone(self, path: str, handle: int) -> bool:
-        """See `Files.is_gone`: nobody else has this disk."""
+        """No other process can replace the file, so it is enough that it exists."""
         return not self.exists(path)
 
 
 def _parent(path: str) -> str:
     return path.rpartition("/")[0] or "/"
-
-
-class DiskQueue:
-    """The disk thread of a member's process: jobs in order, each done after its latency.
-
-    A job runs as a whole at the moment of its completion; what happens on the platter before that
-    is left to the power cut, which may run the job under way up to any disk call.
-    """
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
-        self._incarnation = member.incarnation
-        self._jobs: deque[tuple[Job, Finished]] = deque()
-        self.busy = False
-        self.ends_ns = 0
-        """When the job under way is done, or the last one was."""
-
-    def submit(self, job: Job, finished: Finished) -> None:
-        """Run `job` later, then `finished(result, None)` or `finished(None, error)`."""
-        self._jobs.append((job, finished))
-        if not self.busy:
-            self._begin()
-
-    def _begin(self) -> None:
-        self.busy = True
-        member = self._member
-        latency_ns = member.sync_latency_ns()
-        self.ends_ns = member.world.now_ns + latency_ns
-        member.world.after(latency_ns, self._complete)
-
-    def _complete(self) -> None:
-        member = self._member
-        if not self._is_running():
-            return
-        if member.defer(self._complete):
-            return
-        job, finished = self._jobs.popleft()
-        result: Any = None
-        error: Exception | None = None
-
-        def run() -> None:
-            nonlocal result, error
-            try:
-                result = job()
-            except (OSError, StorageError) as caught:
-                error = caught
-            except ValueError as caught:
-                raise Violation(f"member {member.number} misuses its storage: {caught}") from caught
-
-        if member.enter(run):
-            member.enter(lambda: finished(result, error), member.work)
-        if self._jobs and self._is_running():
-            self._begin()
-        else:
-            self.busy = False
-
-    def _is_running(self) -> bool:
-        return self._member.up and self._member.incarnation == self._incarnation
-
-    def tear(self) -> None:
-        """The power fails: carry the job under way as far as the disk allows."""
-        if self._jobs:
-            self._jobs.popleft()[0]()

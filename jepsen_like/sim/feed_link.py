@@ -1,8 +1,8 @@
-"""The connection between an observer and its source: bytes in order, until it breaks.
+"""The connection between an observer and its source: an ordered byte stream that can break.
 
-As with TCP, a link that is cut holds the bytes back, and they arrive late if it heals in time. If
-one side ends, the other notices it once anything passes between them, else only by the silence. An
-observer that is slow to read makes its source wait.
+As with TCP, a cut link holds bytes back, and they arrive late if it heals in time. If one side
+exits, the other notices once the link works, or else by a timeout. A slow reader applies
+backpressure to its source.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SOURCE_TIMEOUT_NS: Final = 15 * SECOND_NS  # until a source gives up on an obser
 
 
 class FeedLink:
-    """See the module's description; implements `observe.feeds.Link`."""
+    """Both ends of one connection; implements the `Link` of `kvraft.server.observer.feeds`."""
 
     def __init__(self, source: Source, observer: Observer, feed: Feed) -> None:
         self.source = source
@@ -80,7 +80,7 @@ class FeedLink:
     # --- in between -----------------------------------------------------------------------
 
     def _arrive(self) -> None:
-        """Give the observer all that has come, in one piece."""
+        """Deliver everything that has arrived to the observer, in one piece."""
         if self._ended:
             return
         if self._observer.paused or not self._observer.reaches(self.source.number):
@@ -102,7 +102,7 @@ class FeedLink:
             self.source.feeds.resume(self._feed)
 
     def _when_connected(self, notify: partial[None], limit_ns: int) -> None:
-        """Tell the other side once they are connected, or after the limit, if there is one."""
+        """Notify the other side once the link works, or after `limit_ns` unless that is 0."""
         ends_ns = self._world.now_ns + limit_ns
 
         def attempt() -> None:

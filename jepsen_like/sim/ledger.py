@@ -1,10 +1,9 @@
-"""The durable promises of each member, kept outside it, to compare with what it does later.
+"""Each member's durable state, recorded outside the member, to check its later behavior.
 
-What the storage reports as saved is recorded here. So a recovery that brings back less than was
-saved, an older term, or another vote is found at the restart and not only when a client notices.
-Neither may a member tell others of a vote or of entries that are not saved: this is found when the
-frame leaves, without a crash at the wrong moment. Also here: one leader per term, over all restarts
-of all members.
+The ledger records what the storage reports as saved. A recovery that returns fewer entries, an
+older term or another vote is thus caught at the restart, before a client notices. A frame that
+announces an unsaved vote or entry is caught when it is sent, without needing a crash at the right
+moment. The ledger also checks that each term has one leader, across all restarts.
 """
 
 from __future__ import annotations
@@ -55,11 +54,11 @@ class DurableState:
                 self.log[entry.index] = entry.term
 
     def has_voted(self, term: int, candidate: int) -> bool:
-        """Whether a vote is on the disk, or was before a later term took its place."""
+        """Whether a vote is on the disk, or was until a later term replaced it."""
         return self.term > term or (self.term, self.vote) == (term, candidate)
 
     def covers(self, frame: Frame) -> bool:
-        """Whether all that a frame promises is on the disk."""
+        """Whether everything that a frame acknowledges is on the disk."""
         if type(frame) is AppendReply:
             return (
                 not frame.ok
@@ -72,10 +71,10 @@ class DurableState:
         return type(frame) is not Vote or self.has_voted(frame.term, frame.sender)
 
     def _has_been_replaced(self, reply: AppendReply) -> bool:
-        """Whether a later leader has cut off what the reply tells of.
+        """Whether a later leader has truncated the entries that the reply acknowledges.
 
-        After a pause both leaders' entries may come in one batch, and only the outcome is written.
-        The reply then says what was so for a moment, like one that was delayed on its way.
+        After a pause, both leaders' entries may arrive in one batch, and only the result is
+        written. The reply was then true for a moment, like one that was delayed in the network.
         """
         last = max(self.log, default=0)
         return last < reply.index and self.log.get(last, 0) > reply.term
@@ -96,7 +95,7 @@ class Ledger:
         durable.pending = None
 
     def recovered(self, member: Member, recovered: Recovered) -> None:
-        """A member has read its disk: everything promised must be there."""
+        """Check that a member has recovered everything that its storage had confirmed."""
         durable = self._durable[member.number]
         found = DurableState()
         found.term, found.vote = recovered.hard_state.term, recovered.hard_state.vote
@@ -117,13 +116,14 @@ class Ledger:
         self._durable[member.number] = found
 
     def sending(self, member: Member, frame: Frame) -> None:
-        """A frame leaves: what it promises must outlast any crash."""
+        """Check that what an outgoing frame acknowledges would survive a crash."""
         if not self._durable[member.number].covers(frame):
             raise Violation(f"member {member.number} promises what it has not saved: {frame}")
 
     def step(self, member: Member) -> None:
-        """After each step: no other member leads this term, the leader's own vote is saved, and
-        nothing inherited is committed before something of the own term is (Paper, 5.4.2)."""
+        """Check a leader after each step: it is the term's only leader, its own vote is saved, and
+        it commits no entry of an earlier term before one of its own (Raft paper, 5.4.2).
+        """
         core = member.replica.core
         if core.role is not Role.LEADER:
             return
@@ -141,8 +141,9 @@ class Ledger:
 
 
 def _covers(found: DurableState, promised: DurableState) -> bool:
-    """Whether the disk gave back all that was promised; an older snapshot will do if the log
-    reaches back to it."""
+    """Whether the recovered state includes all that was confirmed. An older snapshot is enough if
+    the log reaches back to it.
+    """
     if (found.term, found.vote) != (promised.term, promised.vote):
         return False
     last = max(promised.log, default=promised.snapshot)

@@ -1,21 +1,24 @@
 """One simulated member: a thin shell around the production replica, storage and store.
 
-The rounds of its work are those of the server, with virtual time in place of a loop and two job
-queues in place of two threads. It may be killed between any two steps. Everything that it must not
-get wrong is reported to the cluster's agreed log.
-Invariants: nothing of an ended process acts in the next one; only the disk survives.
+It runs the server's Ready loop, with virtual time instead of an event loop and two `DiskQueue`s
+instead of two threads. The loop sees the replica through `KillableReplica`, so the process can be
+killed between any two steps. Whatever the member applies is checked against the agreed log.
+
+Invariant: nothing of one incarnation acts in the next; only the disk survives.
 """
 
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.sim import recovery
-from jepsen_like.sim.disk import Disk, DiskFiles, DiskQueue, PowerCut
+from jepsen_like.sim.disk import Disk, DiskFiles, PowerCut
+from jepsen_like.sim.process import Process
 from jepsen_like.sim.state_comparison import StateComparison
 from jepsen_like.sim.transfer import Receiver, send_snapshot
 from jepsen_like.sim.world import Clock
@@ -41,108 +44,18 @@ if TYPE_CHECKING:
     from kvraft.errors import DiskFull
 
 
-class KillableReplica:
-    """The replica of a member's process, which may be killed before and after each step."""
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
-        self._replica = member.replica
-        self._round = False  # one has begun since the last check
-
-    @property
-    def disk_full(self) -> bool:
-        return self._replica.disk_full
-
-    @disk_full.setter
-    def disk_full(self, full: bool) -> None:
-        self._replica.disk_full = full
-
-    def begin_turn(self) -> None:
-        self._replica.begin_turn()
-
-    def take_work(self) -> Work | None:
-        """Between two rounds everything must be in order; then the next one begins, if any."""
-        if self._round:
-            self._member.check()
-        work = self._replica.take_work()
-        self._round = work is not None
-        if work is not None:
-            self._member.may_be_killed_here()  # as if before the round: nothing of it has left
-            self._member.may_be_killed_here()  # with its work in hand
-        return work
-
-    def apply(self, committed: list[Entry]) -> None:
-        self._member.apply(committed)
-        self._member.may_be_killed_here()
-
-    def persisted(self, persist: Persist) -> Sequence[Frame]:
-        self._member.may_be_killed_here()
-        frames = self._replica.persisted(persist)
-        self._member.may_be_killed_here()
-        return frames
-
-    def transfer_leadership(self) -> None:
-        self._replica.transfer_leadership()
-
-    def snapshot_due(self) -> bool:
-        return self._replica.snapshot_due()
-
-    def begin_snapshot(self) -> SnapshotJob:
-        self._member.world.faults["snapshot taken"] += 1
-        return self._replica.begin_snapshot()
-
-    def snapshot_done(self, meta: SnapshotMeta) -> None:
-        self._member.may_be_killed_here()
-        self._replica.snapshot_done(meta)
-
-    def snapshot_failed(self) -> None:
-        self._replica.snapshot_failed()
-
-
-class LedgerListener:
-    """Keeps the ledger of what the disk has confirmed, and counts what it has refused."""
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
-        self._faults = member.world.faults
-
-    def saving(self, persist: Persist) -> None:
-        self._member.cluster.ledger.saving(self._member, persist)
-
-    def saved(self, persist: Persist, took_s: float) -> None:
-        self._member.cluster.ledger.saved(self._member, persist)
-
-    def disk_full(self, error: DiskFull | None) -> None:
-        if error is not None:
-            self._faults["write refused by a full disk"] += 1
-
-    def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
-        """A snapshot is durable."""
-
-    def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
-        self._faults["snapshot refused by a full disk"] += 1
-
-    def purged(self, paths: list[str]) -> None:
-        self._faults["old files removed"] += bool(paths)
-
-    def purge_deferred(self, error: DiskFull) -> None:
-        self._faults["removal refused by a full disk"] += 1
-
-
 FOREVER_NS = 1 << 62
-MAX_BUSY_ITERATIONS = 125  # in a row with work left over: this member would never be done
+MAX_BUSY_ITERATIONS = 125  # in a row with work left over: the member is in a livelock
 FILES_KEPT = 2  # snapshots, and segments of the log
 
 
 class Killed(BaseException):
-    """The process ends at this point; no production code may handle it."""
+    """Ends the process at this point; production code must not catch it."""
 
 
-class Member:
+class Member(Process):
     def __init__(self, cluster: Cluster, number: int, name: str) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
-        self.number = number  # its id
+        super().__init__(cluster, number)
         self.name = name
         self.ordinal = int(name.removeprefix("m"))  # among all members of the run, from 1 on
         self.replica: Replica
@@ -151,14 +64,12 @@ class Member:
         self.recovered_commit = 0
         self.cluster_id = 0  # in its data directory
         self.joins = False  # added to a running cluster: begins with an empty log
-        self.known: set[int] = set()  # the members that it was told of when it joined
-        self.gone = False  # its process has ended for good
+        self.known: set[int] = set()  # the peers that it was given when it joined
+        self.gone = False  # its process has exited permanently
         self.rng: random.Random = cluster.world.rng(f"member {name.removeprefix('m')}")
         self.disk = Disk(cluster.world.rng(f"disk {name}"))
         self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
-        self.incarnation = 0  # how often its process has been started
-        self.up = False
-        self.lost = False  # its disk is damaged and it refused to start
+        self.lost = False  # its disk is corrupted and it refused to start
         self.corrupted = False  # its disk; it may still start
         self.steps_until_kill = 0  # 0: it is not going to be killed
         self.only_killed = False  # at the armed disk call the process ends, not the machine
@@ -166,20 +77,17 @@ class Member:
         self.emptied = False  # its data directory was lost
         self.rolled_back = False  # its data directory is an old one
         self.disk_copy: Disk | None = None
-        self.paused = False
         self.slow_disk_ns = 0
         self.receivers: dict[int, Receiver] = {}
         self.feeds: Feeds  # of observers
-        self.fed_frames = self.fed_bytes = 0  # what they were sent
         self.sent_frames = self.sent_bytes = 0  # to other members, if frames become bytes
-        self.callers: set[int] = set()  # who has called this member in this life
+        self.callers: set[int] = set()  # peers that have connected to this incarnation
         self.sending_snapshots: set[int] = set()  # to whom
         self.highest_term = 0
-        self.comparison = StateComparison(number, cluster.known, cluster.agreed)
+        self.comparison = StateComparison(number, cluster.reference, cluster.agreed)
         self._encoder = FrameEncoder(FRAME_NUMBERS)
-        self._waiting: list[Callable[[], None]] = []
 
-    # --- life ---------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the process: recover, or bootstrap at the very first time."""
@@ -232,12 +140,12 @@ class Member:
         self.world.fault("damage refused at start", self.number, str(error))
 
     def lose_disk(self) -> None:
-        """The data directory of this member, which is down, is gone."""
+        """Delete the data directory of this stopped member."""
         self.disk = Disk(self.world.rng(f"disk {self.name} again"))
         self.corrupted = self.emptied = True
 
     def roll_back(self) -> None:
-        """The data directory of this member, which is down, is replaced by its copy."""
+        """Replace the data directory of this stopped member with its earlier copy."""
         assert self.disk_copy is not None
         self.disk, self.disk_copy = self.disk_copy, None
         self.corrupted = self.rolled_back = True
@@ -291,26 +199,14 @@ class Member:
             owner.member_ended()
 
     def pause(self) -> None:
-        """Not scheduled until `resume`; what arrives waits in the sockets."""
-        self.paused = True
+        super().pause()
         if self.world.recorder is not None:
             self.world.recorder.paused(self.number, FOREVER_NS)
 
     def resume(self) -> None:
-        """Scheduled again: take what has waited, in its order."""
         if self.paused and self.world.recorder is not None:
             self.world.recorder.paused(self.number, 0)
-        self.paused = False
-        waiting, self._waiting = self._waiting, []
-        for action in waiting:
-            action()
-
-    def defer(self, action: Callable[[], None]) -> bool:
-        """If the process is paused now, do `action` once it is resumed."""
-        if not self.paused:
-            return False
-        self._waiting.append(action)
-        return True
+        super().resume()
 
     # --- the shell around every step ------------------------------------------------------
 
@@ -337,14 +233,8 @@ class Member:
         self.cluster.restart_later(self)
         return False
 
-    def deliver(self, incarnation: int, action: Callable[[], None]) -> None:
-        """Run an input and the work that follows from it, unless the process has ended since."""
-        if incarnation != self.incarnation or not self.up:
-            return
-        if not self.paused:
-            self.enter(action, self.work)
-        else:
-            self.defer(partial(self.deliver, incarnation, action))
+    def _process(self, action: Callable[[], None]) -> None:
+        self.enter(action, self.work)
 
     def may_be_killed_here(self) -> None:
         """Raises Killed if this is the step of an armed kill."""
@@ -357,8 +247,9 @@ class Member:
         return self.replica.accepting()
 
     def serve(self) -> None:
-        """A client is about to be served: all that was known to be committed must be there, and
-        the own addition to the cluster."""
+        """Check, before a client is served, that the member has applied all that it knew to be
+        committed, and its own addition to the cluster.
+        """
         replica = self.replica
         if replica.applied_index < self.recovered_commit:
             raise Violation(
@@ -371,8 +262,7 @@ class Member:
     # --- inputs -------------------------------------------------------------------------
 
     def _schedule_tick(self) -> None:
-        incarnation = self.incarnation
-        self.world.after(self.clock.next_tick_ns(), partial(self.deliver, incarnation, self._tick))
+        self.deliver_after(self.clock.next_tick_ns(), self._tick)
 
     def _tick(self) -> None:
         self._schedule_tick()
@@ -387,21 +277,21 @@ class Member:
             self._ended("left")
 
     def _dial(self) -> None:
-        """Keep connections to all others, as production does; some may not want this member."""
+        """Connect to all peers, as production does; one may report this member as removed."""
         network, own = self.cluster.network, self.number
         for number in (*self.replica.members, *self.known):
             peer = self.cluster.members.get(number)
             if peer is None or not peer.up or peer.paused:
                 continue
-            if not (network.connected(own, number) and network.connected(number, own)):
+            if not network.reachable(own, number):
                 continue
             peer.callers.add(own)
             if peer.replica.may_report_removal(own):
                 notify = partial(self.replica.removal_reported, number)
-                self.world.after(MILLISECOND_NS, partial(self.deliver, self.incarnation, notify))
+                self.deliver_after(MILLISECOND_NS, notify)
 
     def receive(self, sender: Member, incarnation: int, sent: bytes | Frame) -> None:
-        """One frame from a peer, over a connection that ends with this life."""
+        """Receive a frame over a connection that ends with this incarnation."""
         self.deliver(incarnation, partial(self._received, sender, sent))
 
     def take_snapshot_now(self) -> None:
@@ -412,7 +302,7 @@ class Member:
 
     def _received(self, sender: Member, sent: bytes | Frame) -> None:
         if self.replica.may_report_removal(sender.number):
-            return  # its connection has been cut; when it calls again, it is told why
+            return  # its connection is closed; it learns why when it reconnects
         frames = self._decoder.feed(sent) if isinstance(sent, bytes) else (sent,)
         for frame in frames:
             self.world.note(self.number, "<-", frame)
@@ -421,7 +311,7 @@ class Member:
     # --- work ---------------------------------------------------------------------------
 
     def work(self) -> None:
-        """Do what there is to do; what is left over gets a turn of its own."""
+        """Run the Ready loop; leftover work continues in the next iteration."""
         backlog = self.rounds.work() or self.replica.is_delaying_batch()
         self.feeds.advance()
         if not backlog:
@@ -431,9 +321,6 @@ class Member:
         if self._busy_iterations > MAX_BUSY_ITERATIONS:
             raise Violation(f"member {self.number} is busy without end")
         self._call_soon(_nothing)
-
-    def _call_soon(self, call: Callable[[], None]) -> None:
-        self.world.after(0, partial(self.deliver, self.incarnation, call))
 
     def apply(self, committed: list[Entry]) -> None:
         self.comparison.apply(self.replica, committed, self.cluster.config.digest_every, self.tally)
@@ -490,7 +377,7 @@ class Member:
             )
 
     def _reaches(self, peer: Member) -> bool:
-        """Whether this member knows where the other one is, from the log or from its call."""
+        """Whether this member knows the peer's address, from the log or from its connection."""
         if peer.number in self.replica.members or peer.number in self.known:
             return True
         return peer.up and self.number in peer.replica.members
@@ -498,7 +385,7 @@ class Member:
     def _unreachable_soon(self, to: int) -> None:
         """The transport notices a broken connection a little later."""
         report = partial(self.replica.core.report_unreachable, to)
-        self.world.after(5 * MILLISECOND_NS, partial(self.deliver, self.incarnation, report))
+        self.deliver_after(5 * MILLISECOND_NS, report)
 
     # --- the disk ---------------------------------------------------------------------
 
@@ -509,7 +396,7 @@ class Member:
         self.snapshot_queue.submit(job, partial(self._job_finished, finished))
 
     def _job_finished(self, finished: JobDone, result: object, error: Exception | None) -> None:
-        """If the rounds raise the job's own error, the process has to end."""
+        """Report a disk job's result. If the Ready loop re-raises its error, the process exits."""
         try:
             finished(result, error)
         except (OSError, StorageError) as raised:
@@ -518,7 +405,7 @@ class Member:
             self.fatal(raised)
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:
-        self.world.after(int(seconds * SECOND_NS), partial(self.deliver, self.incarnation, call))
+        self.deliver_after(int(seconds * SECOND_NS), call)
 
     def now_s(self) -> float:
         return self.world.now_ns / SECOND_NS
@@ -528,10 +415,159 @@ class Member:
         return base_ns + (self.rng.randint(0, self.slow_disk_ns) if self.slow_disk_ns else 0)
 
     def fatal(self, error: Exception) -> None:
-        """Raises Killed."""
+        """Exit on a disk error, by raising Killed."""
         self.world.fault("process ended by a disk error", self.number, repr(error))
         raise Killed
 
 
 def _nothing() -> None:
-    """For a turn that only does the work that is left over."""
+    """The input of an iteration that only does leftover work."""
+
+
+class DiskQueue:
+    """The disk thread of a member's process: jobs in order, each done after its latency.
+
+    A job runs as a whole at the moment of its completion; what happens on the platter before that
+    is left to the power cut, which may run the job under way up to any disk call.
+    """
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._incarnation = member.incarnation
+        self._jobs: deque[tuple[DiskJob, JobDone]] = deque()
+        self.busy = False
+        self.ends_ns = 0
+        """When the job under way is done, or the last one was."""
+
+    def submit(self, job: DiskJob, finished: JobDone) -> None:
+        """Run `job` later, then `finished(result, None)` or `finished(None, error)`."""
+        self._jobs.append((job, finished))
+        if not self.busy:
+            self._begin()
+
+    def _begin(self) -> None:
+        self.busy = True
+        member = self._member
+        latency_ns = member.sync_latency_ns()
+        self.ends_ns = member.world.now_ns + latency_ns
+        member.world.after(latency_ns, self._complete)
+
+    def _complete(self) -> None:
+        member = self._member
+        if not member.is_running(self._incarnation):
+            return
+        if member.paused:
+            member.defer(self._complete)
+            return
+        job, finished = self._jobs.popleft()
+        result: Any = None
+        error: Exception | None = None
+
+        def run() -> None:
+            nonlocal result, error
+            try:
+                result = job()
+            except (OSError, StorageError) as caught:
+                error = caught
+            except ValueError as caught:
+                raise Violation(f"member {member.number} misuses its storage: {caught}") from caught
+
+        if member.enter(run):
+            member.enter(lambda: finished(result, error), member.work)
+        if self._jobs and member.is_running(self._incarnation):
+            self._begin()
+        else:
+            self.busy = False
+
+    def tear(self) -> None:
+        """The power fails: run the current job as far as the disk allows."""
+        if self._jobs:
+            self._jobs.popleft()[0]()
+
+
+class KillableReplica:
+    """Wraps a replica so that its process can be killed before and after each step."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._replica = member.replica
+        self._round = False  # one has begun since the last check
+
+    @property
+    def disk_full(self) -> bool:
+        return self._replica.disk_full
+
+    @disk_full.setter
+    def disk_full(self, full: bool) -> None:
+        self._replica.disk_full = full
+
+    def begin_iteration(self) -> None:
+        self._replica.begin_iteration()
+
+    def take_work(self) -> Work | None:
+        """Check the invariants between two rounds, then start the next round, if any."""
+        if self._round:
+            self._member.check()
+        work = self._replica.take_work()
+        self._round = work is not None
+        if work is not None:
+            self._member.may_be_killed_here()  # as if before the round: nothing has been sent
+            self._member.may_be_killed_here()  # with its work in hand
+        return work
+
+    def apply(self, committed: list[Entry]) -> None:
+        self._member.apply(committed)
+        self._member.may_be_killed_here()
+
+    def persisted(self, persist: Persist) -> Sequence[Frame]:
+        self._member.may_be_killed_here()
+        frames = self._replica.persisted(persist)
+        self._member.may_be_killed_here()
+        return frames
+
+    def transfer_leadership(self) -> None:
+        self._replica.transfer_leadership()
+
+    def snapshot_due(self) -> bool:
+        return self._replica.snapshot_due()
+
+    def begin_snapshot(self) -> SnapshotJob:
+        self._member.world.faults["snapshot taken"] += 1
+        return self._replica.begin_snapshot()
+
+    def snapshot_done(self, meta: SnapshotMeta) -> None:
+        self._member.may_be_killed_here()
+        self._replica.snapshot_done(meta)
+
+    def snapshot_failed(self) -> None:
+        self._replica.snapshot_failed()
+
+
+class LedgerListener:
+    """Records saved state in the ledger, and counts the writes that a full disk rejects."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._faults = member.world.faults
+
+    def saving(self, persist: Persist) -> None:
+        self._member.cluster.ledger.saving(self._member, persist)
+
+    def saved(self, persist: Persist, took_s: float) -> None:
+        self._member.cluster.ledger.saved(self._member, persist)
+
+    def disk_full(self, error: DiskFull | None) -> None:
+        if error is not None:
+            self._faults["write refused by a full disk"] += 1
+
+    def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
+        """A snapshot is durable."""
+
+    def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
+        self._faults["snapshot refused by a full disk"] += 1
+
+    def purged(self, paths: list[str]) -> None:
+        self._faults["old files removed"] += bool(paths)
+
+    def purge_deferred(self, error: DiskFull) -> None:
+        self._faults["removal refused by a full disk"] += 1

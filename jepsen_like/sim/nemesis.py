@@ -1,11 +1,13 @@
-"""All that is done to a simulated cluster, as data, and what chooses it and carries it out.
+"""Actions on a simulated cluster, as data: `Nemesis` draws them, `Executor` executes them.
 
-A run without a script chooses its actions at random and notes each; a run with one carries out just
-those. Clients, network, clocks and disks have random streams of their own, so leaving one action
-out does not change what the others find.
+A run without a script draws its actions at random and records each; a run with a script executes
+exactly those. Clients, network, clocks and disks have their own random streams, so removing one
+action does not change their draws.
 
-An action happens before everything else of its moment, whether it was chosen or comes from a
-script. One that makes no sense any more (killing a member that is down) has no effect.
+An action runs before all other events of its instant, whether drawn or scripted. One that no longer
+applies (killing a stopped member) has no effect. The action `heal x` ends the fault `x` on the
+member or link that it names: timelines draw such a pair as a band, and shrinking removes both
+together.
 """
 
 from __future__ import annotations
@@ -26,6 +28,9 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
 
 
+HEAL: Final = "heal "
+LASTS_MS: Final = "ms"  # the detail with the duration of a fault that ends by itself
+
 Handler = Callable[..., None]
 
 
@@ -38,7 +43,7 @@ class Action(NamedTuple):
 
 
 class Executor:
-    """Carries out actions. `done` is a script that repeats the run."""
+    """Executes actions. `done` is a script that repeats the run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._world = cluster.world
@@ -46,7 +51,7 @@ class Executor:
             name: partial(act, cluster) for name, act in faults.ACTIONS.items()
         }
         self.done: list[Action] = []
-        self.stopped = False  # the liveness phase: nothing is done any more
+        self.stopped = False  # set in the liveness phase: actions are ignored
 
     def add_handlers(self, handlers: dict[str, Handler]) -> None:
         self._handlers.update(handlers)
@@ -56,7 +61,7 @@ class Executor:
         signature(self._handlers[name]).bind(**details)
 
     def act(self, name: str, details: dict[str, Any]) -> None:
-        """Do it now. Raises KeyError for an unknown name, TypeError for wrong details."""
+        """Execute an action now. Raises KeyError or TypeError, as `check` does."""
         if self.stopped:
             return
         self.done.append(Action(self._world.now_ns, name, details))
@@ -71,14 +76,14 @@ class Executor:
 
 
 class Nemesis:
-    """Chooses the faults of one run. One that lasts is chosen with its end."""
+    """Draws the faults of one run. A lasting fault is drawn together with its healing."""
 
     def __init__(self, cluster: Cluster, executor: Executor) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._executor = executor
         self._rng = cluster.world.rng("nemesis")
-        self._chooser = FaultChooser(cluster, executor, self._rng)
+        self._chooser = FaultChooser(cluster, executor.act, self._rng)
 
     def start(self) -> None:
         if self._cluster.config.faults:
@@ -97,12 +102,8 @@ class Nemesis:
         self._schedule()
 
 
-HEAL: Final = "heal "
-LASTS_MS: Final = "ms"  # of what ends by itself: how long
-
-
 class Band(NamedTuple):
-    """A fault that lasts; `until_ns` equal to `at_ns`: a moment."""
+    """The interval of a fault; it is an instant if `until_ns` equals `at_ns`."""
 
     at_ns: int
     until_ns: int
@@ -111,7 +112,7 @@ class Band(NamedTuple):
 
 
 def pairs(actions: Sequence[Action]) -> list[tuple[int, int | None]]:
-    """The position of each action that ends no other, and of its end, or None."""
+    """Pair the position of each action with that of the action that heals it, or None."""
     ends: dict[int, int | None] = {}
     open_: list[int] = []
     for place, action in enumerate(actions):
@@ -127,7 +128,7 @@ def pairs(actions: Sequence[Action]) -> list[tuple[int, int | None]]:
 
 
 def bands(actions: Sequence[Action], healed_ns: int) -> list[Band]:
-    """The bands of the pictures, in order of time; at `healed_ns` all faults have ended."""
+    """The intervals of all faults, in time order; at `healed_ns` all faults have ended."""
     found = []
     for begin, end in pairs(actions):
         action = actions[begin]
@@ -146,7 +147,7 @@ def bands(actions: Sequence[Action], healed_ns: int) -> list[Band]:
 
 
 def _ends(end: Action, begun: Action) -> bool:
-    """Whether `end` ends what has begun: details that both have are the same."""
+    """Whether `end` heals `begun`; the details that both have must be equal."""
     common = end.details.keys() & begun.details.keys()
     same = all(end.details[name] == begun.details[name] for name in common)
     return same and end.name == HEAL + begun.name

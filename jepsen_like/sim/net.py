@@ -1,9 +1,8 @@
-"""The network between the members: every frame may be lost, late, duplicated or overtaken.
+"""The network between the members: any frame may be lost, delayed, duplicated or reordered.
 
-Links are directed, so a cut may be one-way. A clogged link keeps its frames and lets them go in one
-burst. It knows nothing of what a frame says: it carries calls to be made at the receiver. Bounded:
-a link that is clogged keeps at most `CLOG_FRAMES`, the rest is lost, as a real sender's queue would
-do.
+Links are directed, so a cut may be one-way. Frames are opaque: the network carries callbacks that
+run at the receiver. A clogged link holds its frames and releases them in one burst. It holds at
+most `CLOG_FRAMES` and drops the rest, as a real sender's queue would.
 """
 
 from __future__ import annotations
@@ -71,10 +70,11 @@ class Network:
             self._world.recorder.dropped(number, why)
 
     def _delay_ns(self, link: tuple[int, int]) -> int:
-        """When a frame sent now arrives: in order on its link, unless reordering strikes."""
+        """The delay of a frame sent now. Frames stay in order on a link, unless reordered."""
         rng = self._rng
         spread_ns = self.max_delay_ns - self.min_delay_ns
-        delay_ns = self.min_delay_ns + int(spread_ns * rng.random())  # randint costs five times it
+        # Randint costs five times as much
+        delay_ns = self.min_delay_ns + int(spread_ns * rng.random())
         if self.slow:
             delay_ns += self.lag_ns(link)
         if self.reorder and rng.random() < self.reorder:
@@ -94,6 +94,10 @@ class Network:
     def connected(self, sender: int, to: int) -> bool:
         """Whether frames pass at all at this moment."""
         return (sender, to) not in self.cut
+
+    def reachable(self, one: int, other: int) -> bool:
+        """Whether frames pass in both directions."""
+        return self.connected(one, other) and self.connected(other, one)
 
     def partition(self, side: set[int], others: set[int], *, into: bool, out: bool) -> None:
         """Cut between `side` and `others`: frames `into` the side, `out` of it, or both."""
@@ -120,9 +124,7 @@ class Network:
             self.unclog(link)
 
 
-def _between(
-    side: set[int], others: set[int], into: bool, out: bool
-) -> set[tuple[int, int]]:  # fmt: skip
+def _between(side: set[int], others: set[int], into: bool, out: bool) -> set[tuple[int, int]]:
     inward = {(outer, inner) for outer in others for inner in side} if into else set()
     outward = {(inner, outer) for outer in others for inner in side} if out else set()
     return inward | outward

@@ -1,17 +1,17 @@
-"""One simulated observer: a process that holds a copy of the keys and votes on nothing.
+"""One simulated observer: a non-voting process that holds a copy of the keys.
 
-What decides is production's: how it is fed, how it feeds others, whom it follows next. All that it
-shows is compared with what the members had at the same place of the log.
+Production code decides how it is fed, how it feeds others, and which source it follows next. Its
+state is compared with that of the members at the same log index.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.sim.feed_link import FeedLink
+from jepsen_like.sim.process import Process
 from jepsen_like.sim.state_comparison import StateComparison, check_claim
 from jepsen_like.sim.world import Clock
 from kvraft.core.raft.message import MalformedMessage
@@ -38,20 +38,14 @@ if TYPE_CHECKING:
 FIRST_NUMBER: Final = 1001  # members have small numbers, or ids that are far larger
 
 
-class Observer:
+class Observer(Process):
     def __init__(self, cluster: Cluster, number: int) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
-        self.number = number
+        super().__init__(cluster, number)
         self.ordinal = number - FIRST_NUMBER
         self.name = f"o{self.ordinal + 1}"
         self.rng = cluster.world.rng(f"observer {self.name}")
         self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
-        self.incarnation = 0  # how often its process has been started
-        self.up = False
-        self.paused = False
         self.cluster_id = 0  # of its last source
-        self.fed_frames = self.fed_bytes = 0  # of other observers
         self.state: ComparedState
         self.feeds: Feeds
         self._search: SourceSearch
@@ -60,13 +54,12 @@ class Observer:
         self._received_ns = 0
         self._round_current_ns = 0  # how current it was when this round of the search began
         self._attempt = 0  # to find a source, all of them counted
-        self._waiting: list[Callable[[], None]] = []
 
     @property
     def replica(self) -> Replica:
         return self.state.replica
 
-    # --- life ---------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the process, which remembers nothing."""
@@ -90,7 +83,7 @@ class Observer:
         self._end()
 
     def _exit(self, reason: str) -> None:
-        """It has found that the history was replaced; its supervisor starts it again."""
+        """Exit because the cluster's history was replaced; the supervisor restarts it."""
         if len(self.cluster.histories) < 2:
             raise Violation(f"observer {self.name} exits, though nothing was replaced: {reason}")
         self.world.fault("observer exited after a replacement", self.name, reason)
@@ -107,38 +100,15 @@ class Observer:
         for owner in self.cluster.owners_at(self):
             owner.member_ended()
 
-    def pause(self) -> None:
-        self.paused = True
-
-    def resume(self) -> None:
-        self.paused = False
-        waiting, self._waiting = self._waiting, []
-        for action in waiting:
-            action()
-
-    def deliver(self, incarnation: int, action: Callable[[], None]) -> None:
-        if incarnation != self.incarnation or not self.up:
-            return
-        if self.paused:
-            self._waiting.append(partial(self.deliver, incarnation, action))
-        else:
-            action()
-
-    def _call_soon(self, call: Callable[[], None]) -> None:
-        self._later(0, call)
-
-    def _later(self, delay_ns: int, call: Callable[[], None]) -> None:
-        self.world.after(delay_ns, partial(self.deliver, self.incarnation, call))
-
     # --- clients ------------------------------------------------------------------------
 
     def accepting(self) -> bool:
         return self.state.accepting()
 
     def serve(self) -> None:
-        """A client is about to read: what it may be shown is checked when it is applied."""
+        """Nothing to check before a read: entries are checked when they are applied."""
 
-    # --- whom it follows ------------------------------------------------------------------
+    # --- finding a source -----------------------------------------------------------------
 
     def _sources(self) -> Sequence[str]:
         members = [str(number) for number in self.cluster.members]
@@ -157,19 +127,21 @@ class Observer:
             if stale and self._search.found_other_cluster():
                 self._exit("another cluster")
                 return
-            self._later(int(self._search.pause_s() * SECOND_NS), self._begin_search)
+            self.deliver_after(int(self._search.pause_s() * SECOND_NS), self._begin_search)
             return
         source, attempt = self.cluster.source(int(url)), self._attempt
         rejected = partial(self._on_rejected, attempt, ())
         if not source.up:
-            self._later(MILLISECOND_NS, rejected)
+            self.deliver_after(MILLISECOND_NS, rejected)
             return
-        self._later(DOCUMENT_TIMEOUT_S * SECOND_NS, rejected)  # unless it has answered by then
+        self.deliver_after(
+            DOCUMENT_TIMEOUT_S * SECOND_NS, rejected
+        )  # unless the source has responded by then
         if self.reaches(source.number):
             verify = self.state.verification(last_resort=self._search.rounds > 1)
             request = partial(self._request_feed, source, attempt, verify)
             delay_ns = 3 * self.delay_ns(source.number)  # a document and another connection
-            self.world.after(delay_ns, partial(source.deliver, source.incarnation, request))
+            source.deliver_after(delay_ns, request)
 
     def _request_feed(self, source: Source, attempt: int, verify: tuple[int, int]) -> None:
         """The source decides whether it feeds this observer."""
@@ -184,7 +156,9 @@ class Observer:
             feed = source.feeds.admit(*position, self._search.own_urls, verify)
         if not isinstance(feed, Feed):
             self.world.faults["observer sent elsewhere"] += 1
-            self._later(self.delay_ns(source.number), partial(self._on_rejected, attempt, feed))
+            self.deliver_after(
+                self.delay_ns(source.number), partial(self._on_rejected, attempt, feed)
+            )
             return
         self._attempt += 1
         self._received_ns = self.world.now_ns
@@ -227,7 +201,7 @@ class Observer:
             return
         left_ns = self._received_ns + SOURCE_SILENCE_S * SECOND_NS - self.world.now_ns
         if left_ns > 0:
-            self._later(left_ns, partial(self._check_silence, link))
+            self.deliver_after(left_ns, partial(self._check_silence, link))
         else:
             self.world.faults["silent source given up"] += 1
             self._disconnect(link)
@@ -246,9 +220,7 @@ class Observer:
     # --- the network ----------------------------------------------------------------------
 
     def reaches(self, number: int) -> bool:
-        """Whether anything passes between them, there and back."""
-        network = self.cluster.network
-        return network.connected(self.number, number) and network.connected(number, self.number)
+        return self.cluster.network.reachable(self.number, number)
 
     def delay_ns(self, number: int) -> int:
         network = self.cluster.network
@@ -257,21 +229,21 @@ class Observer:
 
 
 class ComparedState(ObserverState):
-    """The state of an observer; what it shows is compared with what the members had."""
+    """An observer's state that is compared with the members' after each change."""
 
     def __init__(self, observer: Observer) -> None:
         config = observer.cluster.config
         settings = config.replica_settings(observer.name)
         super().__init__(settings, observer.number, observer.rng, observer.clock)
         self._comparison = StateComparison(
-            observer.number, observer.cluster.known, observer.cluster.agreed
+            observer.number, observer.cluster.reference, observer.cluster.agreed
         )
         self._every = config.digest_every
         self._histories = observer.cluster.histories
         self._digest: bytes | None = None
 
     def digest(self) -> bytes:
-        """Of the store; kept until it changes."""
+        """The store's digest, cached until the store changes."""
         if self._digest is None:
             self._digest = self.replica.store.digest()
         return self._digest

@@ -1,8 +1,8 @@
-"""Adds, removes, moves and replaces members while everything fails.
+"""Adds, removes, moves and replaces members while faults are injected.
 
-It acts as a careful operator: asks any member that runs, believes the answer, gives up without one,
-and starts the processes of those it has added. It loses a machine for good only when the others can
-do without it. What came of each change is compared with the agreed log.
+It acts like a careful operator: it sends a request to any running member, trusts the response,
+times out without one, and starts the members that it has added. It destroys a machine only if the
+others keep a quorum. The outcome of each change is checked against the agreed log.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 MAX_MEMBERS = 7
 UNKNOWN_ID = 0xDEAD
-UNCERTAIN_NS = 6 * SECOND_NS  # a change without an answer may still be made so long
+UNCERTAIN_NS = 6 * SECOND_NS  # a change without a response may still be applied this long
 CAREFUL_TIMEOUTS = 3  # election timeouts after a loss, until every leader must have noticed it
 
 
@@ -42,7 +42,7 @@ NAMES = {
 
 
 class RequestedChange(NamedTuple):
-    """One change that was asked for, and what the operator was told (nothing: still waiting)."""
+    """A requested change and its outcome; `outcomes` is empty while it is pending."""
 
     request: int
     change: MemberChange
@@ -50,7 +50,7 @@ class RequestedChange(NamedTuple):
 
 
 class Operator:
-    """Changes the membership in one run: chooses what to do, and does it when the actor says so."""
+    """Draws the membership changes of one run, and executes them for the `Executor`."""
 
     def __init__(self, cluster: Cluster, executor: Executor) -> None:
         self._cluster = cluster
@@ -61,7 +61,7 @@ class Operator:
         self.changes: list[RequestedChange] = []
         self._urls = 100
         self._never: set[int] = set()  # added members that are never to be started
-        self._uncertain_ns = -UNCERTAIN_NS  # when a change last had no answer
+        self._uncertain_ns = -UNCERTAIN_NS  # when a change last had an unknown outcome
         self._lost_ns = -UNCERTAIN_NS  # when a machine was last lost
 
         executor.add_handlers(
@@ -110,7 +110,7 @@ class Operator:
             if rng.random() < 0.25:  # a replacement, both halves at once
                 self._request(member, self._add())
 
-    # --- what is asked for --------------------------------------------------------------
+    # --- drawing changes ----------------------------------------------------------------
 
     def _request(self, member: Member, change: MemberChange) -> None:
         details: dict[str, Any] = {"ask": member.number}
@@ -121,11 +121,11 @@ class Operator:
         self._executor.act(NAMES[change.kind], details)
 
     def _members(self) -> dict[int, MemberInfo]:
-        """As the member has them that has applied most."""
+        """The members as of the end of the agreed log."""
         return members_from_records(self._cluster.agreed.model.records)
 
     def has_members(self) -> bool:
-        """Whether the cluster still has members, as far as it has told."""
+        """Whether the cluster still has members, according to the agreed log."""
         return bool(self._members()) or not self._cluster.agreed.removed
 
     def _url(self) -> str:
@@ -155,7 +155,7 @@ class Operator:
         return MemberChange(ChangeKind.UPDATE, member, (self._url(),))
 
     def _invalid_change(self) -> MemberChange:
-        """A change that has to be refused."""
+        """A change that must be rejected."""
         members, rng = self._members(), self._rng
         taken = next(iter(members.values())).peer_urls
         choices = [
@@ -169,7 +169,7 @@ class Operator:
             choices.append(MemberChange(ChangeKind.REMOVE, rng.choice(removed)))
         return rng.choice(choices)
 
-    # --- asking -------------------------------------------------------------------------
+    # --- sending requests ---------------------------------------------------------------
 
     def _handle_change(
         self, kind: ChangeKind, *, ask: int, member: int = 0, urls: Iterable[str] = ()
@@ -189,7 +189,7 @@ class Operator:
             callback = partial(self._on_outcome, change, outcomes)
             self._cluster.auth.change_members(member, change, callback)
             request = replica._next_request_id
-            if request != before:  # else it was refused before anything was made of it
+            if request != before:  # otherwise it was rejected before it became a proposal
                 self.changes.append(RequestedChange(request, change, outcomes))
             self._world.after(
                 self._cluster.config.request_timeout_ms * MILLISECOND_NS,
@@ -223,7 +223,7 @@ class Operator:
                 self._start_later(outcome.id)
 
     def _check_enough(self, change: MemberChange) -> None:
-        """With strict checks a removal may not leave more voters unstarted than can be missed."""
+        """With strict checks, a removal must leave a majority of started voters."""
         cluster = self._cluster
         leader = cluster.leader()
         if not cluster.config.strict_reconfig or leader is None:
@@ -240,7 +240,7 @@ class Operator:
         if draw < 0.05:
             self._never.add(number)
         if draw < 0.1:
-            return  # forgotten, for now or for ever
+            return  # forgotten, for now or permanently
         delay_ns = self._rng.choice((1, 100, 1000, 3000)) * MILLISECOND_NS
         self._world.plan(delay_ns, lambda: self._request_start(number))
 
@@ -258,14 +258,14 @@ class Operator:
             self._cluster.join(member).start()
 
     def _start_orphans(self) -> None:
-        """Start processes of members that were forgotten, or whose addition had no answer."""
+        """Start members that were forgotten, or whose addition had an unknown outcome."""
         for number in self._members():
             absent = number not in self._cluster.members and number not in self._never
             if absent and self._rng.random() < 0.1:
                 self._request_start(number)
 
     def _lose_machine(self) -> None:
-        """Lose one of the voters for good, with its disk, if the rest is a majority."""
+        """Destroy one voter and its disk, if the others are a majority."""
         cluster, now_ns = self._cluster, self._world.now_ns
         leader = cluster.leader()
         if leader is None or now_ns - self._uncertain_ns < UNCERTAIN_NS:
@@ -289,16 +289,16 @@ class Operator:
             victim.lost = True
             self._lost_ns = self._world.now_ns
 
-    # --- the verdict --------------------------------------------------------------------
+    # --- checks -------------------------------------------------------------------------
 
     def _is_done(self, change: MemberChange, outcome: MemberInfo | None) -> bool:
-        """Whether it has been done for another request, and a snapshot brought the result."""
+        """Whether another request made the same change, and a snapshot brought the result."""
         if change.kind is ChangeKind.REMOVE:
             return change.member_id in self._cluster.agreed.removed
         return outcome is not None and outcome.id in self._cluster.agreed.added
 
     def check(self) -> None:
-        """Each change that was made is in the log once, and none that was refused."""
+        """Check that each successful change is in the log once, and no rejected change is."""
         made = self._cluster.agreed.changes
         for request, change, outcomes in self.changes:
             times = made.get(request, 0)

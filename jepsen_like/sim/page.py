@@ -1,8 +1,8 @@
-"""A recorded run as one HTML page with a time slider; nothing in it comes from elsewhere.
+"""A recorded run as one self-contained HTML page with a time slider.
 
-`page.html`, `page.css` and `page.js` beside this module are put together with the data, which the
-script reads from a block of JSON. Times in it are whole microseconds; members are places in the
-list of members. Texts of the run are shown as text, never as markup.
+`page.html`, `page.css` and `page.js` are combined with the data, which the script reads from a JSON
+block. Times in it are whole microseconds; members are indices into the list of members. Text from
+the run is always shown as text, never as markup.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def render(timeline: Timeline, command: str = "") -> str:
 
 
 def embed(data: object) -> str:
-    """JSON that no HTML parser takes for the end of the block it stands in."""
+    """JSON that is safe inside a script element."""
     return json.dumps(data, ensure_ascii=True, separators=(",", ":")).translate(EMBEDDED)
 
 
@@ -88,7 +88,7 @@ def _us(time_ns: int) -> int:
 
 
 def _frame(frame: Frame, places: dict[int, int], kinds: dict[str, int]) -> list[Any]:
-    """Sent, from, to, kind, arrived (or lost, or not yet), why lost, what it says."""
+    """Sent, from, to, kind, arrived (or lost, or not yet), why lost, content."""
     kind = kinds.setdefault(describe.frame_kind(frame.content), len(kinds))
     ends_ns = frame.lost_ns if frame.why else min(frame.arrived_ns, default=NOT_YET)
     return [
@@ -98,24 +98,12 @@ def _frame(frame: Frame, places: dict[int, int], kinds: dict[str, int]) -> list[
 
 
 def _states(states: list[State], member: int) -> list[list[Any]]:
-    """Time, life, role, term, commit, applied, last, first."""
-    return [[_us(state.at_ns), *_position(state)] for state in states if state.member == member]
-
-
-def _position(state: State) -> tuple[Any, ...]:
-    return (
-        state.incarnation,
-        state.role,
-        state.term,
-        state.commit,
-        state.applied,
-        state.last,
-        state.first,
-    )
+    """Time, incarnation, role, term, commit, applied, last, first."""
+    return [[_us(state.at_ns), *state[2:]] for state in states if state.member == member]
 
 
 def _pauses(timeline: Timeline, member: int) -> list[list[int]]:
-    """From, until: while a member is not scheduled; its end ends that, too."""
+    """The start and end of each pause of a member; a pause also ends with the process."""
     own = [event for event in timeline.events if event.member == member]
     starts = [event.at_ns for event in own if event.kind == "pause"]
     ends = [event.at_ns for event in own if event.kind in ("resume", "end")] + [timeline.end_ns]

@@ -1,8 +1,8 @@
-"""How a simulated process finds or makes its data directory, as a production process does it.
+"""How a simulated member opens or creates its data directory, as production does.
 
-A member whose directory is empty asks the others whether it has taken part before. If so it refuses
-to start, with the advice to add it as a new member. Production cannot tell while it reaches no
-member that has seen it at work; here it waits for one.
+A member with an empty directory checks with its peers whether it has been a member before. If so it
+refuses to start, and must be added as a new member. Production cannot tell while it reaches no peer
+that has seen it; the simulator waits for such a peer.
 """
 
 from __future__ import annotations
@@ -25,14 +25,16 @@ DATA_DIR = "/data"
 
 
 def may_start(member: Member) -> bool:
-    """Whether an emptied directory keeps this member from starting: for good, or for now."""
+    """False if an emptied directory keeps this member from starting, now or permanently."""
     if not member.emptied or Storage.exists(member.files, DATA_DIR):
         return True
     world = member.world
-    peers = [one for one in member.cluster.running() if _reachable(member, one)]
+    cluster = member.cluster
+    awake = [one for one in cluster.running() if not one.paused]
+    peers = [one for one in awake if cluster.network.reachable(member.number, one.number)]
     if not any(_knows(one, member.number) for one in peers):
         world.faults["empty directory, and nobody to ask"] += 1
-        member.cluster.restart_later(member)
+        cluster.restart_later(member)
         return False
     member.lost = True
     world.fault("empty directory refused", member.number)
@@ -40,15 +42,9 @@ def may_start(member: Member) -> bool:
 
 
 def _knows(peer: Member, number: int) -> bool:
-    """Whether the peer has seen it call, publish its client URLs, or be removed."""
+    """Whether the peer has seen this member connect, publish client URLs, or be removed."""
     own = peer.replica.members.get(number)
     return own is None or bool(own.client_urls) or number in peer.callers
-
-
-def _reachable(member: Member, peer: Member) -> bool:
-    network = member.cluster.network
-    there, back = (member.number, peer.number), (peer.number, member.number)
-    return not peer.paused and network.connected(*there) and network.connected(*back)
 
 
 def recover(member: Member) -> None:

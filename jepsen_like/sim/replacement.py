@@ -1,12 +1,12 @@
 """The last phase of a run with observers: the history is replaced while they keep running.
 
-The checkers of the other phases assume one log, so this phase follows their verdict. It has its own
-random stream and its own checker (`histories.py`). After each fault, all observers must become
-healthy with the present history.
+The checkers of the other phases assume one log, so this phase runs after them. It has its own
+random stream and its own checker (`check_claim`). After each fault, all observers must become
+healthy with the current history.
 
 A replacement is a new bootstrap with the same flags, `--force-new-cluster` on an old state of a
-member, or the restore of a backup. The new log is shorter than the old one, as long, or longer,
-and may be compacted. A member of the old history may stay up, without a quorum.
+member, or the restore of a backup. The new log is shorter than the old one, as long, or longer, and
+may be compacted. A member of the old history may stay up, without a quorum.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ MAX_WRITES: Final = 50  # in a row: the store's digest is taken after each
 LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)  # of the new log from the old one
 
 Replace = Callable[[list["Member"]], list["Member"]]
-"""Given the founders that are down, writes the new data directories; returns whom to start."""
+"""Writes new data directories for the stopped initial members; returns those to start."""
 
 
 class _UncheckedLedger(Ledger):
-    """A replacement breaks the promises of the old history on purpose."""
+    """Checks nothing: a replacement discards durable state on purpose."""
 
     def recovered(self, member: Member, recovered: Recovered) -> None:
         """Nothing is checked."""

@@ -1,7 +1,7 @@
-"""`python -m jepsen_like replay`: one run again, as text or as a page with a time slider.
+"""`python -m jepsen_like replay`: repeat one run, as text or as a page with a time slider.
 
-Either a seed, or a scenario file that shrinking has written. What is asked for by `--member`,
-`--kind` and the times narrows the text, and asks for it; the page always holds the whole run.
+The run is a seed, or a scenario file that `shrink` has written. `--member`, `--kind` and the times
+filter the text, and imply `--text`; the page always holds the whole run.
 """
 
 from __future__ import annotations

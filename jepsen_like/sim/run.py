@@ -1,10 +1,10 @@
-"""One seed from start to verdict: safety phase, liveness phase, checks.
+"""One run, from seed to result: safety phase, liveness phase, checks.
 
-Phase 1: anything may fail; invariants are checked at every step. Phase 2: a random majority is
-healed, the others are stopped for good. Within a budget of election timeouts the healed must agree,
-accept writes and let keys expire, each of them must serve, and each must have a vote. Then the
-whole history is checked. A run in which too little succeeded is a failure, too. Last,
-the history is replaced below the observers, if there are any (`replacement.py`).
+Safety: anything may fail, and invariants are checked at every step. Liveness: a random majority is
+healed, and the others are stopped permanently. Within a budget of election timeouts the healed
+members must converge, accept writes and expire keys, and each must serve clients and be a voter.
+Then the whole history is checked. A run with too few successful writes also fails. Finally, if
+there are observers, the cluster's history is replaced under them (`replacement.py`).
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Run:
     def __init__(
         self, seed: int, config: SimConfig | None = None, script: Sequence[Action] | None = None
     ) -> None:
-        """`script`: what is done to the cluster, instead of what the seed would draw."""
+        """`script` replaces the actions that the seed would draw."""
         self.world = World(seed)
         self.config = config if config is not None else draw_config(self.world.rng("shape"))
         self.cluster = Cluster(self.world, self.config)
@@ -83,7 +83,7 @@ class Run:
         return self.executor.done
 
     def execute(self) -> RunResult:
-        """Run all phases; any broken promise ends the run with its text."""
+        """Run all phases; the first violation ends the run."""
         failure = ""
         try:
             self.safety()
@@ -92,7 +92,7 @@ class Run:
             self.replace_histories()
         except (Violation, InvariantViolation) as error:
             failure = f"{type(error).__name__}: {error}"
-        except Exception:  # production code failed in a way that breaks no promise
+        except Exception:  # an unexpected error in production code
             failure = traceback.format_exc()
         outcomes = [operation.outcome.value for operation in self.history.operations]
         counts = {outcome.value: outcomes.count(outcome.value) for outcome in Outcome}
@@ -133,7 +133,7 @@ class Run:
             for member in cluster.members.values()
             if not member.gone and (member.up or not (member.corrupted or member.lost))
         ]
-        # With changes under way only the members can say how many make a majority.
+        # With membership changes under way, the size of a majority is not known here.
         least = len(startable) if self.operator.changes else cluster.quorum()
         size = self._rng.randint(least, len(startable))
         healed = sorted(self._rng.sample(startable, size), key=lambda member: member.number)
@@ -196,8 +196,9 @@ class Run:
         return False
 
     def _latest_ttl_ns(self) -> int:
-        """When the last ttl was given: a disk may work off a slow job long after all has healed,
-        and what its member was asked before comes through only then."""
+        """When the last TTL was set. A disk may finish a slow job long after the healing, and its
+        member's earlier requests are committed only then.
+        """
         applied_ns = (
             applied.at_ns
             for applied in reversed(self.cluster.agreed.entries)
@@ -206,11 +207,10 @@ class Run:
         return next(applied_ns, 0)
 
     def _fail_unless_all_removed(self, failure: str) -> None:
-        """Without strict checks an operator may remove all members: then those that know it have to
-        leave.
+        """Raise Violation with this text, unless all members were removed.
 
-        One that was away meanwhile finds no member that could tell it, and stays. If the cluster
-        still has members, raises Violation with this text.
+        Without strict checks an operator may remove all members. Those that know of their removal
+        must then exit. One that was unreachable meanwhile has no peer to learn it from, and stays.
         """
         if self.operator.has_members():
             raise Violation(f"{failure}: {self._positions()}")
@@ -223,7 +223,7 @@ class Run:
             raise Violation(f"everybody was removed, but {staying} did not leave")
 
     def _client_time_ns(self) -> int:
-        """Time that the clients themselves take: to give up old requests, and to think."""
+        """Time that the clients themselves need: for old requests to time out, and to think."""
         config = self.config
         thinking_ms = min(20_000, LIVENESS_WRITES * 10 * config.think_ms // config.clients)
         return (2_000 + config.client_timeout_ms + thinking_ms) * MILLISECOND_NS
@@ -269,6 +269,6 @@ def run_seed(seed: int, config: SimConfig | None = None) -> RunResult:
 
 
 def prepared_run(seed: int, safety_ms: int | None = None) -> Run:
-    """A run with the shape that its seed draws, and this length if one is given; not begun."""
+    """An unstarted run with the config that its seed draws, and optionally this length."""
     run = Run(seed)
     return run if safety_ms is None else Run(seed, run.config._replace(safety_ms=safety_ms))

@@ -1,4 +1,4 @@
-"""A run written down: seed, shape and all that is done to the cluster, as a short JSON file.
+"""Scenario files: the seed, config and actions of a run, as short JSON.
 
     {
      "format": 1,
@@ -11,8 +11,8 @@
      ]
     }
 
-Of the shape only what differs from the defaults is written. Times of actions are in ms of virtual
-time with up to six decimals. Everything read is checked before anything is run.
+`shape` holds the fields of `SimConfig` that differ from the defaults. Times are in ms of virtual
+time with up to six decimals. A file is validated completely before anything is run.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ DEFAULTS: Final = SimConfig()
 
 
 class Malformed(ValueError):
-    """A file is no scenario; the text says where and why."""
+    """A file is not a valid scenario; the message says where and why."""
 
 
 class Scenario(NamedTuple):
@@ -47,7 +47,7 @@ class Scenario(NamedTuple):
     fails: str = ""
 
     def prepare(self) -> Run:
-        """A run that has not begun. Raises Malformed if an action cannot be carried out."""
+        """An unstarted run. Raises Malformed if an action is unknown or has wrong details."""
         run = Run(self.seed, self.config, self.actions)
         for place, action in enumerate(self.actions, 1):
             try:

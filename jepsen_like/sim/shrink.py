@@ -1,9 +1,9 @@
-"""Shortens a failing run to one that still fails in the same way.
+"""`python -m jepsen_like shrink`: minimize a failing run, so that it still fails in the same way.
 
-Delta debugging: leave out actions (a fault together with its end), then everything about the shape
-that need not be so, again and again until nothing more can go. A candidate is kept only if it fails
-with the same kind of failure: the same text but for numbers and names. Deterministic but for the
-bound in seconds: candidates come in a fixed order, and a run is a function of its scenario.
+Delta debugging: remove actions (a fault together with its healing), then reset settings to their
+defaults, and repeat until nothing changes. A candidate is kept only if it has the same kind of
+failure: the same text apart from numbers and names. Apart from the time limit this is
+deterministic: candidates come in a fixed order, and a run is a function of its scenario.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from jepsen_like.sim.nemesis import Action, pairs
 from jepsen_like.sim.run import Run, prepared_run
 from jepsen_like.sim.scenario import DEFAULTS, Scenario
 
-MAX_ROUNDS: Final = 5  # of actions, then shape; two or three are usual
+MAX_ROUNDS: Final = 5  # of actions, then config; two or three are usual
 # These settings are not replaced by their defaults: they have steps of their own, or none.
 SPARED: Final = ("members", "clients", "safety_ms", "check_core")
 # Details of actions that hold the number of a member, several of them, and two that are connected.
@@ -73,7 +73,7 @@ def kind_of(failure: str) -> str:
 
 
 def _without_nested(text: str) -> str:
-    """Without what stands in brackets, from the inside out."""
+    """Replace everything in brackets, from the inside out."""
     while True:
         shorter = re.sub(r"\w*\([^()\[\]{}]*\)|\[[^()\[\]{}]*\]|\{[^()\[\]{}]*\}", "*", text)
         if shorter == text:
@@ -124,7 +124,7 @@ class _Search:
         self._known: dict[str, bool] = {}
 
     def fails(self, candidate: Scenario) -> bool:
-        """Whether it fails in the same way; at the bounds nothing does any more."""
+        """Whether the candidate fails in the same way; always False once a limit is reached."""
         key = repr(candidate)
         if key in self._known:
             return self._known[key]
@@ -184,7 +184,7 @@ class _Search:
                 ):
                     break
 
-    # --- shape --------------------------------------------------------------------------
+    # --- config -------------------------------------------------------------------------
 
     def simplify_config(self) -> None:
         """Shorter, then with fewer clients and members, then with usual settings."""

@@ -1,9 +1,13 @@
-"""Members that applied the same entries must have the same state, at every index.
+"""Checks that members and observers that applied the same entries have the same state.
 
-Used by `member.py` and `observer.py`. Every event is compared as clients see it: that of the first
-member has to agree with the model, those of the others with the first. After every batch: log time,
-counters and the program's own state machine. Every so many entries, at a CHECK in the log, and
-after a restore: the digest of everything.
+Every event is compared as clients see it: the first member's with the model, the others' with the
+first. Log time, counters and the application's state machine are compared after every batch. The
+digest of the whole store is compared every so many entries, at a CHECK, and after a restore.
+
+`check_claim` checks an observer's claim to have all entries that were committed some time ago, also
+across a replacement of the history. Its state must be that of a history that was current at that
+time or later, at a high enough index. Stores are compared by digest, independently of the log
+checksum under test.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class ReferenceStates:
 
 
 class StateComparison:
-    """One member's part of it; the listener of its replica's checks."""
+    """Compares one member's state with the reference; also listens to its replica's checks."""
 
     def __init__(self, number: int, reference: ReferenceStates, agreed: AgreedLog) -> None:
         self._number = number
@@ -63,8 +67,10 @@ class StateComparison:
     def apply(
         self, replica: Replica, committed: list[Entry], every: int, tally: Tally | None = None
     ) -> None:
-        """Have a replica apply entries, and compare all of it; at `every` so many of the log, the
-        whole store. An observer has no machine, so no `tally`, and is never the first."""
+        """Apply entries to a replica and compare the results; compare the digest at each multiple
+        of `every`. An observer has no state machine, so no `tally`, and never applies an entry
+        first.
+        """
         if tally is None and committed[-1].index > len(self._agreed.entries):
             raise Violation(
                 f"observer {self._number} shows log index {committed[-1].index}, but no member has "
@@ -91,7 +97,7 @@ class StateComparison:
             )
 
     def compare_batch(self, before: int, applied: int, store: Store, tally: Tally | None) -> None:
-        """Compare what was changed since store index `before`, and where that has led to."""
+        """Compare the events since store index `before`, and the resulting state."""
         events = self._reference.events
         latest = list(islice(reversed(store._history.slots), store.index - before))
         for index, event in enumerate(reversed(latest), store.index - len(latest) + 1):
@@ -128,8 +134,8 @@ def _expiration_ns(node: EventNode | None) -> int:
 def check_event(body: bytes, ends_ns: tuple[int, int], change: Change) -> None:
     """Compare an event with the model: members that run the same code make the same mistakes.
 
-    `body` is the event's document, which has the ends of ttls in another form: so these come
-    apart, of the node and of the previous one, 0 for none. Raises Violation.
+    `body` has expiration times in another format, so `ends_ns` gives those of the node and the
+    previous node, 0 for none. Raises Violation.
     """
     document = json.loads(body)
     shown = (

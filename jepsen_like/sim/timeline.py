@@ -1,13 +1,10 @@
-"""A recorded run as a sequence of lines, as `replay` shows it in text and on its page.
-
-record(run)              execute it and keep everything
-lines(timeline, wanted)  as text: time, who, what; filtered
-"""
+"""A recorded run as a sequence of lines, which `replay` shows as text and on its page."""
 
 from __future__ import annotations
 
 import heapq
 import re
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
@@ -20,12 +17,12 @@ if TYPE_CHECKING:
 
     from jepsen_like.check.history import Operation
     from jepsen_like.sim.config import SimConfig
-    from jepsen_like.sim.run import Run, RunResult
+    from jepsen_like.sim.run import Run
     from jepsen_like.sim.trace import Event, Frame, State
 
 KINDS: Final = ("frame", "state", "member", "fault", "client", "note")
 LONG_ID: Final = re.compile(r"\b\d{10,20}\b")
-CLIENT_NOTES: Final = ("client", "member")  # told better by operations and by states
+CLIENT_NOTES: Final = ("client", "member")  # operations and states show these better
 
 
 class Timeline(NamedTuple):
@@ -35,7 +32,7 @@ class Timeline(NamedTuple):
     config: SimConfig
     failure: str
     healed_ns: int
-    """When the phase in which things break ends."""
+    """When the safety phase ends."""
     end_ns: int
     names: dict[int, str]
     frames: list[Frame]
@@ -46,7 +43,7 @@ class Timeline(NamedTuple):
 
 
 class LineFilter(NamedTuple):
-    """Which lines: all that match every part; empty sets ask for everything."""
+    """Selects the lines that match all fields; an empty set matches everything."""
 
     members: frozenset[int] = frozenset()
     kinds: frozenset[str] = frozenset()
@@ -72,11 +69,7 @@ class Line(NamedTuple):
 def record(run: Run) -> Timeline:
     """Execute a run that has not begun yet, and keep what happens."""
     recorder = run.world.recorder = Recorder(run.world)
-    return collect(run, recorder, run.execute())
-
-
-def collect(run: Run, recorder: Recorder, result: RunResult) -> Timeline:
-    """Put together a finished run and its recorder."""
+    result = run.execute()
     names = {number: member.name for number, member in run.cluster.members.items()}
     for frame in recorder.frames:
         names.setdefault(frame.to, f"{frame.to:x}")
@@ -98,11 +91,7 @@ def lines(timeline: Timeline, wanted: LineFilter) -> Iterator[Line]:
         _frame_lines(timeline),
         iter(sorted(_client_lines(timeline))),
     )
-    return (line for line in heapq.merge(*sources, key=_time) if wanted.matches(line))
-
-
-def _time(line: Line) -> int:
-    return line.at_ns
+    return (line for line in heapq.merge(*sources, key=attrgetter("at_ns")) if wanted.matches(line))
 
 
 def _frame_lines(timeline: Timeline) -> Iterator[Line]:
@@ -154,7 +143,7 @@ def _event_lines(timeline: Timeline) -> Iterator[Line]:
 
 
 def _named(words: str, names: dict[int, str]) -> str:
-    """With names in place of the long ids of members that joined later."""
+    """Replace the long ids of members that joined later with their names."""
     return LONG_ID.sub(lambda found: names.get(int(found[0]), found[0]), words)
 
 
@@ -180,7 +169,7 @@ def _client_lines(timeline: Timeline) -> Iterable[Line]:
 
 
 def member_of(one: Operation) -> int:
-    """The member an operation was sent to; the history also has the number of its start."""
+    """The member that an operation was sent to, without the incarnation."""
     return one.member // 1_000_000
 
 

@@ -1,12 +1,12 @@
-"""A recorder that keeps all that happens in a run.
+"""Records everything that happens in a run, for `replay`.
 
-It draws no random numbers, schedules nothing and changes nothing, so a run with a recorder is step
-for step the run without (same fingerprint). Used by `replay`, through `timeline.py`. Frames are
-kept as the objects that production made; they are immutable.
+The recorder draws no random numbers, schedules nothing and changes nothing, so a run has the same
+fingerprint with and without it. Frames are kept as the immutable objects that production created.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -15,24 +15,17 @@ if TYPE_CHECKING:
     from jepsen_like.sim.world import World
 
 
+@dataclass(slots=True, eq=False)
 class Frame:
-    __slots__ = (
-        "arrived_ns", "at_ns", "content", "incarnation", "lost_ns", "number", "sender", "to", "why",
-    )  # fmt: skip
-
-    def __init__(
-        self, number: int, at_ns: int, sender: int, to: int, content: object, incarnation: int
-    ) -> None:
-        """`incarnation`: of the receiver, when it was sent."""
-        self.number = number
-        self.at_ns = at_ns
-        self.sender = sender
-        self.to = to
-        self.content = content
-        self.incarnation = incarnation
-        self.arrived_ns: list[int] = []
-        self.lost_ns = -1
-        self.why = ""  # why it was lost
+    number: int
+    at_ns: int
+    sender: int
+    to: int
+    content: object
+    incarnation: int  # of the receiver, when the frame was sent
+    arrived_ns: list[int] = field(default_factory=list)
+    lost_ns: int = -1
+    why: str = ""  # why it was lost
 
 
 class State(NamedTuple):
@@ -50,8 +43,7 @@ class State(NamedTuple):
 
 
 class Event(NamedTuple):
-    """A moment: `kind` is start, end, pause, resume, fault or note; member 0: of no single
-    member."""
+    """An instant: start, end, pause, resume, fault or note. `member` is 0 if it has none."""
 
     at_ns: int
     kind: str
@@ -63,7 +55,7 @@ DOWN = "down"
 
 
 class Recorder:
-    """Keeps what it is told, in order of time; a run is bounded, and so is this."""
+    """Stores a run's frames, states and events in time order; the run's length limits its size."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -81,7 +73,7 @@ class Recorder:
         return number
 
     def delivered(self, number: int) -> None:
-        """It reaches its receiver's machine; it is lost if the process there is another one."""
+        """A frame reaches the receiver's machine; it is lost if that incarnation has ended."""
         frame = self.frames[number - 1]
         state = self._latest.get(frame.to)
         if state is None or state.role == DOWN:
@@ -97,8 +89,8 @@ class Recorder:
         frame.why = why
 
     def state(
-        self, member: int, incarnation: int, role: str, term: int, commit: int, applied: int, last: int,
-        first: int,
+        self, member: int, incarnation: int, role: str, term: int, commit: int, applied: int,
+        last: int, first: int,
     ) -> None:  # fmt: skip
         """A running member after a step; only changes are kept."""
         state = State(
@@ -130,7 +122,7 @@ class Recorder:
         self._event("fault", 0, name, *parts)
 
     def note(self, parts: tuple[object, ...]) -> None:
-        """That a frame was taken in is known from the frame itself."""
+        """Record a note, unless it reports a received frame, which is already recorded."""
         if len(parts) != 3 or parts[1] != "<-":
             self._event("note", 0, *parts)
 
@@ -139,7 +131,7 @@ class Recorder:
 
 
 def recording(recorder: Recorder, number: int, deliver: Callable[[], None]) -> Callable[[], None]:
-    """`deliver`, and tell the recorder of it."""
+    """Wrap `deliver` so that the recorder sees the delivery."""
 
     def arrive() -> None:
         recorder.delivered(number)

@@ -1,8 +1,8 @@
-"""A snapshot on its way between two members, chunk by chunk, and what can interrupt it.
+"""The transfer of a snapshot between two members, chunk by chunk, and what can interrupt it.
 
-As in production the content travels apart from the frames, over a connection that is reliable
-until it breaks: a cut link, the end of either process, or a random reset. The receiver
-restores and stores each chunk as it comes, and takes the message when all is durable.
+As in production, the content is sent separately from the frames, over a connection that is reliable
+until it breaks: by a cut link, the exit of either process, or a random reset. The receiver restores
+and stores each chunk as it arrives, and processes the message once everything is durable.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RESET_PROBABILITY = 0.03  # of each chunk
 
 
 def send_snapshot(sender: Member, message: InstallSnapshot) -> None:
-    """Bring a stored snapshot to a follower, unless one is on its way."""
+    """Send a stored snapshot to a follower, unless one is already in flight."""
     in_flight = sender.sending_snapshots
     if message.to in in_flight:
         return
@@ -67,10 +67,10 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
 
     def alive() -> bool:
         return (
-            sender.up and sender.incarnation == sender_incarnation and peer.up and peer.incarnation == peer_incarnation
-            and network.connected(sender.number, peer.number)
-            and network.connected(peer.number, sender.number)
-        )  # fmt: skip
+            sender.is_running(sender_incarnation)
+            and peer.is_running(peer_incarnation)
+            and network.reachable(*link)
+        )
 
     def step(place: int) -> None:
         if not alive() or sender.rng.random() < RESET_PROBABILITY:
@@ -86,7 +86,7 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
             world.after(sender.rng.randint(1, 5) * MILLISECOND_NS + lag_ns, lambda: step(place + 1))
 
     def wait() -> None:
-        """For the receiver's report, or until the connection is dead."""
+        """Wait for the receiver's report, or until the connection is dead."""
         if not alive():
             end(False)
         elif not over:
@@ -158,7 +158,7 @@ class Receiver:
     def abandon(self) -> None:
         self._failed = True
         member = self._member
-        if member.up and member.incarnation == self._incarnation:
+        if member.is_running(self._incarnation):
             member.snapshot_queue.submit(self._abort, lambda _, error: None)
 
     def _abort(self) -> None:

@@ -1,9 +1,9 @@
-"""The clients: a mix of writes, reads and watches, with unique values, on few keys.
+"""The clients: a mix of all kinds of writes, reads and watches, with unique values, on few keys.
 
-Each client waits for its answer or gives up after its timeout, and waits a while before the next
-operation. What it was told is written down in the history exactly as it arrived; a refusal by a
-member that is down is `failed`, since nothing was sent. A timeout is `unknown`, and so is all that
-production marks as indefinite; some clients send the very same request once more then.
+Each client waits for a response or its timeout, then pauses before the next operation. The history
+records each response exactly as it arrived. A request to a stopped member is `failed`, since
+nothing was sent. A timeout is `unknown`, as is every outcome that production marks as indefinite;
+some clients then send the same request again.
 """
 
 from __future__ import annotations
@@ -35,16 +35,18 @@ REGISTERS = tuple(b"/r/k%d" % number for number in range(6))
 TREE = (b"/d/a", b"/d/b", b"/d/s/a", b"/d/s/b", b"/d/_h", b"/_x/y")
 TIMED = (b"/t/a", b"/t/b", b"/t/c")
 QUEUE = b"/q"
-WATCHED = (b"/", b"/r", b"/r/k0", b"/d", b"/d/s", b"/d/s/a", b"/t", b"/t/a", b"/q", b"/_x")
 DIRECTORIES = (b"/", b"/d", b"/d/s", b"/r", QUEUE)
 READ = REGISTERS + REGISTERS + TREE + TIMED + DIRECTORIES
+RETRY_MS = 20  # until a request to a member that does not accept clients yet is retried
+READ_SHARE: Final = 0.5
+QUORUM_SHARE: Final = 0.2  # of the reads: they go to a member
 
 Seen = dict[bytes, tuple[bytes, int]]
 """Path -> value and modified index, as a client knows them."""
 
 
 def draw_request(rng: random.Random, seen: Seen, tag: bytes) -> Request:
-    """Any change; `tag` is its value, or takes the place of one."""
+    """A random write; `tag` is its value, or identifies it if it has none."""
     kind = rng.random()
     path = rng.choice(REGISTERS)
     if kind < 0.30:
@@ -74,7 +76,7 @@ def _draw_timed(rng: random.Random, tag: bytes) -> Request:
     if kind < 0.3:
         return Request(Op.UPDATE, path, tag, refresh=True, ttl_seconds=ttl)
     if kind < 0.35:
-        return Request(Op.UPDATE, path, tag)  # lives for ever from now on
+        return Request(Op.UPDATE, path, tag)  # removes the TTL
     return Request(Op.SET, path, tag, ttl_seconds=ttl)
 
 
@@ -99,15 +101,10 @@ def _draw_tree(rng: random.Random, tag: bytes) -> Request:
     if kind < 0.91:
         return Request(Op.SET, b"/d/s", tag, directory=True, ttl_seconds=rng.choice((1, 3)))
     if kind < 0.97:
-        # A directory takes no value; what was compared with is of no account to an update.
+        # A directory takes no value, so the tag goes into `prev_value`, which an update ignores.
         path, ttl = rng.choice((b"/d", b"/d/s")), rng.choice((None, 1, 3, 5))
         return Request(Op.UPDATE, path, directory=True, prev_value=tag, ttl_seconds=ttl)
     return Request(Op.SET, path + b"/below", tag)
-
-
-RETRY_MS = 20  # until a member that does not accept clients yet is asked again
-READ_SHARE: Final = 0.5
-QUORUM_SHARE: Final = 0.2  # of the reads: a member answers them
 
 
 class Workload:
@@ -124,7 +121,7 @@ class Workload:
             SimulatedClient(self, number).start()
 
     def clients_for(self, members: list[Member]) -> list[PinnedClient]:
-        """For each of these members a client that asks no other one."""
+        """Start one `PinnedClient` for each of these members."""
         first = self.cluster.config.clients + self.cluster.config.observers
         clients = [PinnedClient(self, first + place, one) for place, one in enumerate(members)]
         for client in clients:
@@ -184,7 +181,7 @@ class SimulatedClient:
             member = rng.choice(self._cluster.running())
         return member
 
-    # --- sending and answering ------------------------------------------------------------
+    # --- requests and responses -----------------------------------------------------------
 
     def _begin(self, member: Source, operations: list[Operation]) -> Operation:
         incarnation = self._process_id(member)
@@ -203,7 +200,7 @@ class SimulatedClient:
         def arrive() -> None:
             if operation.outcome is not Outcome.PENDING or self._cut_off(member):
                 return
-            if not member.up or member.incarnation != incarnation:
+            if not member.is_running(incarnation):
                 # No process listens there: the request was never sent.
                 self._respond(member, operation, lambda: _set_outcome(operation, Outcome.FAILED))
             elif not member.accepting():
@@ -251,7 +248,7 @@ class SimulatedClient:
         self._get(self._any_member(), operation.node_path, quorum=True)
 
     def _may_repeat(self, request: Request) -> bool:
-        """Times are judged from the first request on, so one with a ttl is not repeated."""
+        """A request with a TTL is not repeated: expiry is checked from the first request on."""
         if self._workload.stopped or request.op == Op.COMMAND or request.ttl_seconds is not None:
             return False
         return self._rng.random() < self._cluster.config.repeat_share
@@ -306,7 +303,7 @@ class SimulatedClient:
         if operation.node_value is not None:
             self._seen[operation.node_path] = (operation.node_value, operation.index)
 
-    # --- commands to the machine beside the keys --------------------------------------------
+    # --- commands to the application's state machine ----------------------------------------
 
     def _command(self, member: Member) -> None:
         operation = self._begin(member, self._workload.history.commands)
@@ -346,7 +343,7 @@ class SimulatedClient:
         def ready(failure: Unavailable | None) -> None:
             if failure is not None:
                 self._respond(member, operation, lambda: _set_outcome(operation, Outcome.FAILED))
-            elif member.up and member.incarnation == incarnation:
+            elif member.is_running(incarnation):
                 read_store()
 
         def read() -> None:
@@ -378,9 +375,9 @@ class SimulatedClient:
 
 
 class PinnedClient(SimulatedClient):
-    """Insists on one member until that has taken a write and answered a quorum read.
+    """Retries at one member until it has served a write and a quorum read.
 
-    Other clients ask any member, and do not notice one that is stuck.
+    Other clients use any member, and would not notice one that is stuck.
     """
 
     def __init__(self, workload: Workload, number: int, member: Member) -> None:
@@ -389,7 +386,7 @@ class PinnedClient(SimulatedClient):
         self._to_do = [self._write_one, self._read_one]
 
     def served(self) -> bool:
-        """Whether nothing is left to ask for; a removed member need not answer."""
+        """Whether both operations have succeeded; a removed member need not respond."""
         return not self._to_do or self._cluster.is_removed(self._member.number)
 
     def _think(self) -> None:
@@ -444,10 +441,10 @@ def _rejected(operation: Operation, error: StoreError) -> None:
 
 
 class ObserverClient(SimulatedClient):
-    """A client that works at one observer: it reads and watches there, and writes through it.
+    """A client of one observer: it reads and watches there, and writes through it.
 
-    Whatever it has written or was told is in all that it reads there next. The history has all of
-    it as done at the observer; `check_local_reads` then judges it like the plain reads of one
+    Its later reads reflect everything that it has written or read. The history attributes all its
+    operations to the observer, so `check_local_reads` checks them like the local reads of one
     member.
     """
 
@@ -476,16 +473,16 @@ class ObserverClient(SimulatedClient):
         return super()._process_id(self._observer)
 
     def _respond(self, source: Source, operation: Operation, fill: Callable[[], None]) -> None:
-        """A member's answer is held back until the observer shows as much."""
+        """Hold a member's response back until the observer has applied as much."""
         observer = self._observer
-        response = partial(super()._respond, observer, operation, fill)
+        respond = partial(super()._respond, observer, operation, fill)
         if source is observer:
-            response()
+            respond()
             return
         applied_index = source.replica.applied_index if source.up else 0
-        hold = partial(self._hold, operation, applied_index, response)
-        self._world.after(self._delay_ns(), partial(observer.deliver, observer.incarnation, hold))
+        hold = partial(self._hold, operation, applied_index, respond)
+        observer.deliver_after(self._delay_ns(), hold)
 
-    def _hold(self, operation: Operation, applied_index: int, response: Callable[[], None]) -> None:
+    def _hold(self, operation: Operation, applied_index: int, respond: Callable[[], None]) -> None:
         if operation.member == self._process_id(self._observer):  # else its connection has gone
-            self._observer.state.once_applied(applied_index, response)
+            self._observer.state.once_applied(applied_index, respond)

@@ -1,7 +1,8 @@
-"""Virtual time: a heap of actions ordered by time, then by the order they were asked for.
+"""Virtual time: a heap of actions ordered by time, then by scheduling order; and machine clocks.
 
-Nothing in a run reads a real clock or an unseeded random number. Streams of random numbers
-are named, so that a new consumer does not shift the draws of the others.
+Nothing in a run reads a real clock or an unseeded random number. Random streams are named, so a new
+consumer does not shift the draws of the others.
+
 Invariants: time never goes back; two runs of one seed execute the same actions in the same order
 (`fingerprint` condenses them for comparison).
 """
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 TRACE_EVENTS: Final = 100  # what a failure report shows
 INSPECT_EVERY: Final = 64  # events
 FIRST_PLAN: Final = 1 << 60  # plans have negative numbers, so they come first in their moment
+EPOCH_NS: Final = 1_795_000_000 * 1_000_000_000  # when every simulated run begins: late 2026
+MAX_DRIFT_PPM: Final = 5_000  # 0.5 %: far worse than any crystal
 
 
 class World:
@@ -54,10 +57,10 @@ class World:
         heapq.heappush(self._heap, (self.now_ns + delay_ns, self._sequence, action))
 
     def plan(self, delay_ns: int, action: Callable[[], None]) -> None:
-        """Run `action` when `delay_ns` have passed, before all else of that moment.
+        """Run `action` after `delay_ns`, before all events of that instant.
 
-        For what is done to the cluster from outside: no event of it, and not in the fingerprint, so
-        that a run whose faults were drawn and one that repeats them from a script are the same.
+        For actions from outside the cluster. They are neither events nor part of the fingerprint,
+        so a run with drawn faults equals one that repeats them from a script.
         """
         self._plans += 1
         heapq.heappush(self._heap, (self.now_ns + delay_ns, self._plans, action))
@@ -104,11 +107,14 @@ def _show(part: object) -> str:
     return text if len(text) <= 200 else text[:200] + "..."
 
 
-EPOCH_NS: Final = 1_795_000_000 * 1_000_000_000  # when every simulated run begins: late 2026
-MAX_DRIFT_PPM: Final = 5_000  # 0.5 %: far worse than any crystal
-
-
 class Clock:
+    """The monotonic clock and the wall clock of one simulated machine.
+
+    The monotonic clock drifts at a small rate that may change, and drives the ticks, with jitter.
+    The nemesis moves the wall clock by up to hours. Safety must not depend on either clock; only
+    the TTL guarantee does, within the drift.
+    """
+
     __slots__ = (
         "_drift_ppm", "_rng", "_since_ns", "_start_ns", "_tick_ns", "_world", "wall_offset_ns",
     )  # fmt: skip
@@ -128,13 +134,13 @@ class Clock:
         return self._start_ns + passed_ns + passed_ns * self._drift_ppm // 1_000_000
 
     def set_drift(self, ppm: int) -> None:
-        """From now on it gains so many millionths; what it shows at this moment stays."""
+        """Change the drift rate from now on, without a jump."""
         self._start_ns = self.monotonic_ns()
         self._since_ns = self._world.now_ns
         self._drift_ppm = ppm
 
     def wall_ns(self) -> int:
-        """Nanoseconds since 1970, as this machine believes."""
+        """Nanoseconds since 1970, by this machine's wall clock."""
         return EPOCH_NS + self._world.now_ns + self.wall_offset_ns
 
     def next_tick_ns(self) -> int:

@@ -1,9 +1,9 @@
-"""All that can be done to a simulated cluster: how it is chosen at random, and carried out.
+"""The faults of the simulator: how each is drawn at random, and how it is executed.
 
-Each module has two tables. `DRAWS`: by the name of a fault, as in `SimConfig.faults`, a function that
-chooses all details and hands the action with its end to the `FaultChooser`. `ACTIONS`: by the name of an
-action, a function that carries it out. Its keyword arguments are the action's details, under the
-names that scenario files have; `chance` seeds what is left to chance while it is carried out.
+Each module has two tables. `DRAWS` maps a fault's name, as in `SimConfig.faults`, to a function
+that draws the details and passes the action and its healing to the `FaultChooser`. `ACTIONS` maps
+an action's name to the function that executes it. Its keyword arguments are the action's details,
+named as in scenario files; `chance` seeds any randomness during the execution.
 """
 
 from __future__ import annotations

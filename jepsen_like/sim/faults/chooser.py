@@ -1,4 +1,4 @@
-"""What the modules of faults choose with: random numbers, the members, and actions for later."""
+"""`FaultChooser`: picks random targets for a fault, and executes or schedules its actions."""
 
 from __future__ import annotations
 
@@ -9,20 +9,22 @@ from jepsen_like.base import MILLISECOND_NS
 
 if TYPE_CHECKING:
     import random
+    from collections.abc import Callable
 
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
-    from jepsen_like.sim.nemesis import Executor
 
 DOWN_MS = (1, 20, 100, 500, 2000)  # how long a supervisor takes
 CHANCES = 1 << 32
 
 
 class FaultChooser:
-    def __init__(self, cluster: Cluster, executor: Executor, rng: random.Random) -> None:
+    def __init__(
+        self, cluster: Cluster, act: Callable[[str, dict[str, Any]], None], rng: random.Random
+    ) -> None:
         self.cluster = cluster
         self.rng = rng
-        self._executor = executor
+        self._act = act
         self._world = cluster.world
 
     # --- choosing -----------------------------------------------------------------------
@@ -36,7 +38,7 @@ class FaultChooser:
         return self.cluster.leader() if self.rng.random() < 0.5 else self.running()
 
     def numbers(self) -> list[int]:
-        """All members that there are, up or not."""
+        """The numbers of all members, running or not."""
         return sorted(self.cluster.members)
 
     def majority(self) -> list[int]:
@@ -54,18 +56,18 @@ class FaultChooser:
     # --- acting -------------------------------------------------------------------------
 
     def act(self, name: str, /, **details: Any) -> None:
-        self._executor.act(name, details)
+        self._act(name, details)
 
     def later(self, delay_ms: int, name: str, /, **details: Any) -> None:
-        """Do it then; in most cases this is the end of a fault."""
-        self._world.plan(delay_ms * MILLISECOND_NS, partial(self._executor.act, name, details))
+        """Schedule an action, usually the one that heals a fault."""
+        self._world.plan(delay_ms * MILLISECOND_NS, partial(self._act, name, details))
 
     def when_writing(self, member: Member, name: str, /, **details: Any) -> None:
-        """Do it in the middle of a write of this member, ten times out of eleven."""
+        """Execute an action during one of this member's disk writes, ten times out of eleven."""
         incarnation = member.incarnation
 
         def attempt(left: int) -> None:
-            if self._executor.stopped or not member.up or member.incarnation != incarnation:
+            if self.cluster.frozen or not member.is_running(incarnation):
                 return
             if left and not member.wal_queue.busy:
                 self._world.plan(MILLISECOND_NS, lambda: attempt(left - 1))

@@ -1,4 +1,4 @@
-"""Wall clocks jump, one or all differently; clocks run too fast or too slow."""
+"""Clock faults: wall clocks jump, on one member or on all; clocks run too fast or too slowly."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 HOUR_S = 3600
 
-# --- carrying out --------------------------------------------------------------------------
+# --- actions -------------------------------------------------------------------------------
 
 
 def wall_jump(cluster: Cluster, *, member: int, seconds: int) -> None:
@@ -32,7 +32,7 @@ def drift(cluster: Cluster, *, member: int, ppm: int) -> None:
 
 ACTIONS: dict[str, Callable[..., None]] = {"wall jump": wall_jump, "drift": drift}
 
-# --- choosing at random --------------------------------------------------------------------
+# --- random draws --------------------------------------------------------------------------
 
 
 def _jump(chooser: FaultChooser, number: int) -> None:

@@ -1,7 +1,7 @@
-"""Disks are slow or full, refuse to sync, have a flipped bit or an old state, or are empty.
+"""Disk faults: slow or full disks, failed syncs, flipped bits, old or empty data directories.
 
-At most a minority of disks is damaged in a run, and a damaged member that refuses to start comes
-back only as a new member: the cluster promises to survive no more than that.
+At most a minority of the disks is corrupted in a run, and a corrupted member that refuses to start
+returns only as a new member: the cluster does not guarantee to survive more.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.faults.chooser import FaultChooser
     from jepsen_like.sim.member import Member
 
-# --- carrying out --------------------------------------------------------------------------
+# --- actions -------------------------------------------------------------------------------
 
 
 def slow_disk(cluster: Cluster, *, member: int, ms: int = 0) -> None:
@@ -40,7 +40,7 @@ def failed_sync(cluster: Cluster, *, member: int) -> None:
 
 
 def bit_flip(cluster: Cluster, *, member: int, chance: int, ms: int) -> None:
-    """Kill the member and damage a stored byte, away from the end of its newest log."""
+    """Kill the member and corrupt a stored byte, away from the end of its newest log."""
     victim = cluster.members.get(member)
     if victim is not None and victim.up:
         victim.kill()
@@ -85,7 +85,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "old disk": old_disk,
 }
 
-# --- choosing at random --------------------------------------------------------------------
+# --- random draws --------------------------------------------------------------------------
 
 
 def _draw_slow_disk(chooser: FaultChooser) -> None:

@@ -1,4 +1,4 @@
-"""Snapshots at bad moments, checks of the data, and calls from outside the cluster."""
+"""Snapshots at bad moments, consistency checks, and connections from outside the cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.faults.chooser import FaultChooser
     from jepsen_like.sim.member import Member
 
-# --- carrying out --------------------------------------------------------------------------
+# --- actions -------------------------------------------------------------------------------
 
 
 def snapshot(cluster: Cluster, *, members: list[int]) -> None:
@@ -38,7 +38,7 @@ def check(cluster: Cluster, *, number: int) -> None:
 
 
 def stranger(cluster: Cluster, *, member: int, sender: int, foreign: bool, terms: int) -> None:
-    """A removed member, or one of another cluster, calls and asks for votes far ahead."""
+    """A removed member, or one of another cluster, connects and requests votes in a high term."""
     called = cluster.members.get(member)
     if called is not None:
         called.deliver(called.incarnation, lambda: _stranger_calls(called, sender, foreign, terms))
@@ -61,7 +61,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "stranger": stranger,
 }
 
-# --- choosing at random --------------------------------------------------------------------
+# --- random draws --------------------------------------------------------------------------
 
 
 def _draw_two_snapshots(chooser: FaultChooser) -> None:

@@ -1,4 +1,4 @@
-"""Links are cut, slow, clogged or lossy; clients do not get through."""
+"""Network faults: cut, slow, clogged or lossy links, and clients that cannot get through."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.faults.chooser import FaultChooser
 
-# --- carrying out --------------------------------------------------------------------------
+# --- actions -------------------------------------------------------------------------------
 
 
 def cut(cluster: Cluster, *, side: list[int], others: list[int], into: bool, out: bool) -> None:
@@ -19,8 +19,8 @@ def cut(cluster: Cluster, *, side: list[int], others: list[int], into: bool, out
     cluster.network.partition(set(side), set(others), into=into, out=out)
 
 
-def mend(cluster: Cluster, *, side: list[int], others: list[int], into: bool, out: bool) -> None:
-    cluster.network.mend(set(side), set(others), into=into, out=out)
+def heal(cluster: Cluster, *, side: list[int], others: list[int], into: bool, out: bool) -> None:
+    cluster.network.heal_partition(set(side), set(others), into=into, out=out)
 
 
 def loss(cluster: Cluster, *, share: float = 0.0) -> None:
@@ -69,7 +69,7 @@ CUTS = ("partition", "isolate leader", "one way", "bridge", "long absence")
 
 ACTIONS: dict[str, Callable[..., None]] = {
     **dict.fromkeys(CUTS, cut),
-    **{f"heal {name}": mend for name in CUTS},
+    **{f"heal {name}": heal for name in CUTS},
     "loss": loss,
     "heal loss": loss,
     "duplicate": duplicate,
@@ -84,7 +84,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "heal cut off clients": let_clients_in,
 }
 
-# --- choosing at random --------------------------------------------------------------------
+# --- random draws --------------------------------------------------------------------------
 
 
 def _split(
@@ -105,7 +105,7 @@ def _draw_partition(chooser: FaultChooser) -> None:
 
 
 def _draw_isolate_leader(chooser: FaultChooser) -> None:
-    """Alone, or with those who have no vote: they must not count towards a majority."""
+    """Isolate the leader alone, or with the learners, which must not count towards a quorum."""
     leader = chooser.cluster.leader()
     if leader is not None:
         learners = leader.replica.core.membership.learners
@@ -114,7 +114,7 @@ def _draw_isolate_leader(chooser: FaultChooser) -> None:
 
 
 def _draw_one_way(chooser: FaultChooser) -> None:
-    """One side hears, but is not heard; or it is heard, but does not hear."""
+    """One member can receive but not send, or the reverse."""
     member = chooser.leader_or_any()
     if member is not None:
         into = chooser.rng.random() < 0.5
@@ -166,7 +166,7 @@ def _draw_slow_link(chooser: FaultChooser) -> None:
 
 
 def _draw_delay(chooser: FaultChooser) -> None:
-    """A far away site, or a network that is all but gone."""
+    """A distant site, or a network that is almost down."""
     ms, jitter_ms = chooser.rng.choice(((75, 50), (75, 50), (5000, 500)))
     leader = chooser.cluster.leader()
     choices = [

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.faults.chooser import FaultChooser
 
-# --- carrying out --------------------------------------------------------------------------
+# --- actions -------------------------------------------------------------------------------
 
 
 def kill(cluster: Cluster, *, observer: int, ms: int) -> None:
@@ -39,12 +39,12 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "pause observer": pause,
     "heal pause observer": resume,
     "cut off observer": network.cut,
-    "heal cut off observer": network.mend,
+    "heal cut off observer": network.heal,
     "slow observer": network.delay,
     "heal slow observer": network.no_delay,
 }
 
-# --- choosing at random --------------------------------------------------------------------
+# --- random draws --------------------------------------------------------------------------
 
 
 def _any(chooser: FaultChooser) -> int | None:

@@ -1,5 +1,4 @@
-"""Processes are paused, or killed at any step or disk call, one or many, even while they
-recover."""
+"""Process faults: pauses, kills and power cuts, at any step or disk call, also during recovery."""
 
 from __future__ import annotations
 
@@ -12,7 +11,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.faults.chooser import FaultChooser
 
-# --- carrying out --------------------------------------------------------------------------
+# --- actions -------------------------------------------------------------------------------
 
 
 def kill(cluster: Cluster, *, member: int, ms: int) -> None:
@@ -49,8 +48,7 @@ def end_at_call(cluster: Cluster, *, member: int, calls: int, power: bool = True
 def crash_in_recovery(
     cluster: Cluster, *, member: int, calls: list[int], power: bool, ms: int
 ) -> None:
-    """SIGKILL; then each of the next starts is cut short at the disk call that `calls` has for
-    it."""
+    """SIGKILL; each of the next starts then crashes at the disk call given in `calls`."""
     victim = cluster.members.get(member)
     if victim is not None and victim.up:
         victim.kill()
@@ -83,7 +81,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "heal pause": resume,
 }
 
-# --- choosing at random --------------------------------------------------------------------
+# --- random draws --------------------------------------------------------------------------
 
 
 def _draw_kill(chooser: FaultChooser) -> None:

@@ -1,4 +1,4 @@
-"""`python -m jepsen_like fates`: many seeds, or one again."""
+"""`python -m jepsen_like sim-layers`: run many seeds of the layers, or repeat one."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from jepsen_like.base import Violation
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.options import (
     PROGRAM,
     add_seeds,
@@ -29,7 +30,7 @@ from jepsen_like.sim.layers.run import BEGIN_S, LayerRun
 from kvraft.testing import virtual
 
 Execute = Callable[[LayerRun], Coroutine[Any, Any, list[str]]]
-"""Runs a layer; returns its requests to the store. Raises Violation for a broken promise."""
+"""Runs a layer and returns its requests to the store. Raises Violation."""
 
 LAYERS: Final[dict[str, Execute]] = {
     "fleet": fleet.execute,
@@ -38,16 +39,7 @@ LAYERS: Final[dict[str, Execute]] = {
     "confd": confd.execute,
 }
 SHARES: Final = {"fleet": 4, "flannel": 2, "locks": 2, "confd": 2}  # of all seeds
-
-
-class LayerVerdict(NamedTuple):
-    layer: str
-    seed: int
-    failure: str  # empty: passed
-    events: list[str]
-    virtual_s: float
-    requests: int
-    fingerprint: int  # of all requests to the store, and of the story
+HOUR_S: Final = 3600
 
 
 def layer_of_seed(seed: int) -> str:
@@ -55,24 +47,25 @@ def layer_of_seed(seed: int) -> str:
     return random.Random(f"layer {seed}").choices(list(SHARES), list(SHARES.values()))[0]
 
 
-def run_layer(layer: str, seed: int) -> LayerVerdict:
-    """One run; the same for the same seed, step for step, in any process."""
+def run_layer(layer: str, seed: int) -> LayerRun:
+    """Run one layer. The same seed gives the same run in any process."""
     layer_run = LayerRun(layer, seed)
     lost: list[str] = []  # errors of tasks that were not waited for
 
-    async def whole() -> tuple[float, list[str]]:
+    async def execute() -> list[str]:
         asyncio.get_running_loop().set_exception_handler(
             lambda _, context: lost.append(str(context.get("exception") or context["message"]))
         )
         calls = await LAYERS[layer](layer_run)
-        return virtual.now() - BEGIN_S, calls
+        layer_run.virtual_s = virtual.now() - BEGIN_S
+        return calls
 
-    virtual_s, failure = 0.0, ""
+    failure = ""
     calls: list[str] = []
     silenced = logging.root.manager.disable
     logging.disable()  # daemons log the faults that are injected here
     try:
-        virtual_s, calls = virtual.run(whole(), debug=False)
+        calls = virtual.run(execute(), debug=False)
     except Violation as error:
         failure = f"Violation: {error}"
     except Exception:  # another failure of the layer or the harness
@@ -81,11 +74,10 @@ def run_layer(layer: str, seed: int) -> LayerVerdict:
         logging.disable(silenced)
     if lost and not failure:
         failure = f"Violation: errors that nobody heard of: {'; '.join(lost)}"
-    fingerprint = zlib.crc32("\n".join([*calls, *layer_run.lines]).encode())
-    return LayerVerdict(layer, seed, failure, layer_run.lines, virtual_s, len(calls), fingerprint)
-
-
-HOUR_S: Final = 3600
+    layer_run.result = CheckResult(Verdict.FAILED if failure else Verdict.PASSED, failure, layer)
+    layer_run.requests = len(calls)
+    layer_run.fingerprint = zlib.crc32("\n".join([*calls, *layer_run.lines]).encode())
+    return layer_run
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -94,9 +86,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "Let fleets, networks, locks and files that follow keys live through faults, one from each "
         "seed,\nin virtual time, and check what they promise.",
         {
-            "fates": "2 000 seeds, some minutes",
-            "fates --seed 17": "one, step for step the same each time, with its story",
-            "fates --layer fleet --runs 100": "a hundred fleets",
+            "sim-layers": "2 000 seeds, some minutes",
+            "sim-layers --seed 17": "one, step for step the same each time, with its story",
+            "sim-layers --layer fleet --runs 100": "a hundred fleets",
         },
     )
     add_seeds(parser)
@@ -104,60 +96,41 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    seeds = seeds_of(options)
-    total = _Total(len(seeds))
+    seeds, began_s = seeds_of(options), time.monotonic()
+    done: Counter[str] = Counter()
+    failed: list[int] = []
+    virtual_s, requests = 0.0, 0
     try:
-        for verdict in run_seeds(partial(_run_one, options.layer), seeds, options.jobs):
-            total.add(verdict)
-            if verdict.failure or len(seeds) == 1:
-                _print_result(verdict, options.layer)
-            total.show_progress()
+        for layer_run in run_seeds(partial(_run_one, options.layer), seeds, options.jobs):
+            done[layer_run.layer] += 1
+            virtual_s += layer_run.virtual_s
+            requests += layer_run.requests
+            if layer_run.failure:
+                failed.append(layer_run.seed)
+            if layer_run.failure or len(seeds) == 1:
+                _print_result(layer_run, options.layer)
+            show_progress(done.total(), len(seeds), began_s, f"{len(failed)} failed")
     finally:  # also when it is interrupted
-        total.print_summary()
-    return 1 if total.failed else 0
+        print(
+            f"{virtual_s / HOUR_S:.1f} hours of virtual time, {requests} requests, in "
+            f"{time.monotonic() - began_s:.0f} s at commit {commit()}"
+        )
+        layers = ", ".join(f"{count} {layer}" for layer, count in sorted(done.items()))
+        which = f" {sorted(failed)}" if failed else ""
+        print(f"{done.total()} runs ({layers}), {len(failed)} failed{which}")
+    return 1 if failed else 0
 
 
-def _run_one(layer: str | None, seed: int) -> LayerVerdict:
+def _run_one(layer: str | None, seed: int) -> LayerRun:
     return run_layer(layer or layer_of_seed(seed), seed)
 
 
-def _print_result(verdict: LayerVerdict, layer: str | None) -> None:
-    """The reason and the command that repeats it come last, where they are seen."""
-    print(f"\n{verdict.layer}, seed {verdict.seed}:")
-    for line in verdict.events:
+def _print_result(layer_run: LayerRun, layer: str | None) -> None:
+    """Print the run's log; the reason and the command that repeats it come last."""
+    print(f"\n{layer_run.layer}, seed {layer_run.seed}:")
+    for line in layer_run.lines:
         print("   ", line)
-    if verdict.failure:
+    if layer_run.failure:
         chosen = f" --layer {layer}" if layer else ""
-        print(f"seed {verdict.seed} at commit {commit()} FAILED: {verdict.failure}")
-        print(f"again: {PROGRAM} fates --seed {verdict.seed}{chosen}", flush=True)
-
-
-class _Total:
-    def __init__(self, runs: int) -> None:
-        self.failed: list[int] = []
-        self._runs = runs
-        self._began_s = time.monotonic()
-        self._done: Counter[str] = Counter()
-        self._virtual_s = 0.0
-        self._requests = 0
-
-    def add(self, verdict: LayerVerdict) -> None:
-        self._done[verdict.layer] += 1
-        self._virtual_s += verdict.virtual_s
-        self._requests += verdict.requests
-        if verdict.failure:
-            self.failed.append(verdict.seed)
-
-    def show_progress(self) -> None:
-        failed = f"{len(self.failed)} failed"
-        show_progress(self._done.total(), self._runs, self._began_s, failed)
-
-    def print_summary(self) -> None:
-        layers = ", ".join(f"{count} {layer}" for layer, count in sorted(self._done.items()))
-        seconds = time.monotonic() - self._began_s
-        print(
-            f"{self._virtual_s / HOUR_S:.1f} hours of virtual time, {self._requests} requests, in "
-            f"{seconds:.0f} s at commit {commit()}"
-        )
-        failed = f" {sorted(self.failed)}" if self.failed else ""
-        print(f"{self._done.total()} runs ({layers}), {len(self.failed)} failed{failed}")
+        print(f"seed {layer_run.seed} at commit {commit()} FAILED: {layer_run.failure}")
+        print(f"again: {PROGRAM} sim-layers --seed {layer_run.seed}{chosen}", flush=True)

@@ -1,10 +1,9 @@
-"""A file that follows keys, under faults.
+"""confd under faults: keys change, the store fails, commands fail, and confd is killed.
 
-The keys change, the store is away or refuses, commands fail, and the program is killed and
-restarts. Readers always find a complete file, never an older one than before. Soon after the last
-fault the file agrees with the keys, and its service was reloaded.
+Readers must always find a complete file, never an older one than before. Soon after the last fault
+the file must match the keys, and its service must have been reloaded.
 
-The updater blocks as a thread does, so time passes here whenever it asks for something.
+The updater is blocking code, so virtual time advances whenever it calls into the simulation.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ class ConfdSim:
         self._run = run
         self._dest = dest
         self._outage_until_s = 0.0
-        self._shown = 0  # the index whose content the file had when it was last looked at
+        self._shown = 0  # the index of the file's content at the last check
         self._reloaded_with = ""  # what the service has been reloaded with
         self._indexes = defaultdict(list, {text_of(self.values): [1]})
         self._events = self._plan()
@@ -131,7 +130,7 @@ class ConfdSim:
             self.problems.append(f"the file is older than before: {text!r}")
 
     def check_final_state(self) -> None:
-        """Raises Violation if the file is wrong although all has been well for a while."""
+        """Raise Violation if the file is wrong although the faults ended a while ago."""
         if self.problems:
             raise Violation(self.problems[0])
         wanted = text_of(self.values)
@@ -212,7 +211,7 @@ def text_of(values: Mapping[str, str]) -> str:
 
 
 async def execute(run: LayerRun) -> list[str]:
-    with tempfile.TemporaryDirectory(prefix="kvraft-fates-", dir=TEMP_ROOT) as name:
+    with tempfile.TemporaryDirectory(prefix="kvraft-sim-", dir=TEMP_ROOT) as name:
         directory = Path(name)
         template = directory / "a.tmpl"
         template.write_text(TEMPLATE)

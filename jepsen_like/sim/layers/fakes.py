@@ -1,9 +1,12 @@
-"""Fakes around fleetd, for `fleet.py` and its tests: the backend, the link to the store, hosts."""
+"""Fakes for the layer simulations and their unit tests.
+
+They are fleet's backend and hosts, a link to the store, and flannel's kernel.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
 
@@ -30,15 +33,15 @@ STOPPING = RunState("loaded", "deactivating", "stop")
 
 
 def unit(text: str = "") -> UnitFile:
-    """A unit with these options in [X-Fleet], one a line."""
+    """A unit with these options in [X-Fleet], one per line."""
     return parse(f"[Service]\nExecStart=/bin/sleep 1000\n[X-Fleet]\n{text}\n")
 
 
 class FakeBackend:
-    """Behaves as `kvraft.layers.fleet.backend` says. It outlives agents, as systemd does.
+    """A fleet backend in memory. It outlives agents, as systemd does.
 
-    `refused` are names, or actions on names (`start web.service`), that fail with a reason;
-    `slow_s` tells how long these take to end; `on_begin` is told of each unit that begins.
+    `refused` maps names, or actions on names (`start web.service`), to the reason why they fail.
+    `slow_s` has the time that units take to stop. `on_begin` is called for each unit that starts.
     """
 
     def __init__(self) -> None:
@@ -58,7 +61,7 @@ class FakeBackend:
 
     @property
     def alive(self) -> list[str]:
-        """Those that run, and those that have not ended yet."""
+        """The units that are running or still stopping."""
         alive = (RUNNING, STOPPING)
         return sorted(name for name, state in self.run_states.items() if state in alive)
 
@@ -66,7 +69,7 @@ class FakeBackend:
         self.run_states[name] = FAILED
 
     def reboot(self) -> None:
-        """Start the machine anew, with nothing of what it had."""
+        """Restart the machine, which loses all units."""
         for end in self._ends:
             end.cancel()
         self._ends.clear()
@@ -102,12 +105,12 @@ class FakeBackend:
             self.on_begin(name)
 
     def crash(self, name: str) -> None:
-        """A unit ends by itself, and what runs it starts it again at once."""
+        """A unit exits by itself, and its supervisor restarts it at once."""
         self.lose(name)
         self._begin(name)
 
     def crash_all(self) -> None:
-        """Each unit that runs crashes; one that is ending with another one goes on ending."""
+        """Crash each running unit, except those that are already stopping with another one."""
         for name in self.running:
             if self.run_states[name] == RUNNING:
                 self.crash(name)
@@ -122,7 +125,7 @@ class FakeBackend:
         self._end(name)
 
     def _end(self, name: str) -> None:
-        """At once, or after the time that the unit takes."""
+        """Stop a unit, at once or after its `slow_s`."""
         if self.run_states.get(name) == RUNNING and name in self.slow_s:
             self.run_states[name] = STOPPING
             loop = asyncio.get_running_loop()
@@ -131,7 +134,7 @@ class FakeBackend:
             self._ended(name)
 
     def _ended(self, name: str) -> None:
-        """With those that are bound to it, as systemd does it."""
+        """Mark a unit as stopped, and stop the units that are bound to it, as systemd does."""
         if name in self.alive:
             self.changed_s[name] = now()
         if name in self.files:
@@ -178,8 +181,9 @@ class FakeBackend:
 
 
 class Link:
-    """One machine's link to a store that it shares with others. While it is `cut`, requests fail
-    and watches are silent; what they have missed comes afterwards."""
+    """One machine's link to a shared store. While it is `cut`, requests fail and watches stall;
+    missed events arrive afterwards.
+    """
 
     def __init__(self, store: FakeKeys) -> None:
         self.store = store
@@ -216,12 +220,7 @@ class Link:
 
 class _LinkedWatch(FakeWatch):
     def __init__(
-        self,
-        link: Link,
-        key: str,
-        recursive: bool = False,
-        after_index: int | None = None,
-        initial: bool = False,
+        self, link: Link, key: str, recursive: bool, after_index: int | None, initial: bool
     ) -> None:
         super().__init__(link.store, key, recursive, after_index, initial)
         self._link = link
@@ -234,8 +233,18 @@ class _LinkedWatch(FakeWatch):
         return held
 
 
+async def cut_links(links: Sequence[Link], seconds: float) -> None:
+    """Cut these links for a while, then put each back as it was."""
+    before = [link.cut for link in links]
+    for link in links:
+        link.cut = True
+    await asyncio.sleep(seconds)
+    for link, cut in zip(links, before, strict=True):
+        link.cut = cut
+
+
 class Host:
-    """A machine with a fleetd, in virtual time: its units run on when that ends."""
+    """A machine with a fleetd, in virtual time. Its units keep running when fleetd exits."""
 
     def __init__(self, store: FakeKeys, name: str, *words: str) -> None:
         self.name = name
@@ -279,7 +288,7 @@ class Host:
             await self.daemon.leave()
 
     async def _end(self) -> bool:
-        """Whether there was a fleetd."""
+        """Cancel fleetd; returns whether it was running."""
         work, self._work = self._work, None
         if work is not None:
             work.cancel()
@@ -304,9 +313,9 @@ def kernel_key(entry: Entry) -> tuple[type, object]:
 
 
 class FakeKernel:
-    """Behaves as `Kernel` says; `refused` are the texts of entries that it will not take.
+    """flannel's `Kernel` in memory. It rejects the entries whose text is in `refused`.
 
-    `on_remove` is told of each entry that a daemon removes.
+    `on_remove` is called for each entry that a daemon removes.
     """
 
     def __init__(self, number: int = 1) -> None:

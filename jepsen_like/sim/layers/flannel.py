@@ -1,8 +1,8 @@
-"""The hosts of a network for containers, under faults.
+"""flannel under faults.
 
-Daemons are killed and begin again, hosts are cut off, the store is away, loses requests and all
-leases, and routes are removed. No daemon ever removes the route to a host that is there, and routes
-that others have removed are back soon, whether or not there is a store.
+Daemons are killed, hosts are cut off, routes are removed, and the store is unreachable or loses
+requests and all leases. No daemon may ever remove the route to an existing host. Routes that others
+have removed must be restored soon, whether or not the store is reachable.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.fakes import FakeKernel, Link
+from jepsen_like.sim.layers.fakes import FakeKernel, Link, cut_links
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings
@@ -34,7 +34,7 @@ EVENTS: Final = 20
 BETWEEN_S: Final = 8.0
 REPAIRED_S: Final = 11.0  # until a removed route is back
 COMPLETE_S: Final = 75.0  # until all hosts have a lease: one that was refused waits for a minute
-SHORT_S: Final = 20  # that leases live which end while the store is away
+SHORT_S: Final = 20  # TTL of the leases that expire during an outage
 
 
 class Host:
@@ -124,31 +124,27 @@ class FlannelSim:
         return [] if there == wanted else [f"leases {there}, hosts {wanted}"]
 
     async def complete(self, limit_s: float) -> None:
-        """Wait for a complete network; from then on no way may go. Raises Violation."""
+        """Wait for a complete network; from then on no route may be removed. Raises Violation."""
         await wait_until_valid(limit_s, self.incomplete)
         self._known = {host.subnet: host.address for host in self.hosts}
 
     async def outage(self, seconds: float, hosts: list[Host]) -> None:
-        """Some hosts are without the store for a while."""
+        """Cut some hosts off from the store for a while."""
         self.run.log(f"{len(hosts)} hosts without the store for {seconds:.0f} s")
-        for host in hosts:
-            host.link.cut = True
-        await asyncio.sleep(seconds)
-        for host in hosts:
-            host.link.cut = False
+        await cut_links([host.link for host in hosts], seconds)
 
     async def lose_leases(self) -> None:
         """End all leases while no host can renew them."""
         self.run.log("all leases end while the store is away")
         for key in self.store.keys(f"{PREFIX}/subnets"):
-            with suppress(ClientError):  # that one lives on
+            with suppress(ClientError):  # that lease survives
                 await self.store.refresh(key, SHORT_S)
         await self.outage(SHORT_S * 2, self.hosts)
         await wait_until_valid(HOLD_S, self.unleased)
 
 
 async def execute(run: LayerRun) -> list[str]:
-    with tempfile.TemporaryDirectory(prefix="kvraft-fates-") as directory:
+    with tempfile.TemporaryDirectory(prefix="kvraft-sim-") as directory:
         sim = FlannelSim(run, Path(directory))
         try:
             await _execute(sim)

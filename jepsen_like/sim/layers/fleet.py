@@ -1,27 +1,30 @@
-"""A fleet under faults: whole daemons with engine and agent, and all kinds of units.
+"""fleet under faults: whole daemons with engine and agent, and all kinds of units.
 
-Three kinds of runs, chosen by the seed. *Anything*: an operator gives orders, machines die, are cut
-off and leave, the store loses requests and is away. *The store alone* fails, in all rhythms. *One
-fault at a time*, each from a fleet at rest. Whatever happens, no unit begins on a machine before it
-has ended on another one, unless one of the two was silent.
+The seed picks one of three scenarios. `anything`: an operator sends commands while machines crash,
+are cut off or leave, and the store loses requests or is unreachable. `the_store_alone`: only the
+store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet. In all three,
+a unit never starts on one machine before it has stopped on another, unless one of them was
+unreachable.
+
+The names of the scenario and fault functions are part of a run's log and fingerprint.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Set
+from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Set
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.fakes import Host, unit
+from jepsen_like.sim.layers.fakes import Host, cut_links, unit
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from jepsen_like.sim.layers.unit_commands import DONE, UnitCommands
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
 from kvraft.layers.fleet.constraints import DRAIN, Placement, rejection_reasons
-from kvraft.layers.fleet.model import Fleet, Unit, DesiredState
+from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.records import Keys, read_job
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
@@ -30,10 +33,10 @@ from kvraft.testing.fakekeys import LATE_S, FakeKeys, Fault
 from kvraft.testing.virtual import now
 
 KEYS: Final = Keys()
-TTLS_S: Final = (10, 10, 15, 30)  # short ones fail sooner, and live through more in the same time
+TTLS_S: Final = (10, 10, 15, 30)  # short TTLs expose bugs sooner, and fit more events into a run
 ROLES: Final = ("web", "web", "db", "db", "cache")  # of the machines, in order
 SLOWEST_S: Final = 12.0  # for a unit to end
-TAKEOVER_S: Final = 5.0  # beside the TTL, until a unit runs again
+TAKEOVER_S: Final = 5.0  # in addition to the TTL, until a unit runs again
 HEALED_S: Final = 150.0  # longer than a unit that does not end delays a machine that leaves
 QUIET_S: Final = 10.0  # in which nothing moves any more
 
@@ -50,7 +53,7 @@ class FleetSim:
         self.hosts = [self._host(number) for number in range(rng.randint(3, 5))]
         self.names = [f"u{number}.service" for number in range(rng.randint(5, 12))]
         self.duplicates: list[str] = []
-        self.unknown_outcome_s: dict[str, float] = {}  # when an order about a unit had no answer
+        self.unknown_outcome_s: dict[str, float] = {}  # time of a unit's last unknown outcome
         self._healed_s = dict.fromkeys((host.name for host in self.hosts), 0.0)
         self._works: set[asyncio.Task[None]] = set()
 
@@ -79,34 +82,29 @@ class FleetSim:
                     )
 
     def _is_in_sync(self, host: Host) -> bool:
-        """Whether a machine has been well for so long that it knows what others have taken over."""
+        """Whether a machine has been healthy long enough to know what others have taken over."""
         silent = host.link.cut or host.is_lost
         return not silent and now() - self._healed_s[host.name] > self.ttl_s + TAKEOVER_S
 
     # --- what can be done -----------------------------------------------------------------------
 
     def begin(self, work: Coroutine[Any, Any, None]) -> None:
-        """Begin something that takes a while, beside all else."""
+        """Start a background task."""
         task = asyncio.create_task(work)
         self._works.add(task)
         task.add_done_callback(self._works.discard)
 
     async def done(self) -> None:
-        """Wait for all that was begun."""
+        """Wait for all background tasks."""
         while self._works:
             await asyncio.gather(*self._works)
 
     async def outage(self, seconds: float) -> None:
-        """The store is away: requests fail, and watches are silent."""
+        """Make the store unreachable: requests fail, and watches stall."""
         self.run.log(f"the store is away for {seconds:.1f} s")
-        before = [host.link.cut for host in self.hosts]
         self.store.down = True
-        for host in self.hosts:
-            host.link.cut = True
-        await asyncio.sleep(seconds)
+        await cut_links([host.link for host in self.hosts], seconds)
         self.store.down = False
-        for host, cut in zip(self.hosts, before, strict=True):
-            host.link.cut = cut
 
     def heal(self, host: Host) -> None:
         """Bring a machine back into the fleet, whatever was done to it."""
@@ -138,7 +136,7 @@ class FleetSim:
         return [f"{each.action} {each.key}" for each in events if each.key.endswith("/target")]
 
     async def converge(self) -> None:
-        """Wait until all is as it should be, and see that it stays so. Raises Violation."""
+        """Wait until the fleet is in its desired state and stays there. Raises Violation."""
         self.run.log("all are well")
         await self.done()
         if self.duplicates:
@@ -171,7 +169,7 @@ async def execute(run: LayerRun) -> list[str]:
 
 EVENTS: Final = 40
 BETWEEN_S: Final = 3.0  # two events, on average
-REQUESTS: Final = 5  # that an order takes, at most
+REQUESTS: Final = 5  # per command, at most
 GRACEFUL_FAULTS: Final = ("stop", "start", "start", "crash")
 ABRUPT_FAULTS: Final = ("kill", "power", "cut", "cut", "away")
 
@@ -201,7 +199,7 @@ def _needs(sim: FleetSim) -> str:
 
 
 async def anything(sim: FleetSim) -> None:
-    """Give orders while machines and requests fail."""
+    """Send commands while machines and requests fail."""
     sim.store.faults = sim.run.request_faults(30, 50_000)
     faults = GRACEFUL_FAULTS if sim.rng.random() < 0.4 else GRACEFUL_FAULTS + ABRUPT_FAULTS
     for _ in range(EVENTS):
@@ -222,7 +220,7 @@ async def anything(sim: FleetSim) -> None:
 
 
 def send_command(sim: FleetSim) -> None:
-    """Give an order, and do not wait for the answer."""
+    """Send a command without waiting for its outcome."""
     rng, name = sim.rng, sim.rng.choice(sim.names)
     if rng.random() < 0.2:
         machine, drained = rng.choice(sim.hosts).name, rng.choice(("1", None))
@@ -233,16 +231,23 @@ def send_command(sim: FleetSim) -> None:
 
 
 async def _command(sim: FleetSim, name: str) -> None:
-    """Order something of a unit. Without an answer, often order something else at once."""
+    """Send a command for a unit. After an unknown outcome, often send another at once."""
     rng, commands = sim.rng, sim.commands
     outcome = ""
     while outcome != DONE and (not outcome or rng.random() < 0.7):
         what = rng.choice(("submit", "submit", "submit", "want", "destroy"))
-        desired = rng.choice((DesiredState.LAUNCHED, DesiredState.LAUNCHED, DesiredState.LOADED, DesiredState.INACTIVE))
+        desired = rng.choice(
+            (
+                DesiredState.LAUNCHED,
+                DesiredState.LAUNCHED,
+                DesiredState.LOADED,
+                DesiredState.INACTIVE,
+            )
+        )
         if what == "submit":
             needs = _needs(sim)
             what += f" ({' '.join(needs.split())})"
-            # No content is like another: an order that has nothing to write replaces nothing.
+            # Each content is unique: a command that has nothing to write replaces nothing.
             seconds = len(sim.store.calls)
             file = parse(f"[Service]\nExecStart=/bin/sleep {seconds}\n[X-Fleet]\n{needs}\n")
             command = commands.submit(name, file, desired)
@@ -322,7 +327,7 @@ LOST_REQUESTS: Final = 3  # in a row: more is an outage
 
 
 async def one_fault_at_a_time(sim: FleetSim) -> None:
-    """Each unit runs again, on a machine that the fleet hears from, within the TTL and a little."""
+    """After each fault, every unit must run on a reachable machine soon after the TTL."""
     await _settled(sim)
     for _ in range(FAULTS):
         host = sim.rng.choice(sim.hosts)
@@ -336,9 +341,6 @@ async def one_fault_at_a_time(sim: FleetSim) -> None:
             raise Violation(f"{now() - began_s:.1f} s after one fault {'; '.join(missing)}")
         sim.heal(host)
         await sim.converge()
-
-
-Hit = Callable[[FleetSim, Host], Awaitable[None]]
 
 
 async def _killed(_: FleetSim, host: Host) -> None:
@@ -370,7 +372,7 @@ async def _request_lost(sim: FleetSim, _: Host) -> None:
 
 
 def _missing(sim: FleetSim) -> list[str]:
-    """Wanted units that run on no machine that the fleet hears."""
+    """Wanted units that run on no reachable machine."""
     reachable = [host for host in sim.hosts if not (host.link.cut or host.is_lost)]
     return [
         f"{name} runs nowhere"
@@ -380,7 +382,7 @@ def _missing(sim: FleetSim) -> list[str]:
 
 
 async def _settled(sim: FleetSim) -> None:
-    """Units that can run on any machine, running."""
+    """Launch units that can run on any machine, and wait until they do."""
     for number, name in enumerate(sim.names):
         file = unit(sim.rng.choice(("", "", "Avoid=u*", "Global=true")))
         if number and sim.rng.random() < 0.25:

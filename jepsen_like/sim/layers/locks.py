@@ -1,8 +1,8 @@
-"""Programs that share a lock, a claim and an election, under faults.
+"""Clients that contend for a lock, a claim and an election, under faults.
 
-They work in turn, each for a moment, while they are killed and cut off, and while the store loses
-requests or is away. At no time do two hold the same, each holder has a greater fence than the one
-before, and no program waits for a killed one longer than its TTL.
+They take turns while they are killed and cut off, and while the store loses requests or is
+unreachable. There are never two holders, each holder has a greater fencing index than the one
+before, and no client waits for a killed holder longer than its TTL.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import asyncio
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.fakes import Link
+from jepsen_like.sim.layers.fakes import Link, cut_links
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.claim import Claim
 from kvraft.client.election import Election
@@ -25,13 +25,13 @@ CONTENDERS: Final = 2  # of each kind
 TTL_S: Final = 5
 EVENTS: Final = 15
 BETWEEN_S: Final = 4.0
-WORK_S: Final = 3.0  # that one holds it, at most
-OVERTIME_S: Final = 12.0  # the same, now and then: longer than the TTL
-FREE_S: Final = 5.0  # beside the TTL, until there is a new holder
+WORK_S: Final = 3.0  # longest usual holding time
+OVERTIME_S: Final = 12.0  # longest occasional holding time; exceeds the TTL
+FREE_S: Final = 5.0  # in addition to the TTL, until there is a new holder
 
 
 class Contender:
-    """Takes one lock, claim or election again and again; a restart has a new object and link."""
+    """Acquires one lock, claim or election repeatedly; a restart has a new object and link."""
 
     def __init__(self, sim: LocksSim, kind: str, name: str) -> None:
         self.name = name
@@ -51,7 +51,7 @@ class Contender:
 
     @property
     def holds(self) -> bool:
-        """Whether it believes so, or works as if it did."""
+        """Whether it considers itself the holder, or is in the critical section."""
         return self._recipe.held or self.inside
 
     async def _work(self) -> None:
@@ -71,7 +71,7 @@ class Contender:
             await self._sim.run.pause(0.5)
 
     async def end(self) -> None:
-        """Stop working, and give back what can be given back."""
+        """Stop working, and release what can be released."""
         self.task.cancel()
         await asyncio.wait((self.task,))
 
@@ -104,7 +104,7 @@ class LocksSim:
         self.taken_s[contender.kind] = now()
 
     async def kill(self, place: int) -> None:
-        """Kill a program, which gives nothing back; it restarts."""
+        """Kill a contender without releasing anything, and restart it."""
         contender = self.contenders[place]
         self.run.log(f"{contender.name} dies")
         contender.link.cut = True
@@ -112,13 +112,9 @@ class LocksSim:
         self.contenders[place] = Contender(self, contender.kind, contender.name)
 
     async def outage(self, links: list[Link], seconds: float) -> None:
-        """Take the store away from some programs for a while."""
+        """Cut some contenders off from the store for a while."""
         self.run.log(f"{len(links)} programs are cut off for {seconds:.1f} s")
-        for link in links:
-            link.cut = True
-        await asyncio.sleep(seconds)
-        for link in links:
-            link.cut = False
+        await cut_links(links, seconds)
 
 
 async def execute(run: LayerRun) -> list[str]:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.check.result import CheckResult, Verdict
 from kvraft.testing.fakekeys import Fault
 from kvraft.testing.virtual import now
 
@@ -16,11 +17,22 @@ POLL_S: Final = 0.5  # between two checks of a condition
 
 
 class LayerRun:
-    """One run of a layer: its random numbers, and what has happened so far."""
+    """One run of a layer: its random numbers, its log, and in the end its result."""
 
     def __init__(self, layer: str, seed: int) -> None:
+        self.layer = layer
+        self.seed = seed
         self.rng = random.Random(f"{layer} {seed}")
         self.lines: list[str] = []
+        self.result = CheckResult(Verdict.UNKNOWN, "has not ended")
+        self.virtual_s = 0.0
+        self.requests = 0  # to the store
+        self.fingerprint = 0  # of these requests and of `lines`
+
+    @property
+    def failure(self) -> str:
+        """Why the run did not pass; empty if it did."""
+        return "" if self.result.verdict is Verdict.PASSED else self.result.text
 
     def log(self, text: str) -> None:
         self.lines.append(f"{now() - BEGIN_S:7.1f} s  {text}")

@@ -1,11 +1,10 @@
-"""An operator's orders about the units of a fleet, and which states of the registry they explain.
+"""An operator's commands for fleet units, and the registry states that they can explain.
 
-An order that was answered is done, and stays done until the next one. One that certainly did not
-happen has changed nothing. One without an answer was perhaps done, whole or in part, and may still
-be done for some seconds; but it never undoes what was written for an order after it. The most that
-it can do then is to make a unit known again that was destroyed, without starting it. Two such
-orders can also start it: one brings back the content, the other one the wanted state. Of orders
-that were given at the same time either may have been the last.
+An acknowledged command stays in effect until the next one. A command that definitely failed has
+changed nothing. One with an unknown outcome may have been applied, wholly or in part, or may still
+be applied for some seconds; but it never undoes what a later command wrote. At most it can recreate
+a destroyed unit, without starting it. Two such commands can also start it: one restores the
+content, the other the desired state. Concurrent commands may take effect in either order.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from kvraft.layers.fleet.registry import Registry, UnknownUnit, WriteConflict
 from kvraft.layers.fleet.unit_file import UnitFile
 
 DONE: Final = "done"
-AT_ONCE: Final = 2  # orders about one unit: more could explain nearly any state
+AT_ONCE: Final = 2  # concurrent commands per unit: more could explain nearly any state
 
 
 class UnitState(NamedTuple):
@@ -30,25 +29,25 @@ class UnitState(NamedTuple):
 
 
 Outcomes = Callable[[UnitState | None], set[UnitState | None]]
-"""The states that an order may have brought a unit into."""
+"""Maps a unit's state to the states that a command may have left it in."""
 
 
 class UnitCommands:
-    """Gives orders, and knows for each unit which states they may have led to."""
+    """Sends commands, and tracks for each unit the states that they may have led to."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._possible: dict[str, set[UnitState | None]] = defaultdict(lambda: {None})
-        self._late: dict[str, list[UnitState]] = defaultdict(list)  # orders without an answer
+        self._late: dict[str, list[UnitState]] = defaultdict(list)  # unknown outcomes
         self._open: dict[str, int] = defaultdict(int)
         self._done: dict[str, list[Outcomes]] = defaultdict(list)
 
     def may_send(self, name: str) -> bool:
-        """Whether another order about a unit can be judged."""
+        """Whether another concurrent command for this unit could still be checked."""
         return self._open[name] + len(self._done[name]) < AT_ONCE
 
     async def submit(self, name: str, file: UnitFile, desired: DesiredState) -> str:
-        """Give a unit a content; returns how that went."""
+        """Submit a unit file; returns the outcome."""
         new = UnitState(file.hash, desired)
 
         def partly(old: UnitState | None) -> set[UnitState | None]:
@@ -63,7 +62,7 @@ class UnitCommands:
         )
 
     async def set_desired_state(self, name: str, desired: DesiredState) -> str:
-        """Change the state that a unit is wanted in."""
+        """Change a unit's desired state."""
 
         def done(old: UnitState | None) -> set[UnitState | None]:
             return {None if old is None else old._replace(desired=desired)}
@@ -110,7 +109,7 @@ class UnitCommands:
         )
 
     def problems(self, units: Iterable[Unit]) -> list[str]:
-        """Units whose state in the registry no order explains."""
+        """Units whose state in the registry no command explains."""
         there = {unit.name: UnitState(unit.file.hash, unit.desired) for unit in units}
         return [
             f"the registry has {there.get(name)} of {name}, and was told {sorted(map(str, known))}"

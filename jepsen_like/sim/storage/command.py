@@ -1,4 +1,4 @@
-"""`python -m jepsen_like fuzz`: every damage and every power cut on a small log."""
+"""`python -m jepsen_like fuzz`: every corruption and every power cut on a small log."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def corruptions(bits: int, seed: int) -> Iterator[FuzzCase]:
-    """All damages, each with what came of it; so many `bits` of each byte are flipped."""
+    """All corruptions with their results; `bits` bits of each byte are flipped."""
     rng = random.Random(seed)
     for stored in corruption.histories():
         for case in corruption.cases(stored, bits, rng):
@@ -78,7 +78,7 @@ def corruptions(bits: int, seed: int) -> Iterator[FuzzCase]:
 
 
 def power_cuts(most: int, seed: int) -> Iterator[FuzzCase]:
-    """All power cuts, each with what came of it; of one about so many outcomes at `most`."""
+    """All power cuts with their results, with at most about `most` crash states for each."""
     for cut in cuts.cuts(most, random.Random(seed)):
         yield FuzzCase(cut.kind, cut.name, cuts.check(cut))
 

@@ -1,9 +1,9 @@
-"""Every single damage to the files of a member that stopped, in order or not.
+"""Every single corruption of the files of a member that stopped, gracefully or not.
 
-Flipped bits and lost or shortened files must be refused, or make no difference: everything that
-was saved had been acknowledged. A snapshot in particular must make none while another one is left,
-with the log from there on. One thing cannot be told apart from a write that never arrived: the
-end of the log being missing. What is found then must be the state after an earlier record.
+Flipped bits and missing or truncated files must be refused or make no difference, since everything
+that was saved had been acknowledged. A corrupt snapshot must make no difference while another one
+and the log after it remain. A missing end of the log cannot be told apart from a write that never
+arrived; recovery must then find the state after an earlier record.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvraft.lib.files import parent
 SEGMENT_BYTES: Final = 420
 _DIRECTORIES: Final = ("/data", "/data/member", "/data/member/wal", "/data/member/snap")
 _BITS: Final = 8
-_ROOM_BYTES: Final = 700  # behind the log of a member that was killed
+_ROOM_BYTES: Final = 700  # preallocated after the log of a member that was killed
 
 
 class Stored(NamedTuple):
@@ -55,7 +55,7 @@ class CorruptionCase(NamedTuple):
     earlier: int
     """How many states before the last one may be found as well."""
     spared: bool = False
-    """Whether what was damaged must not be missed."""
+    """Whether recovery must succeed without the corrupted file."""
 
 
 def histories() -> Iterator[Stored]:
@@ -75,10 +75,10 @@ def histories() -> Iterator[Stored]:
 
 
 def offsets(data: bytes, everywhere: bool) -> Iterator[int]:
-    """Where to damage a file: `everywhere`, or not again amid what it holds more than once.
+    """The offsets to corrupt: all if `everywhere`, else one per distinct neighborhood of bytes.
 
-    Entries and snapshots are long repetitions here, and what is lost or changed in the middle of
-    one comes to the same at each place. Lengths, checksums and the ends of records all remain.
+    Entries and snapshots are long repetitions here, so any offset in the middle of one has the same
+    effect. Lengths, checksums and the ends of records are all covered.
     """
     seen = set()
     for offset in range(len(data)):
@@ -89,8 +89,9 @@ def offsets(data: bytes, everywhere: bool) -> Iterator[int]:
 
 
 def cases(stored: Stored, bits: int, rng: random.Random) -> Iterator[CorruptionCase]:
-    """The damages of the files of one life: all with 8 `bits`, else so many bits of each byte that
-    `offsets` tells apart."""
+    """The corruptions of one history's files: all of them with 8 `bits`, else so many bits at each
+    of the `offsets`.
+    """
     everywhere = bits == _BITS
     yield CorruptionCase("untouched", "", stored.files, 0)
     for path, data in stored.files.items():
@@ -125,7 +126,7 @@ def expected(case: CorruptionCase) -> tuple[RecoveryOutcome, ...]:
 
 
 def check(stored: Stored, case: CorruptionCase) -> RecoveryResult:
-    """Start a member on the damaged files. A refusal must not have changed them."""
+    """Recover from the corrupted files. A refusal must leave them unchanged."""
     files = _written(case.files)
     try:
         found = check_recovery(files, SEGMENT_BYTES, stored.states, case.earlier)

@@ -1,9 +1,8 @@
-"""Everything that a power cut may leave of a disk. The simulator's own disk chooses one of these at
-random.
+"""Enumerates the states that a power cut can leave a disk in; `Disk` picks one at random.
 
-Of a file: a length out of those it had since its last sync, and each block as it was at any time
-since, with zeros where there was nothing. Of the names: any subset of the changes that were not
-certain yet, in their order.
+A file has any length that it had since its last sync, and each block has any content that it had
+since then, with zeros where there was none. Of the unsynced name changes any subset survives, in
+order.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ class RecordingInode(Inode):
 
 
 class RecordingDisk(Disk):
-    """A disk that can tell all that a power cut may leave of it."""
+    """A disk that can enumerate its crash states."""
 
     def new_inode(self) -> Inode:
         return RecordingInode()
@@ -66,8 +65,9 @@ class RecordingDisk(Disk):
         block: int = BLOCK,
         seen: set[object] | None = None,
     ) -> Iterator[RecordingDisk]:
-        """Disks that may be left, each once, and none that was `seen` before; a sample if that is
-        more than `most`. Files are torn between blocks of this size."""
+        """Yield each crash state once, except those already `seen`; a sample if there are more than
+        `most`. Files are torn at multiples of `block`.
+        """
         seen = set() if seen is None else seen
         files = [(inode, _Pieces(inode.versions, block)) for inode in self._unsynced()]
         sizes = [2] * (len(self.pending) + len(self.unsynced_directories))

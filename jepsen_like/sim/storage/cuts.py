@@ -1,12 +1,11 @@
-"""Every moment at which the power can go in a short life, with everything that may survive it.
+"""A power cut at every disk call of a short history, with every resulting crash state.
 
-At each disk call the power goes, and takes any part of what was not synced, in blocks of 512 bytes
-and of 4096 (see `crash_states`). A start must then find what was acknowledged before the cut, with or
-without the step that it struck; it may not refuse.
+The cut loses any part of the unsynced data, in blocks of 512 and of 4096 bytes. Recovery must then
+find everything that was acknowledged, with or without the interrupted step; it must not refuse.
 
-The power also goes after other mishaps: soon after the disk was full, at any call, and had space
-again; and when a process that was killed at any call has just been started once more. What that
-start has found must stay, for the member may have acted on it.
+Power cuts also follow other faults: soon after the disk was full at any call and had space again,
+and right after the restart of a process that was killed at any call. What that restart recovered
+must survive, since the member may have acted on it.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from kvraft.errors import Corrupt, StorageError
 SEGMENT_BYTES: Final = 420
 LARGE_SEGMENT_BYTES: Final = 1 << 20
 _LARGE_BLOCK: Final = 4096
-_MOST_AFTERWARDS: Final = 8  # outcomes of a power cut that follows another mishap
+_MOST_AFTERWARDS: Final = 8  # crash states of a power cut that follows another fault
 _SOON: Final = 6  # disk calls
 
 
@@ -57,7 +56,7 @@ class PowerCutCase(NamedTuple):
 
 
 class History(NamedTuple):
-    """The steps of a member until the power goes."""
+    """A named sequence of steps, and the segment size to run it with."""
 
     name: str
     steps: list[Step]
@@ -65,7 +64,7 @@ class History(NamedTuple):
 
 
 def cuts(most: int, rng: random.Random) -> Iterator[PowerCutCase]:
-    """All of them; at one moment at most about `most`."""
+    """All power cuts, with at most about `most` crash states for each."""
     histories = [History(name, steps, SEGMENT_BYTES) for name, steps in HISTORIES.items()]
     histories.append(History("torn", TORN, LARGE_SEGMENT_BYTES))
     afterwards = min(most, _MOST_AFTERWARDS)
@@ -84,7 +83,7 @@ def _cuts_of(history: History, most: int, rng: random.Random) -> Iterator[PowerC
 def ended_at_each_call(
     steps: Iterable[Step], segment_bytes: int
 ) -> Iterator[tuple[int, RecordingDisk, StepRunner]]:
-    """This life once for each of its disk calls, which is the last one; then the whole of it."""
+    """Run the steps once for each disk call, ending at that call; finally run them all."""
     for call in itertools.count(1):
         disk, runner = run_until_call(steps, segment_bytes, call)
         yield call, disk, runner
@@ -95,7 +94,7 @@ def ended_at_each_call(
 def run_until_call(
     steps: Iterable[Step], segment_bytes: int, cut_at: int
 ) -> tuple[RecordingDisk, StepRunner]:
-    """This life up to a disk call, or to its end if that comes first."""
+    """Run the steps up to a disk call, or to their end if that comes first."""
     disk = RecordingDisk(random.Random(cut_at))
     disk.make_data_dir(DATA)
     runner = StepRunner(DiskFiles(disk), segment_bytes)
@@ -109,7 +108,7 @@ def run_until_call(
 def _interrupted(
     kind: str, where: str, left: Disk, history: History, runner: StepRunner
 ) -> PowerCutCase:
-    """The power has gone in a step of this life, or behind its last one."""
+    """The case of a power cut during a step of this history, or after its last step."""
     states = runner.states + ([runner.pending] if runner.pending is not None else [])
     earlier = 1 if runner.pending is not None and runner.states else 0
     name = f"{history.name}, {where}"
@@ -131,7 +130,7 @@ class _FillingDisk(RecordingDisk):
 
 
 def after_a_full_disk(history: History, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
-    """The disk is full at any call; once it has space again, the power goes soon."""
+    """The disk fills up at any call; soon after it has space again, the power fails."""
     for call in itertools.count(1):
         disk = _FillingDisk(random.Random(call), call)
         disk.make_data_dir(DATA)
@@ -151,7 +150,7 @@ def after_a_full_disk(history: History, most: int, rng: random.Random) -> Iterat
 
 
 def after_a_kill(history: History, most: int, rng: random.Random) -> Iterator[PowerCutCase]:
-    """The process is killed at any call and started again; then the power goes."""
+    """The process is killed at any call and restarted; then the power fails."""
     for call, disk, runner in ended_at_each_call(history.steps, history.segment_bytes):
         state = _start_again(disk, history.segment_bytes, runner)
         for _, left in _crash_states(disk, history, most, rng):
@@ -168,7 +167,7 @@ def _start_again(disk: Disk, segment_bytes: int, killed: StepRunner) -> Model:
         StepRunner(files, segment_bytes).run_steps([], BOOTSTRAPPED)
         return BOOTSTRAPPED
     states = killed.states[-1:] + ([killed.pending] if killed.pending is not None else [])
-    with contextlib.suppress(StorageError):  # what is wrong with it the verdict will say
+    with contextlib.suppress(StorageError):  # the check of the case reports the error
         storage, found = reopen(files, segment_bytes)
         states.sort(key=lambda state: bool(difference(storage, found, state)))
     return states[0]

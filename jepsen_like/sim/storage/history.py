@@ -1,7 +1,6 @@
-"""Short lives of a member's storage, and what it must hold after each of their steps.
+"""Short histories of a member's storage, a model of their durable state, and the recovery check.
 
-After a power cut in the middle of a step it must hold what it did before that step, or what it does
-after it.
+After a power cut during a step, the storage must hold the state from before or after that step.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ class Model(NamedTuple):
     durable_commit: int = 1
     """The commit may have moved on from here without a sync."""
     entries: tuple[Entry, ...] = (Entry(1, 1, int(EntryKind.CONFIG), b"first"),)
-    """The log behind `floor`, also what a snapshot covers."""
+    """The log after `floor`, including what a snapshot covers."""
     floor: int = 0
     """A snapshot was received here: nothing before it is known."""
     snapshots: tuple[tuple[SnapshotMeta, tuple[int, ...]], ...] = ()
@@ -45,11 +44,11 @@ class Model(NamedTuple):
         return self.snapshots[-1][0] if self.snapshots else None
 
     def admits(self, found: Recovered) -> bool:
-        """Whether a start that `found` this has found all, and needed no older snapshot."""
+        """Whether recovery `found` everything, and needed no older snapshot."""
         return found.snapshot == self.snapshot and not self.difference(found)
 
     def difference(self, found: Recovered) -> str:
-        """Where a start's findings differ; empty if nowhere."""
+        """How the recovered state differs from this one; empty if it does not."""
         if found.identity != IDENTITY:
             return f"another identity: {found.identity}"
         base = found.snapshot.index if found.snapshot is not None else 0
@@ -69,7 +68,7 @@ class Model(NamedTuple):
 
 
 NEW: Final = Model()
-"""A member's first moment."""
+"""The state of a new member."""
 
 BOOTSTRAPPED: Final = Model(
     HardState(1, 0, 3),
@@ -165,7 +164,7 @@ class Receive(NamedTuple):
 
 
 class Decline(NamedTuple):
-    """A snapshot is received whole, but consensus has no use for it any more."""
+    """A snapshot is received completely, but Raft no longer needs it."""
 
     ahead: int
 
@@ -191,7 +190,7 @@ class Purge(NamedTuple):
 
 
 class Restart(NamedTuple):
-    """Stop in order; `StepRunner` starts the storage again."""
+    """Stop gracefully; `StepRunner` reopens the storage."""
 
     def after(self, model: Model) -> Model:
         return model._replace(durable_commit=model.state.commit)
@@ -206,7 +205,7 @@ Step = Save | Commit | Snapshot | Receive | Decline | Purge | Restart
 
 
 class StepRunner:
-    """Runs the steps of a life on a storage, and knows what it has to hold after each."""
+    """Runs the steps of a history on a storage, and tracks the expected state after each."""
 
     storage: Storage
 
@@ -291,7 +290,7 @@ def chunks(meta: SnapshotMeta, sizes: Iterable[int]) -> Iterator[bytes]:
         yield bytes([97 + (meta.index + number) % 26]) * size
 
 
-# --- the lives --------------------------------------------------------------------------
+# --- the histories ----------------------------------------------------------------------
 
 _SNAPSHOT: Final = Snapshot((30, 60, 90))
 _ROUNDS: Final[list[Step]] = [Save((200, 120), advance=2), _SNAPSHOT] * 3
@@ -373,9 +372,9 @@ class RecoveryResult(NamedTuple):
 def check_recovery(
     files: Files, segment_bytes: int, states: Sequence[Model], earlier: int
 ) -> RecoveryResult:
-    """Start from these files, twice, and compare with the last `states`.
+    """Recover from these files twice, and compare the result with the last `states`.
 
-    Of them the last one is expected; one of the `earlier` before it counts as SHORTER.
+    The last state is expected; any of the `earlier` states before it counts as SHORTER.
     """
     try:
         storage, found = reopen(files, segment_bytes)
@@ -395,7 +394,9 @@ def check_recovery(
         return RecoveryResult(RecoveryOutcome.WRONG, f"the second start was refused: {error}")
     again.close()
     if same._replace(repaired=[]) != found._replace(repaired=[]):
-        return RecoveryResult(RecoveryOutcome.WRONG, f"the second start found {same}, the first {found}")
+        return RecoveryResult(
+            RecoveryOutcome.WRONG, f"the second start found {same}, the first {found}"
+        )
     return result
 
 
@@ -417,7 +418,7 @@ def _compare(
 
 
 def difference(storage: Storage, found: Recovered, state: Model) -> str:
-    """Where a start's findings differ from a state; empty if nowhere."""
+    """How the recovered state and snapshot differ from `state`; empty if they do not."""
     reason = state.difference(found)
     if reason or found.snapshot is None:
         return reason

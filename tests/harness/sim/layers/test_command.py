@@ -1,4 +1,4 @@
-"""Layers live through a few seeds; `make fates` has thousands."""
+"""A few seeds of each layer; `make sim-layers` runs thousands."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers import command as layers
 from jepsen_like.sim.layers.command import LAYERS, layer_of_seed, run_layer
 from jepsen_like.sim.layers.run import LayerRun
 
@@ -26,7 +25,7 @@ SHOWN = (
 @pytest.mark.parametrize("seed", range(4))
 def test_a_seed_passes(layer: str, seed: int) -> None:
     found = run_layer(layer, seed)
-    assert not found.failure, "\n".join([f"{layer}, seed {seed}", *found.events, found.failure])
+    assert not found.failure, "\n".join([f"{layer}, seed {seed}", *found.lines, found.failure])
     assert found.requests > 30
 
 
@@ -52,22 +51,24 @@ def test_every_layer_is_drawn() -> None:
 def test_a_failure_tells_its_story_and_how_to_see_it_again(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def broken(events: LayerRun) -> Coroutine[Any, Any, Any]:
+    def broken(run: LayerRun) -> Coroutine[Any, Any, Any]:
         async def end() -> None:
-            events.log("the roof falls in")
+            run.log("the roof falls in")
             raise Violation("it is wet")
 
         return end()
 
-    monkeypatch.setitem(layers.LAYERS, "fleet", broken)
-    assert main(["fates", "--layer", "fleet", "--seed", "7", "--runs", "2", "--jobs", "1"]) == 1
-    outcome = capsys.readouterr().out
-    assert "0.0 s  the roof falls in" in outcome
-    assert "FAILED: Violation: it is wet" in outcome
-    assert "again: python -m jepsen_like fates --seed 8 --layer fleet" in outcome
-    assert "2 runs (2 fleet), 2 failed [7, 8]" in outcome
+    monkeypatch.setitem(LAYERS, "fleet", broken)
+    assert (
+        main(["sim-layers", "--layer", "fleet", "--seed", "7", "--runs", "2", "--jobs", "1"]) == 1
+    )
+    output = capsys.readouterr().out
+    assert "0.0 s  the roof falls in" in output
+    assert "FAILED: Violation: it is wet" in output
+    assert "again: python -m jepsen_like sim-layers --seed 8 --layer fleet" in output
+    assert "2 runs (2 fleet), 2 failed [7, 8]" in output
 
 
 def test_one_seed_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["fates", "--seed", "1", "--jobs", "1"]) == 0
+    assert main(["fates", "--seed", "1", "--jobs", "1"]) == 0  # the earlier name still works
     assert "0.0 s  " in capsys.readouterr().out
