@@ -313,19 +313,19 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
     except StartRefused as failure:
         yield error(_text(failure))
         return
-    new_members = replica_builder.new_cluster(
+    bootstrapped = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
     )
-    own_id = new_members.identity.member_id
-    own, cluster = (format_id(i) for i in new_members.identity)
-    size = len(new_members.members)
+    own_id = bootstrapped.identity.member_id
+    own, cluster = (format_id(i) for i in bootstrapped.identity)
+    size = len(bootstrapped.members)
     yield ok(f"A start founds cluster {cluster} of {_count(size, 'member')}; this one is {own}.")
     if size % 2 == 0:
         yield warning(
             f"A cluster of {size} survives no more failures than one of {size - 1}: an odd number "
             "of members is better."
         )
-    others = [url for one in new_members.members if one.id != own_id for url in one.peer_urls]
+    others = [url for one in bootstrapped.members if one.id != own_id for url in one.peer_urls]
     context = None if peer_tls is None else peer_tls.client_context
     if not others:
         return
@@ -336,7 +336,7 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
 
 def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     try:
-        obstacle = asyncio.run(admission.obstacle(settings, peer_tls.client_context))
+        obstacle = asyncio.run(admission.check_admission(settings, peer_tls.client_context))
     except JoinError as problem:
         return error(f"{problem}.")
     urls = " ".join(settings.join)

@@ -35,7 +35,7 @@ class VerifiedBackup(NamedTuple):
     """A saved state that was read to its end and found right."""
 
     info: BackupInfo
-    summarize: StoreSummary
+    summary: StoreSummary
     etcd_index: int
 
 
@@ -66,7 +66,7 @@ def restored_cluster(
     verified: VerifiedBackup, initial_cluster: Mapping[str, Sequence[str]], token: str, name: str
 ) -> NewCluster:
     info = verified.info
-    origin = f"{info.cluster_id:x} {info.meta.index} {verified.summarize.digest.hex()}"
+    origin = f"{info.cluster_id:x} {info.meta.index} {verified.summary.digest.hex()}"
     return replica_builder.new_cluster(initial_cluster, f"{token}\n{origin}", name)
 
 
