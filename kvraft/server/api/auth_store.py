@@ -22,7 +22,7 @@ from kvraft.core.auth.model import AuthError, Role, User
 from kvraft.core.auth.permission import Rules, compile_role
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
-from kvraft.core.store.request import Op, Request
+from kvraft.core.store.request import Request
 
 if TYPE_CHECKING:
     from kvraft.core.store.store import Store
@@ -345,7 +345,7 @@ class AuthStore:
                 then(failure)
 
         for name, value in missing:
-            self._service.propose(Request(Op.PUT_RECORD, name, value, directory=True), created)
+            self._service.propose(Request.put_record(name, value, new=True), created)
 
 
 class _Change:
@@ -386,11 +386,11 @@ class _Change:
             self._done(error)
             return
         if new is None:
-            request = Request(Op.DELETE_RECORD, name, prev_value=old or b"")
+            request = Request.delete_record(name, old=old or b"")
         elif old is None:
-            request = Request(Op.PUT_RECORD, name, new, directory=True)
+            request = Request.put_record(name, new, new=True)
         else:
-            request = Request(Op.PUT_RECORD, name, new, prev_value=old)
+            request = Request.put_record(name, new, old=old)
         self._service.propose(request, self._applied, self._authorizer)
 
     def _applied(self, outcome: object) -> None:
