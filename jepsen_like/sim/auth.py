@@ -15,7 +15,7 @@ from kvraft.core.auth.model import GUEST, SWITCH, role_record, user_record
 from kvraft.core.auth.permission import record_bit
 from kvraft.core.raft.entry import EntryKind, decode_conf_change
 from kvraft.core.replica.membership import decode_context
-from kvraft.core.store.request import Op, Request, decode_request
+from kvraft.core.store.request import Request, decode_request
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -93,7 +93,7 @@ class AuthWorkload:
         if running:
             self._changes += 1
             member, record = self.rng.choice(running), self.rng.choice(RECORDS)
-            request = Request(Op.PUT_RECORD, record, b"%d" % self._changes)
+            request = Request.put_record(record, b"%d" % self._changes)
             member.deliver(
                 member.incarnation, partial(self.propose, member, request, lambda _: None)
             )
