@@ -308,7 +308,7 @@ class SimulatedClient:
     def _command(self, member: Member) -> None:
         operation = self._begin(member, self._workload.history.commands)
         operation.tag = self._workload.tag()
-        operation.request = Request(Op.COMMAND, b"", operation.tag)
+        operation.request = Request.command(operation.tag)
 
         def done(outcome: Applied | Unavailable) -> None:
             if isinstance(outcome, Unavailable):
