@@ -206,6 +206,7 @@ MOVED = {
     "kvraft.lib.http.answer": "kvraft.lib.http.message",
     "kvraft.lib.http.fields": "kvraft.lib.http.message",
     "kvraft.lib.http.front": "kvraft.lib.http.aiohttp_guard",
+    "kvraft.lib.http.limits": "kvraft.lib.http.slots",
     "kvraft.lib.http.question": "kvraft.lib.http.pool",
     "kvraft.lib.http.stream": "kvraft.lib.http.pool",
     "kvraft.lib.http.usergate": "kvraft.lib.http.user_gate",

@@ -23,7 +23,7 @@ from typing import Any, Final, cast
 from aiohttp import hdrs, web
 
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.limits import IDLE_TIMEOUT_S
+from kvraft.lib.http.slots import IDLE_TIMEOUT_S
 from kvraft.lib.http.slots import ConnectionSlots, connection_cap, usual_backlog
 from kvraft.lib.http.user_gate import gated
 

@@ -1,12 +1,12 @@
-"""Keeps the connections of a server in bounds: a newcomer may take the place of an idle one.
+"""Limits the connections of a server, and evicts idle ones in favor of new ones.
 
-A server that takes every connection runs out of descriptors, and then cannot do its own work. So
-places are counted, and the descriptors that the process itself needs are left out. While most
-places are taken, slow and idle clients have less time, and a newcomer gets the place of an idle
-one: silent clients keep others out for a moment only.
+A server that accepts every connection runs out of descriptors for its own work. So connection slots
+are counted, leaving out the descriptors that the process needs. While most slots are in use,
+timeouts are shorter and a new connection may evict an idle one: idle clients lock others out only
+briefly.
 
-One timer a second looks for connections that have exceeded a deadline, so that a request costs no
-timer of its own. Must not know what is served, or who speaks HTTP.
+One timer per second looks for connections past a deadline, so that a request needs no timer of its
+own. Independent of the HTTP implementation.
 """
 
 from __future__ import annotations
@@ -19,24 +19,23 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
-from kvraft.lib.http import limits
-from kvraft.lib.http.limits import (
-    HEAD_TIMEOUT_S,
-    IDLE_TIMEOUT_S,
-    PRESSURE_HEAD_TIMEOUT_S,
-    PRESSURE_IDLE_TIMEOUT_S,
-    PRESSURE_REQUEST_TIMEOUT_S,
-    PRESSURE_STALL_TIMEOUT_S,
-    PRESSURE_THRESHOLD,
-    REQUEST_TIMEOUT_S,
-    STALL_TIMEOUT_S,
-    SWEEP_SLICE,
-)
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
+
+LISTEN_BACKLOG: Final = 1024  # connections the kernel completes while the loop is busy
+HEAD_TIMEOUT_S: Final = 30  # from the first byte to complete headers: defeats slow senders
+REQUEST_TIMEOUT_S: Final = 300  # from the first byte to a complete request; etcd's 5 minutes
+IDLE_TIMEOUT_S: Final = 300  # a kept connection without a request; etcd's 5 minutes
+STALL_TIMEOUT_S: Final = 300  # a client that does not read what it was sent
+PRESSURE_HEAD_TIMEOUT_S: Final = 5  # the same four under pressure:
+PRESSURE_REQUEST_TIMEOUT_S: Final = 30  # no client may hold for minutes what others need,
+PRESSURE_IDLE_TIMEOUT_S: Final = 5  # and kept connections are opened again
+PRESSURE_STALL_TIMEOUT_S: Final = 10  # at no cost but a millisecond
+PRESSURE_THRESHOLD: Final = 0.8  # of connections or bytes in use; where etcd 2.3 warns
+SWEEP_SLICE: Final = 2000  # connections checked per loop iteration: about 0.5 ms
 
 
 class Timeouts(NamedTuple):
-    """The patience with clients, in seconds."""
+    """How long a server waits for clients, in seconds."""
 
     head_s: int
     request_s: int
@@ -58,10 +57,10 @@ PRESSURE_TIMEOUTS: Final = Timeouts(
 
 
 def accept_slack() -> int:
-    """Connections may hold so many descriptors before the server counts them.
+    """The descriptors that connections may hold before the server counts them.
 
-    The kernel completes connections while the loop is busy, and all of them are taken at once; so
-    the fewer descriptors there are, the fewer connections may queue.
+    The kernel completes connections while the loop is busy, and all of them are accepted at once;
+    so the fewer descriptors there are, the fewer connections may queue.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
@@ -71,7 +70,7 @@ def accept_slack() -> int:
 
 def usual_backlog() -> int:
     """The number of connections that the kernel may complete while the loop is busy."""
-    return min(limits.LISTEN_BACKLOG, max(1, accept_slack() // 2))
+    return min(LISTEN_BACKLOG, max(1, accept_slack() // 2))
 
 
 def connection_cap() -> int:
@@ -84,13 +83,13 @@ def connection_cap() -> int:
 
 
 class Connection(Protocol):
-    """A client's connection, as far as its place is concerned."""
+    """What `ConnectionSlots` needs of a client connection."""
 
     def check_deadline(self, now_s: float) -> None:
-        """Called about once a second: end it, or note in `evictable` that it may go."""
+        """Called about once a second: close if past a deadline, or join `evictable` if idle."""
 
     def is_evictable(self) -> bool:
-        """Whether no request is being answered, so that a newcomer may have the place."""
+        """Whether no request is in progress, so that a new connection may take the slot."""
 
     def abort(self) -> None:
         """Close at once."""
@@ -114,10 +113,7 @@ class ConnectionSlots(Generic[C]):
         self._sweeping = False
 
     def make_room(self) -> bool:
-        """Close a connection that is idle, or has been slow to ask, for the sake of a new one.
-
-        So silent connections in all places keep newcomers out for a moment only.
-        """
+        """Evict a connection that is idle or slow to send its request; False if there is none."""
         while self.evictable:
             connection = self.evictable.pop()
             if connection in self.connections and connection.is_evictable():
@@ -140,11 +136,11 @@ class ConnectionSlots(Generic[C]):
         self._timer = self.loop.call_later(1.0, self._tick)
 
     def _refresh(self) -> None:
-        """Make anew what changes once a second at most."""
+        """Update the values that are cached for a second."""
         self.now_s = self.loop.time()
 
     def _is_under_pressure(self) -> bool:
-        """Whether there is hardly room for others."""
+        """Whether most slots are in use."""
         return len(self.connections) > PRESSURE_THRESHOLD * self.max_connections
 
     def _load(self) -> str:
@@ -152,14 +148,14 @@ class ConnectionSlots(Generic[C]):
         return f"{len(self.connections)} of at most {self.max_connections} client connections"
 
     def _choose_timeouts(self) -> None:
-        """Give slow and idle clients their usual time only while there is room for others."""
+        """Shorten the timeouts while the server is under pressure."""
         pressed = self._is_under_pressure()
         if pressed and self.timeouts is NORMAL_TIMEOUTS:
             self._log.warning("%s: slow and idle clients are cut off sooner", self._load())
         self.timeouts = PRESSURE_TIMEOUTS if pressed else NORMAL_TIMEOUTS
 
     def sweep(self) -> None:
-        """End the connections that have exceeded a deadline, some in each turn of the loop."""
+        """Close the connections that are past a deadline, a slice per loop iteration."""
         if not self._sweeping:
             self._sweeping = True
             self.evictable.clear()

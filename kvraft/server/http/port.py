@@ -24,8 +24,7 @@ from typing import Any, Final
 
 from kvraft.lib.clock import http_date
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.limits import PRESSURE_THRESHOLD
-from kvraft.lib.http.slots import ConnectionSlots
+from kvraft.lib.http.slots import PRESSURE_THRESHOLD, ConnectionSlots
 from kvraft.server.http.connection import HttpConnection
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.paused import PausedConnection
