@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Outcome
-from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
+from jepsen_like.cluster.connection import Answer
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import ROOT, Client
 from jepsen_like.workloads.watch_client import wait_for_watchers
@@ -104,7 +104,7 @@ class Convergence:
 
     async def _agreed(self) -> tuple[int, bytes]:
         while True:
-            answers = await self._read_everywhere()
+            answers = await self._ask_all(f"/v2/keys{ROOT.decode()}?recursive=true&sorted=true")
             if answers is not None and len({_shown(answer) for answer in answers}) == 1:
                 return _shown(answers[0])
             try:
@@ -114,17 +114,8 @@ class Convergence:
                     (self._directory / f"final-m{number + 1}.json").write_bytes(answer.body)
                 raise
 
-    async def _read_everywhere(self) -> list[Answer] | None:
-        return await self._ask_all(f"/v2/keys{ROOT.decode()}?recursive=true&sorted=true")
-
     async def _ask_all(self, target: str) -> list[Answer] | None:
-        try:
-            return [
-                await once(self._cluster.address(number), target, READ_TIMEOUT_S)
-                for number in self._cluster.servers()
-            ]
-        except (NotSentError, BrokenError):
-            return None
+        return await self._cluster.get_all(self._cluster.servers(), target, READ_TIMEOUT_S)
 
 
 def _shown(answer: Answer) -> tuple[int, bytes]:

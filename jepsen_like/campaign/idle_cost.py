@@ -21,6 +21,7 @@ from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import Setting, Wires
 from jepsen_like.cluster.connection import once
 from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.members import Process
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.options import (
     NO_VERDICT,
@@ -52,13 +53,9 @@ class ProcessUsage(NamedTuple):
     cpu_s: float
 
 
-def taken_by(pid: int) -> ProcessUsage:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    ticks = int(fields[11]) + int(fields[12])  # utime and stime; see proc(5)
-    megabytes = pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
-    descriptors = len(os.listdir(f"/proc/{pid}/fd"))
-    return ProcessUsage(megabytes, descriptors, ticks / os.sysconf("SC_CLK_TCK"))
+def taken_by(process: Process) -> ProcessUsage:
+    descriptors = len(os.listdir(f"/proc/{process.pid}/fd"))
+    return ProcessUsage(process.resident_bytes() / (1 << 20), descriptors, process.cpu_seconds())
 
 
 def growth(first: dict[str, ProcessUsage], last: dict[str, ProcessUsage]) -> list[str]:
@@ -88,7 +85,7 @@ def rows(
     found = []
     for kind in dict.fromkeys(daemon.kind for daemon in daemons):
         names = [daemon.name for daemon in daemons if daemon.kind == kind]
-        now = {daemon.name: taken_by(daemon.pid) for daemon in daemons if daemon.kind == kind}
+        now = {daemon.name: taken_by(daemon) for daemon in daemons if daemon.kind == kind}
         sizes = [taken.megabytes for taken in now.values()]
         cpu_s = sum(now[name].cpu_s - before[name].cpu_s for name in names) / len(names)
         found.append(
@@ -131,7 +128,7 @@ class IdleDaemons:
     async def _look_on(self) -> None:
         daemons, options = self._cluster.daemons, self._options
         print(ROW.format("after", "daemon", "number", "MB each (max)", "descriptors", "processor"))
-        first = before = {daemon.name: taken_by(daemon.pid) for daemon in daemons}
+        first = before = {daemon.name: taken_by(daemon) for daemon in daemons}
         began_s = time.monotonic()
         for _ in range(options.looks):
             asked, from_s = await requests(self._cluster), time.monotonic()
@@ -141,7 +138,7 @@ class IdleDaemons:
             print(*rows(time.monotonic() - began_s, daemons, before, seconds), sep="\n")
             per_s = (await requests(self._cluster) - asked) / seconds
             print(f"          {per_s:.1f} requests a second to the store", flush=True)
-            before = {daemon.name: taken_by(daemon.pid) for daemon in daemons}
+            before = {daemon.name: taken_by(daemon) for daemon in daemons}
         self.problems = growth(first, before)
 
 

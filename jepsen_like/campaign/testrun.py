@@ -18,12 +18,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from jepsen_like.campaign.convergence import Convergence, SharedState
-from jepsen_like.campaign.report.result import Strike
-from jepsen_like.check.history import Outcome
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Fault, Mix, parts_of
+from jepsen_like.faults.fault import Arena, Fault, Mix, Strike, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from jepsen_like.workloads.clients import ROOT, Recorder
@@ -48,7 +46,6 @@ QUIET_LIMIT_S: Final = 15.0
 UNSEEN_LIMIT: Final = 500  # half of what a member remembers for watchers
 POLL_S: Final = 0.02
 GUARD_S: Final = 0.1
-RECENT: Final = 64  # more operations than are under way at any time
 
 
 class Job(NamedTuple):
@@ -66,6 +63,10 @@ class Job(NamedTuple):
 
 
 class Trial:
+    """A cluster, its load and one fault, from the first start until all members converge."""
+
+    __test__ = False  # for pytest, which collects classes named Test*
+
     def __init__(self, job: Job, directory: Path) -> None:
         self.job = job
         self.recorder = Recorder()
@@ -74,7 +75,7 @@ class Trial:
         self.cluster = ProcessCluster(
             job.members, directory, self._flags(), self.work.setting, job.kind, mutant=job.mutant
         )
-        self.arena = StageArena(self.cluster, self.recorder, self._rng("fault"))
+        self.arena = Arena(self.cluster, self.recorder, self._rng("fault"))
         self.context = Context(
             self.cluster,
             self.recorder,
@@ -234,43 +235,3 @@ class Trial:
         if self._foreign or len(self.cluster.numbers()) == 1:
             return shown
         return shown._replace(compared_index=await convergence.compared())
-
-
-class StageArena:
-    """The arena, see `faults.fault.Arena`. Times are seconds since `begin`."""
-
-    def __init__(self, cluster: ProcessCluster, recorder: Recorder, rng: random.Random) -> None:
-        self.cluster = cluster
-        self.rng = rng
-        self.strikes: list[Strike] = []
-        self._recorder = recorder
-        self._began_s = time.monotonic()
-        self._until_s = 0.0
-
-    def begin(self, seconds: float) -> None:
-        """Let faults strike from now on, for so long."""
-        self._began_s = time.monotonic()
-        self._until_s = self._began_s + seconds
-
-    @property
-    def now_s(self) -> float:
-        return time.monotonic() - self._began_s
-
-    @property
-    def left_s(self) -> float:
-        return max(0.0, self._until_s - time.monotonic())
-
-    @property
-    def acknowledged(self) -> int:
-        return self._recorder.acknowledged
-
-    @property
-    def pending(self) -> int:
-        return sum(
-            operation.outcome is Outcome.PENDING and operation.request is not None
-            for operation in self._recorder.history.operations[-RECENT:]
-        )
-
-    def note(self, text: str) -> None:
-        now_s = self.now_s
-        self.strikes.append(Strike(now_s, now_s, text))

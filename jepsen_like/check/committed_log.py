@@ -154,7 +154,7 @@ class AgreedLog:
         members = membership.members_from_records(self.model.records)
         refusal = None
         if change.kind != ConfChangeKind.PROMOTE:
-            refusal = membership.objection(members, self._is_removed, change, context)
+            refusal = membership.validation_error(members, self._is_removed, change, context)
         if refusal is None:
             self._note_members(change)
             self.changes[context.request] = self.changes.get(context.request, 0) + 1

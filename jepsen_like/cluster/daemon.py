@@ -9,17 +9,19 @@ import asyncio
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.members import LOG_TAIL_LINES, launch
+from jepsen_like.cluster.members import Process, launch
 
 END_S: Final = 90.0  # systemd gives a service as long
 
 
-class Daemon:
+class Daemon(Process):
+    """A client process that faults can kill, pause, stop and power off."""
+
     def __init__(
         self,
         kind: str,
@@ -34,10 +36,9 @@ class Daemon:
 
         `switch_off` ends all that a killed daemon leaves on its machine; None if it has none.
         """
+        super().__init__(name, log_file)
         self.kind = kind
-        self.name = name
         self.command = tuple(command)
-        self.log_file = log_file
         self.at_work = False
         """Set by its workload, as soon as there is something that a fault could break."""
         self.paused = False
@@ -47,26 +48,20 @@ class Daemon:
         """How often it was struck so far."""
         self.switch_off = switch_off
         self._environment = dict(environment or {})
-        self._process: subprocess.Popen[bytes] | None = None
         self._log_begin = 0  # where the output of its present process begins
 
     @property
     def running(self) -> bool:
         """Whether it has a process, paused or not."""
-        return self._process is not None
-
-    @property
-    def pid(self) -> int:
-        assert self._process is not None, f"{self.name} is not running"
-        return self._process.pid
+        return self.process is not None
 
     def start(self) -> None:
-        assert self._process is None, f"{self.name} is running"
+        assert self.process is None, f"{self.name} is running"
         own = ("FLEET", "FLANNEL", "CONFD", "ETCD")  # settings of the caller's shell
         environment = {name: text for name, text in os.environ.items() if not name.startswith(own)}
         with self.log_file.open("ab") as log:
             self._log_begin = log.tell()
-            self._process = launch(self.command, log, environment | self._environment)
+            self.process = launch(self.command, log, environment | self._environment)
 
     def pause(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)
@@ -80,7 +75,7 @@ class Daemon:
 
     def kill(self) -> None:
         """End it by SIGKILL; what it has started runs on."""
-        process, self._process, self.paused = self._process, None, False
+        process, self.process, self.paused = self.process, None, False
         self.troubles += 1
         if process is not None:
             process.kill()
@@ -97,7 +92,7 @@ class Daemon:
 
         While its interpreter starts, the signal ends it as it ends any process.
         """
-        process, self._process = self._process, None
+        process, self.process = self.process, None
         assert process is not None, f"{self.name} is not running"
         self.leaving = True
         process.terminate()
@@ -115,10 +110,13 @@ class Daemon:
 
     def check_alive(self) -> None:
         """Raises Violation if it has ended by itself."""
-        if self._process is not None and (status := self._process.poll()) is not None:
-            self._process = None
+        if self.process is not None and (status := self.process.poll()) is not None:
+            self.process = None
             raise Violation(f"{self.name} ended by itself, status {status}:\n{self.log_tail()}")
 
-    def log_tail(self) -> str:
-        lines = self.log_file.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
-        return "".join(f"    {self.name}| {line}\n" for line in lines)
+
+async def retire(daemons: Iterable[Daemon]) -> None:
+    """Kill daemons permanently: their workload is over."""
+    for daemon in daemons:
+        daemon.at_work = False
+        await asyncio.to_thread(daemon.kill)

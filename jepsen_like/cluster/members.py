@@ -188,7 +188,37 @@ def launch(
     )
 
 
-class Member:
+class Process:
+    """A named process with a log file: the common part of members and daemons."""
+
+    def __init__(self, name: str, log_file: Path) -> None:
+        self.name = name
+        self.log_file = log_file
+        self.process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def pid(self) -> int:
+        assert self.process is not None, f"{self.name} is not running"
+        return self.process.pid
+
+    def cpu_seconds(self) -> float:
+        """Processor time of all threads, in user and in kernel mode."""
+        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
+        ticks = int(fields[11]) + int(fields[12])  # utime and stime; see proc(5)
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+    def resident_bytes(self) -> int:
+        pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
+        return pages * os.sysconf("SC_PAGE_SIZE")
+
+    def log_tail(self) -> str:
+        if not self.log_file.exists():
+            return ""
+        lines = self.log_file.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
+        return "".join(f"    {self.name}| {line}\n" for line in lines)
+
+
+class Member(Process):
     """One server process; may be stopped and started again on the same data and ports."""
 
     launch = staticmethod(launch)  # the tests have a quicker way
@@ -201,22 +231,20 @@ class Member:
         ports: tuple[int, int],
         host: str = LOCALHOST,
     ) -> None:
+        super().__init__(name, directory / f"{name}.log")
         self.command = tuple(command)
         self.prefix: tuple[str, ...] = ()  # a command that runs the server, in a namespace say
         self.environment: dict[str, str] = {}  # beside that of the caller
-        self.name = name
         self.host = host
         self.ports = ports
         self.client_url = f"http://{host}:{ports[0]}"
         self.peer_url = f"http://{host}:{ports[1]}"  # what the others are told
         self.listen_peer_url = ""  # where it listens, if that is not what the others are told
         self.data_dir = directory / f"{name}.data"
-        self.log_file = directory / f"{name}.log"
         self.initial_cluster = f"{name}={self.peer_url}"
         self.initial_cluster_state = "new"
         self.extra_flags: tuple[str, ...] = ()
         self.context: ssl.SSLContext | None = None  # what clients need, with https
-        self.process: subprocess.Popen[bytes] | None = None
 
     def call(
         self, method: str, path: str, form: dict[str, str] | None = None, timeout_s: float = 10.0
@@ -248,9 +276,13 @@ class Member:
             self.process = self.launch(self.arguments(), log, environment)
 
     def ready(self) -> bool:
-        """Whether the member knows the cluster's version and a leader that published its name."""
+        """Return True if it serves clients. Raises AssertionError if it has exited."""
         if self.process is not None and self.process.poll() is not None:
             raise AssertionError(f"{self.name} ended by itself:\n{self.log_tail()}")
+        return self._serves()
+
+    def _serves(self) -> bool:
+        """Whether the member knows the cluster's version and a leader that published its name."""
         version = self.call("GET", "/version", timeout_s=2).body["etcdcluster"]
         leader = self.call("GET", "/v2/members/leader", timeout_s=2)
         return version[0].isdigit() and leader.status == 200 and leader.body["name"] != ""
@@ -289,30 +321,9 @@ class Member:
     def running(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
-    @property
-    def pid(self) -> int:
-        assert self.process is not None, f"{self.name} is not running"
-        return self.process.pid
-
     def is_leader(self) -> bool:
         state = self.call("GET", "/v2/stats/self", timeout_s=2).body["state"]
         return bool(state == "StateLeader")
-
-    def cpu_seconds(self) -> float:
-        """Processor time of all threads, in user and in kernel mode."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        ticks = int(fields[11]) + int(fields[12])  # utime and stime; see proc(5)
-        return ticks / os.sysconf("SC_CLK_TCK")
-
-    def resident_bytes(self) -> int:
-        pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
-        return pages * os.sysconf("SC_PAGE_SIZE")
-
-    def log_tail(self) -> str:
-        if not self.log_file.exists():
-            return ""
-        lines = self.log_file.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
-        return "".join(f"    {self.name}| {line}\n" for line in lines)
 
 
 class Proxy(Member):
@@ -342,9 +353,7 @@ class Proxy(Member):
             *self.extra_flags,
         ]
 
-    def ready(self) -> bool:
-        if self.process is not None and self.process.poll() is not None:
-            raise AssertionError(f"{self.name} ended by itself:\n{self.log_tail()}")
+    def _serves(self) -> bool:
         return bool(self.endpoints())
 
     def endpoints(self) -> list[str]:
@@ -358,9 +367,7 @@ class Observer(Member):
     def arguments(self) -> list[str]:
         return [*super().arguments(), "--proxy=observe"]
 
-    def ready(self) -> bool:
-        if self.process is not None and self.process.poll() is not None:
-            raise AssertionError(f"{self.name} ended by itself:\n{self.log_tail()}")
+    def _serves(self) -> bool:
         return self.call("GET", "/health", timeout_s=2).status == 200
 
 

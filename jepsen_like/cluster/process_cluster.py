@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import json
 import os
 import random
 import shutil
@@ -29,7 +28,7 @@ from jepsen_like.base import Closing, Violation
 from jepsen_like.cluster import released
 from jepsen_like.cluster.clocks import Clocks
 from jepsen_like.cluster.config import Disk, Setting, Wires
-from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import (
     KVRAFT,
@@ -300,17 +299,31 @@ class ProcessCluster(Closing):
                     f"{member.name} ended by itself, status {status}:\n{member.log_tail()}"
                 )
 
+    async def get(self, number: int, target: str, timeout_s: float) -> Answer | None:
+        """Send one GET to a server; None if no response comes."""
+        try:
+            return await once(self.address(number), target, timeout_s)
+        except (NotSentError, BrokenError):
+            return None
+
+    async def get_all(
+        self, numbers: Iterable[int], target: str, timeout_s: float
+    ) -> list[Answer] | None:
+        """The same for several servers in turn; None unless all of them respond."""
+        try:
+            return [await once(self.address(number), target, timeout_s) for number in numbers]
+        except (NotSentError, BrokenError):
+            return None
+
     async def leader(self) -> int | None:
-        """The member that says it leads; None if none does or none answers."""
+        """The member that claims to be the leader; None if there is none."""
         for number in self.running():
             if number in self.paused or number in self.observers:
                 continue
-            try:
-                answer = await once(self.address(number), "/v2/stats/self", ASK_TIMEOUT_S)
-                if json.loads(answer.body).get("state") == "StateLeader":
+            answer = await self.get(number, "/v2/stats/self", ASK_TIMEOUT_S)
+            with contextlib.suppress(ValueError):
+                if answer is not None and answer.document().get("state") == "StateLeader":
                     return number
-            except (NotSentError, BrokenError, ValueError):
-                continue
         return None
 
     # --- surroundings ---------------------------------------------------------------------

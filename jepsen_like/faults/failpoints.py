@@ -112,12 +112,12 @@ async def _armed(arena: Arena, point: str) -> int:
     rng, cluster = arena.rng, arena.cluster
     number = await steps.leader_or_any(arena)
     if point in START or point in BEHIND:
-        await (away(arena, number) if point in BEHIND else cluster.kill([number]))
+        await (absent(arena, number) if point in BEHIND else cluster.kill([number]))
         cluster.arm_start(number, f"{point}=kill")
         cluster.start([number])
     elif point in SENDING:
         behind = rng.choice([other for other in cluster.numbers() if other != number])
-        await away(arena, behind)
+        await absent(arena, behind)
         number = await steps.a_leader(arena)
         await _arm(arena, number, point, 1)
         cluster.start([behind])
@@ -132,7 +132,7 @@ async def _arm(arena: Arena, number: int, point: str, after: int) -> None:
     await steps.tell(arena, number, partial(arm, point, "kill", after))
 
 
-async def away(arena: Arena, number: int) -> None:
+async def absent(arena: Arena, number: int) -> None:
     """Kill a member, and wait until the others have moved on beyond what they keep for it."""
     await arena.cluster.kill([number])
     await steps.wait_for_writes(arena, AWAY_WRITES, AWAY_S)

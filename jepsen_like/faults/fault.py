@@ -7,11 +7,13 @@ brings back members that are down or paused.
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
+from jepsen_like.check.history import Outcome
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import Disk, Setting, Wires
 
@@ -19,31 +21,63 @@ if TYPE_CHECKING:
     import random
 
     from jepsen_like.cluster.process_cluster import ProcessCluster
+    from jepsen_like.workloads.clients import Recorder
 
 
-class Arena(Protocol):
-    """The running trial, as a fault sees it; see `campaign.trial`."""
+RECENT: Final = 64  # more operations than are in flight at any time
+
+
+@dataclass
+class Strike:
+    """One strike of a fault, or a moment worth knowing (`until_s` equal to `at_s`)."""
+
+    at_s: float
+    until_s: float
+    what: str
+
+
+class Arena:
+    """The running test as a fault sees it. Times are seconds since `begin`."""
+
+    def __init__(self, cluster: ProcessCluster, recorder: Recorder, rng: random.Random) -> None:
+        self.cluster = cluster
+        self.rng = rng
+        self.strikes: list[Strike] = []
+        self._recorder = recorder
+        self._began_s = time.monotonic()
+        self._until_s = 0.0
+
+    def begin(self, seconds: float) -> None:
+        """Let faults strike from now on, for so long."""
+        self._began_s = time.monotonic()
+        self._until_s = self._began_s + seconds
 
     @property
-    def cluster(self) -> ProcessCluster: ...
-
-    @property
-    def rng(self) -> random.Random: ...
-
-    @property
-    def acknowledged(self) -> int:
-        """How many writes have succeeded so far."""
-
-    @property
-    def pending(self) -> int:
-        """How many writes are under way: sent, and not yet answered."""
+    def now_s(self) -> float:
+        return time.monotonic() - self._began_s
 
     @property
     def left_s(self) -> float:
-        """How much longer faults may go on in this stage; 0 when it is time to end."""
+        """How much longer faults may be injected in this stage; 0 when it is time to stop."""
+        return max(0.0, self._until_s - time.monotonic())
+
+    @property
+    def acknowledged(self) -> int:
+        """The number of writes that have succeeded so far."""
+        return self._recorder.acknowledged
+
+    @property
+    def pending(self) -> int:
+        """The number of writes that were sent and have no response yet."""
+        return sum(
+            operation.outcome is Outcome.PENDING and operation.request is not None
+            for operation in self._recorder.history.operations[-RECENT:]
+        )
 
     def note(self, text: str) -> None:
         """Put a moment on the timeline of the report."""
+        now_s = self.now_s
+        self.strikes.append(Strike(now_s, now_s, text))
 
 
 Act = Callable[[Arena], Awaitable[None]]

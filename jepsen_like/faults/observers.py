@@ -11,7 +11,6 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.cluster.config import Setting, Wires
-from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.fault import Arena, Fault
 from jepsen_like.faults.partition import Cuts, Shape, between, partition
@@ -44,11 +43,8 @@ async def a_source(arena: Arena) -> list[int]:
 
 async def source_of(cluster: ProcessCluster, observer: int) -> int:
     """The server that an observer follows; the first member if it does not say."""
-    try:
-        answer = await once(cluster.address(observer), "/metrics", ASK_S)
-    except (NotSentError, BrokenError):
-        return cluster.numbers()[0]
-    found = _SOURCE.search(answer.body)
+    answer = await cluster.get(observer, "/metrics", ASK_S)
+    found = None if answer is None else _SOURCE.search(answer.body)
     urls = {cluster.member(number).peer_url: number for number in cluster.servers()}
     return urls[found[1].decode()] if found else cluster.numbers()[0]
 

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.connection import BrokenError, NotSentError, once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.faults.fault import Arena
 
@@ -100,11 +99,10 @@ async def wait_until_all_vote(cluster: ProcessCluster) -> None:
 
 async def _count_all(cluster: ProcessCluster) -> bool:
     """Whether all members know that all of them vote; a program that cannot tell is believed."""
-    try:
-        answers = [await once(cluster.address(n), "/metrics", ASK_S) for n in cluster.numbers()]
-    except (NotSentError, BrokenError):
-        return False
-    return all(answer.metric("kvraft_voters") in (cluster.size, None) for answer in answers)
+    answers = await cluster.get_all(cluster.numbers(), "/metrics", ASK_S)
+    return answers is not None and all(
+        answer.metric("kvraft_voters") in (cluster.size, None) for answer in answers
+    )
 
 
 async def a_leader(arena: Arena) -> int:
@@ -122,11 +120,12 @@ async def leader_or_any(arena: Arena) -> int:
 
 async def store_index(cluster: ProcessCluster, number: int) -> int:
     """The index of a member's own state; 0 if it does not answer."""
-    try:
-        answer = await once(cluster.address(number), "/v2/keys/", ASK_S)
-        return int(answer.headers.get("x-etcd-index", "0"))
-    except (NotSentError, BrokenError, ValueError):
-        return 0
+    return await _header(cluster, number, "x-etcd-index", ASK_S)
+
+
+async def _header(cluster: ProcessCluster, number: int, name: str, timeout_s: float) -> int:
+    answer = await cluster.get(number, "/v2/keys/", timeout_s)
+    return 0 if answer is None else int(answer.headers.get(name, "0"))
 
 
 async def catch_up(cluster: ProcessCluster, number: int) -> int:
@@ -144,14 +143,8 @@ async def catch_up(cluster: ProcessCluster, number: int) -> int:
 
 async def highest_term(arena: Arena) -> int:
     """The highest term that a member of the cluster knows of."""
-    terms = [0]
-    for number in arena.cluster.numbers():
-        try:
-            answer = await once(arena.cluster.address(number), "/v2/keys/", TERM_S)
-            terms.append(int(answer.headers.get("x-raft-term", "0")))
-        except (NotSentError, BrokenError, ValueError):
-            continue
-    return max(terms)
+    cluster = arena.cluster
+    return max([await _header(cluster, n, "x-raft-term", TERM_S) for n in cluster.numbers()])
 
 
 def check_no_storm(before: int, after: int, cause: str) -> None:

@@ -15,17 +15,16 @@ from typing import Final, NamedTuple
 
 from jepsen_like.base import Violation
 from jepsen_like.check.result import CheckResult
-from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.daemon import Daemon, retire
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.lock_holder import HOLD, TAKE
-from jepsen_like.workloads.workload import Context
+from jepsen_like.workloads.workload import BEGIN_S, Context
 
 PROGRAM: Final = (sys.executable, "-m", "jepsen_like.workloads.lock_holder")
 KINDS: Final = ("async", "async", "sync")
 LOCK: Final = "jepsen"
 TTL_S: Final = 5
 FREE_S: Final = 2 * TTL_S  # it has to be taken so soon after the last fault
-BEGIN_S: Final = 120.0  # for all interpreters of a stage to start together
 POLL_S: Final = 0.1
 _LINE: Final = re.compile(rf"^({TAKE}|{HOLD}) (\d+) (\d+)$", re.MULTILINE)
 
@@ -92,9 +91,7 @@ class ClientLocks:
                 await deadline.wait("nobody takes the lock, though all faults are over")
         except Violation as violation:
             self._problems.append(str(violation))
-        for program in self._programs:
-            await asyncio.to_thread(program.kill)
-            program.at_work = False
+        await retire(self._programs)
 
     def check(self) -> CheckResult:
         lines = self._lines()

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final, TextIO
 
 from jepsen_like.check.result import CheckResult
-from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.daemon import Daemon, retire
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
+from jepsen_like.workloads.workload import BEGIN_S, ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CONFD: Final = (sys.executable, "-m", "kvraft.layers.confd")
@@ -22,7 +22,6 @@ DAEMONS: Final = 2
 WRITERS: Final = 2
 KEYS: Final = 20
 LOOK_S: Final = 0.02
-BEGIN_S: Final = 120.0  # for all interpreters of a stage to start together
 EQUAL_S: Final = 5.0  # after the last fault
 DELETED: Final = 0.2  # of the changes
 PADDING: Final = "# padding\n" * 2000  # a file of one block would be whole by chance
@@ -146,9 +145,7 @@ class ConfdFiles(ClientWorkload):
         self._equal_s = loop.time() - began_s
         for file in self._files:
             file.close()
-        for daemon in self._daemons:
-            await asyncio.to_thread(daemon.kill)
-            daemon.at_work = False
+        await retire(self._daemons)
 
     def check(self) -> CheckResult:
         versions = sum(file.versions for file in self._files)

@@ -215,7 +215,7 @@ def check_consumer(consumer: Consumer, model: Model) -> None:
             watches[-1].ended = "overflow"
             watches.append(_watch_after(consumer, item.index))
         else:
-            previous = item.prev_node and _encoded(item.prev_node.value)
+            previous = _encoded(item.prev_node.value) if item.prev_node else None
             event = Delivered(item.index, item.action, item.key.encode(), previous)
             watches[-1].events.append(event)
             change = changes.get(item.index)

@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from jepsen_like.check.result import CheckResult
-from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.daemon import Daemon, retire
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.namespaces import Namespaces, ip, socket_in
-from jepsen_like.workloads.workload import Context
+from jepsen_like.workloads.workload import BEGIN_S, Context
 from kvraft.layers.flannel import subnet_file
 
 FLANNELD: Final = (sys.executable, "-m", "kvraft.layers.flannel.main")
@@ -35,7 +35,6 @@ PORT: Final = 7000
 ASK_S: Final = 0.25
 ASKED: Final = 8  # by each host at once: one process looks after all packets
 LATE_S: Final = 5.0  # a host of a busy machine answers by then
-BEGIN_S: Final = 120.0  # for all interpreters of a stage to start together
 
 
 class Question(NamedTuple):
@@ -199,9 +198,7 @@ class FlannelPackets:
             self._traffic.count_lost()
             await deadline.wait("answers are neither there nor late")
         self._traffic.close()
-        for daemon in self._daemons:
-            await asyncio.to_thread(daemon.kill)
-            daemon.at_work = False
+        await retire(self._daemons)
 
     def check(self) -> CheckResult:
         traffic = self._traffic

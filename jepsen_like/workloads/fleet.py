@@ -16,12 +16,12 @@ from typing import Any, Final
 from jepsen_like.base import Violation
 from jepsen_like.check.result import CheckResult
 from jepsen_like.check.units import NOT_AT_ALL, FleetLook, judge_units
-from jepsen_like.cluster.daemon import Daemon
+from jepsen_like.cluster.daemon import Daemon, retire
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import LOCALHOST, call, free_ports, release_ports
 from jepsen_like.workloads import fleet_machine
 from jepsen_like.workloads.fleet_machine import UnitProcesses
-from jepsen_like.workloads.workload import AGENT_TTL_S, MENDED_S, Context, set_within
+from jepsen_like.workloads.workload import AGENT_TTL_S, BEGIN_S, MENDED_S, Context, set_within
 
 MACHINES: Final = 4
 STEADY: Final = 6
@@ -31,7 +31,6 @@ ORDERED: Final = 3
 LOOK_S: Final = 0.5
 ORDER_S: Final = (2.0, 8.0)  # from one order to the next
 ANSWER_S: Final = 10.0
-BEGIN_S: Final = 120.0  # for all interpreters of a stage to start together
 TAKEN_S: Final = 90.0  # an order outlasts the longest fault
 RETRY_S: Final = 0.2
 
@@ -167,9 +166,7 @@ class FleetUnits:
                 await deadline.wait(problem)
         except Violation as violation:
             self._problems.append(str(violation))
-        for machine in self._machines:
-            machine.at_work = False
-            await asyncio.to_thread(machine.kill)
+        await retire(self._machines)
 
     async def _differs(self) -> str:
         """Where what runs, what was ordered and what a machine tells differ; empty if nowhere."""

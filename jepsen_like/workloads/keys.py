@@ -5,14 +5,12 @@ It has no invariant of its own: what it did is judged by the checkers of the who
 
 from __future__ import annotations
 
-import random
 from collections import Counter
 from typing import Final
 
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.result import CheckResult
-from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.workloads.clients import Client, Recorder
+from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
@@ -41,17 +39,12 @@ def queue_below(root: bytes) -> bytes:
 
 
 class KeyWriter(Client):
-    def __init__(
-        self,
-        root: bytes,
-        cluster: ProcessCluster,
-        recorder: Recorder,
-        rng: random.Random,
-        timeout_s: float = 2.0,
-    ) -> None:
-        super().__init__(cluster, recorder, rng, timeout_s)
-        self._keys = keys_below(root)
-        self._queue = queue_below(root)
+    """A client that draws its operations from `MIX`."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context.cluster, context.recorder, context.rng, context.timeout_s)
+        self._keys = keys_below(context.root)
+        self._queue = queue_below(context.root)
         self._seen: dict[bytes, tuple[bytes, int]] = {}
 
     async def step(self) -> None:
@@ -94,11 +87,7 @@ class KeyWriter(Client):
 
 class Keys(ClientWorkload):
     def __init__(self, context: Context) -> None:
-        cluster, recorder, rng = context.cluster, context.recorder, context.rng
-        writers = [
-            KeyWriter(context.root, cluster, recorder, rng, context.timeout_s)
-            for _ in range(context.clients)
-        ]
+        writers = [KeyWriter(context) for _ in range(context.clients)]
         super().__init__(context, writers, self._act)
 
     async def _act(self, client: Client) -> None:

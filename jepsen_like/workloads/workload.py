@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 LAYERS: Final = ("fleet", "confd", "flannel", "locks")
 """The workloads that run daemons or programs, by name."""
+BEGIN_S: Final = 120.0  # for all their interpreters to start together
 AGENT_TTL_S: Final = 10  # shorter, and a busy machine is taken for lost; longer, and few are struck
 MENDED_S: Final = AGENT_TTL_S + 5.0
 """After any single fault everything has to work again by then."""

@@ -13,8 +13,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from jepsen_like.campaign.report import formatting
-from jepsen_like.campaign.report.result import Stage, Strike
+from jepsen_like.campaign.report.result import Stage
 from jepsen_like.check.perf import Slice
+from jepsen_like.faults.fault import Strike
 
 COLUMNS: Final = 240
 WIDTH: Final = 960

@@ -12,17 +12,9 @@ from typing import Any, Final
 
 from jepsen_like.check.perf import Slice
 from jepsen_like.check.result import CheckResult, Verdict, worst
+from jepsen_like.faults.fault import Strike
 
 FORMAT: Final = 1
-
-
-@dataclass
-class Strike:
-    """One strike of a fault, or a moment worth knowing (`until_s` equal to `at_s`)."""
-
-    at_s: float
-    until_s: float
-    what: str
 
 
 @dataclass

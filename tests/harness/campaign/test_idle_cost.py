@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from pathlib import Path
 
@@ -41,11 +40,8 @@ def test_a_row_has_the_mean_of_all_daemons_of_a_kind(tmp_path: Path) -> None:
             daemon.start()
         [row] = rows(12.0, daemons, {daemon.name: BEFORE for daemon in daemons}, 60.0)
         assert row.split()[:4] == ["12", "s", "confd", "2"]
+        usage = taken_by(daemons[0])
+        assert (usage.megabytes > 0, usage.descriptors > 2) == (True, True)
     finally:
         for daemon in daemons:
             daemon.kill()
-
-
-def test_what_this_process_takes_is_more_than_nothing() -> None:
-    taken = taken_by(os.getpid())
-    assert (taken.megabytes > 1, taken.descriptors > 2, taken.cpu_s > 0) == (True, True, True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import AsyncExitStack
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -11,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from jepsen_like.cluster.config import HARNESSED
+from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from tests.support.scripted import Act, Scripted, answer, sends
 
@@ -31,6 +33,7 @@ async def struck_after(told: dict[int, deque[str]], joining: set[int]) -> dict[i
             address=lambda number: ("127.0.0.1", ports[number]),
             check_alive=lambda: None,
         )
+        cluster.get_all = partial(ProcessCluster.get_all, cluster)
         await wait_until_all_vote(cluster)
         assert not cluster.joining
     return told

@@ -54,18 +54,7 @@ def test_a_broken_promise_is_reported() -> None:
 def test_both_servers_for_real(tmp_path: Path) -> None:
     """What must hold holds on both; whether a short run meets a stale read is left to chance."""
     file = tmp_path / "control.json"
-    words = [
-        "control",
-        "--seconds",
-        "6",
-        "--seed",
-        "3",
-        "--fault",
-        "pause one",
-        "--json",
-        str(file),
-    ]
-    main(words)
+    main(["control", "--seconds=6", "--seed=3", "--fault=pause one", f"--json={file}"])
     outcomes = json.loads(file.read_text())["outcomes"]
     assert [one["server"] for one in outcomes] == ["kvraft", "etcd"]
     assert [one["verdict"] for one in outcomes] == ["passed", "passed"], outcomes

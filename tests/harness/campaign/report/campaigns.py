@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from jepsen_like.campaign.report.result import Campaign, Stage, Strike
+from jepsen_like.campaign.report.result import Campaign, Stage
 from jepsen_like.check.perf import Slice
 from jepsen_like.check.result import CheckResult, Verdict
+from jepsen_like.faults.fault import Strike
 
 NASTY = "</title><script>alert(1)</script> \"quoted\" & 'single' <b>"
 

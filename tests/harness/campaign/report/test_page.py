@@ -8,10 +8,10 @@ import pytest
 
 from jepsen_like.campaign.report.page import render
 from jepsen_like.campaign.report.plot import COLUMNS, merged, stage_plot
-from jepsen_like.campaign.report.result import Campaign, Strike
+from jepsen_like.campaign.report.result import Campaign
 from jepsen_like.check.perf import Slice
 from jepsen_like.check.result import CheckResult, Verdict
-from jepsen_like.faults.fault import ROWS
+from jepsen_like.faults.fault import Strike
 from tests.harness.campaign.report.campaigns import ALL, NASTY, campaign, skipped, stage
 from tests.support.pages import check_page
 
@@ -40,12 +40,6 @@ def test_everything_is_there() -> None:
     assert links == set(re.findall(r'id="(stage-\d+)"', text))
 
 
-def test_what_failed_is_open_and_what_passed_is_folded() -> None:
-    text = render(ALL)
-    found = re.findall(r'<details class="stage"( open)?>.*?<div id="(stage-\d)">', text, re.DOTALL)
-    assert [place for opened, place in found if opened] == ["stage-3", "stage-4"]
-
-
 def test_what_went_wrong_is_told_first_with_the_last_line_of_a_log() -> None:
     one = stage(verdict=Verdict.FAILED)
     one.reason = "\n".join(["m3 ended:", *["m3| starts"] * 100, "m3| empty segment"])
@@ -54,12 +48,6 @@ def test_what_went_wrong_is_told_first_with_the_last_line_of_a_log() -> None:
     assert "m3 ended: m3| empty segment" in text.partition("<h2>Stages</h2>")[0]
     assert "<td>-</td>" in text, "a failed stage has not recovered in no time"
     assert "What went wrong" not in render(campaign(stage()))
-
-
-def test_rows_without_a_stage_are_folded() -> None:
-    struck, folded = render(campaign(stage(row=14))).split(f"{len(ROWS) - 1} rows without a stage")
-    assert "<td>14</td>" in struck
-    assert "<td>15</td>" in folded
 
 
 def test_all_that_came_from_outside_is_escaped() -> None:

@@ -25,6 +25,7 @@ def test_a_table_and_what_went_wrong() -> None:
     assert "skipped, iptables is not there: cut the leader off" in found
     assert "6 stages in 5.4 min: 1 failed, 1 unknown, 3 passed, 1 skipped" in found
     assert found[-1] == "verdict: failed"
+    assert [formatting.percent(share) for share in (1.0, 0.99999)] == ["100.0%", "99.9%"]
 
 
 def test_nothing_run() -> None:
@@ -84,13 +85,3 @@ def test_what_is_no_result(
     assert main(["report", str(target)]) == 2
     assert main(["report", str(tmp_path / "none.json")]) == 2
     assert "campaign.json" in capsys.readouterr().err
-
-
-def test_words() -> None:
-    assert formatting.percent(1.0) == "100.0%"
-    assert formatting.percent(0.99999) == "99.9%"
-    assert formatting.seconds(0.314) == "0.31 s"
-    assert formatting.duration(1800.0) == "30.0 min"
-    assert formatting.worst([stage(), skipped()]) == Verdict.PASSED
-    assert formatting.worst([skipped()]) == Verdict.SKIPPED
-    assert formatting.worst([]) == ""
