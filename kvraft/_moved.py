@@ -361,6 +361,11 @@ AS_FILES = (
     "kvraft.flannel.main",
     "kvraft.fleet.ctl.main",
     "kvraft.fleet.main",
+    # A unit's runner outlives an upgrade. Older runners have no import hook and load these late.
+    "kvraft.fleet.process.conditions",
+    "kvraft.fleet.process.jobs",
+    "kvraft.fleet.process.mountspace",
+    "kvraft.fleet.process.notifysocket",
     "kvraft.raft",
     "kvraft.server.main",
     "kvraft.storage",

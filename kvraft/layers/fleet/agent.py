@@ -104,12 +104,16 @@ def _read_id(path: str) -> str:
 
 
 RECONCILE_INTERVAL_S: Final = 5.0  # until a task that failed is tried again, as in fleet
-TOGETHER_S: Final = 1.0  # for the registry to show all units that were loaded, before one starts
-TASK_PATIENCE_S: Final = 2.0  # how long one slow unit may keep the others of a pass waiting
-TASKS_AT_ONCE: Final = 16  # units that are loaded or stopped together: more wait for the disk
+LOAD_BATCH_S: Final = 1.0  # for the registry to show all units that were loaded, before one starts
+TASK_WAIT_S: Final = 2.0  # how long one slow unit may keep the others of a pass waiting
+MAX_CONCURRENT_TASKS: Final = (
+    16  # units that are loaded or stopped together: more wait for the disk
+)
 STOP_NOTICE_S: Final = 5.0  # until a unit that was told to stop begins with it: milliseconds
 END_INTERVAL_S: Final = 1.0  # between looks whether a slow unit has ended
-LEAVE_S: Final = 80.0  # for units to end when the daemon does; systemd waits 90 s for all of it
+LEAVE_TIMEOUT_S: Final = (
+    80.0  # for units to end when the daemon does; systemd waits 90 s for all of it
+)
 
 _ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
 _ENDING: Final = frozenset((Action.UNLOAD, Action.STOP))
@@ -145,27 +149,27 @@ class Agent:
         """What the machine has: names with the hashes of their content."""
         self.launched = set(launched)
         """Those of them that were started, whatever became of them."""
-        self.belonging: dict[str, Unit] = {}
+        self.assigned: dict[str, Unit] = {}
         """The units that belong here, as the registry last had them."""
         self.gone: set[str] = set()
         """Units that have ended and are no longer here; the reporter clears it."""
-        self.obstacles: dict[str, str] = {}
+        self.blocked_units: dict[str, str] = {}
         """Units that cannot start yet, with what they wait for."""
-        self.has_looked = False
+        self.has_scanned = False
         """Whether `loaded` tells what the machine has."""
         self.acted = asyncio.Event()
         """Set after each step; the reporter clears it."""
         self._machine = machine
         self._trusted_registry = trusted_registry or TrustedRegistry()
-        self._kept: Set[str] = frozenset()  # units that stay though the registry has lost them
+        self._orphans: Set[str] = frozenset()  # units that stay though the registry has lost them
         self._clock = clock
         self._backend = backend
-        self._look_due_s = 0.0
+        self._scan_due_s = 0.0
         self._loaded_s = -math.inf  # when the last unit was loaded
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, _Failure] = {}
         self._bound = BoundUnits(backend)
-        self._gate = asyncio.Semaphore(TASKS_AT_ONCE)
+        self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_TASKS)
 
     @property
     def failures(self) -> Mapping[str, str]:
@@ -174,11 +178,11 @@ class Agent:
 
     async def run(self, live: LiveFleet) -> None:
         """Keep the units as the registry wants them, for ever."""
-        await live.reached(0)
+        await live.wait_for_index(0)
         while True:
             seen = live.changes
             await self.reconcile(live.fleet())
-            changed = asyncio.create_task(live.changed(seen))
+            changed = asyncio.create_task(live.wait_for_change(seen))
             try:
                 await asyncio.wait(
                     (changed, *self._busy.values()),
@@ -194,32 +198,32 @@ class Agent:
         if self._machine not in fleet.machines:
             return
         try:
-            await self._look(fleet)
-            self.belonging = {unit.name: unit for unit in local_units(fleet, self._machine)}
-            self._kept = self._trusted_registry.orphans(fleet, self.loaded) | fleet.damaged
+            await self._scan(fleet)
+            self.assigned = {unit.name: unit for unit in local_units(fleet, self._machine)}
+            self._orphans = self._trusted_registry.orphans(fleet, self.loaded) | fleet.unreadable
             while tasks := self._due(fleet):
-                await self._carry_out(tasks)
+                await self._execute(tasks)
         except (BackendError, OSError) as error:
             _log.error("units cannot be looked after (trying again): %s", error)
 
-    async def observe(self, states: Mapping[str, RunState], asked_s: float) -> None:
-        """Learn the states of the units; `asked_s` is the time before they were asked for."""
+    async def observe(self, states: Mapping[str, RunState], queried_s: float) -> None:
+        """Learn the states of the units; `queried_s` is the time before they were asked for."""
         started = self.launched - self._busy.keys()
-        units = [self.belonging[name] for name in sorted(started & self.belonging.keys())]
-        await self._bound.observe(states, units, asked_s, self.belonging)
+        units = [self.assigned[name] for name in sorted(started & self.assigned.keys())]
+        await self._bound.observe(states, units, queried_s, self.assigned)
 
     async def leave(self) -> bool:
         """Stop and remove all units; whether all have ended within a bounded time."""
         await self.close()
         try:
             self.loaded |= await self._backend.units()
-            self.has_looked = True
+            self.has_scanned = True
         except (BackendError, OSError) as error:
             _log.error("units are left behind: %s", error)
             return False
         tasks = [Task(Action.UNLOAD, name, "the agent ends") for name in sorted(self.loaded)]
         await self._do_all(tasks)
-        deadline_s = asyncio.get_running_loop().time() + LEAVE_S
+        deadline_s = asyncio.get_running_loop().time() + LEAVE_TIMEOUT_S
         while self._busy and (left_s := deadline_s - asyncio.get_running_loop().time()) > 0:
             await asyncio.wait(self._busy.values(), timeout=left_s)
         if self.loaded:
@@ -230,32 +234,32 @@ class Agent:
     async def close(self) -> None:
         """Finish the tasks that have begun, and start no others; units keep running."""
         if self._busy:
-            await asyncio.wait(self._busy.values(), timeout=TASK_PATIENCE_S)
-        if works := list(self._busy.values()):
-            for work in works:
-                work.cancel()
-            await asyncio.wait(works)
+            await asyncio.wait(self._busy.values(), timeout=TASK_WAIT_S)
+        if running := list(self._busy.values()):
+            for future in running:
+                future.cancel()
+            await asyncio.wait(running)
             self._busy.clear()
 
-    async def _look(self, fleet: Fleet) -> None:
+    async def _scan(self, fleet: Fleet) -> None:
         """Learn what is loaded; when the agent begins, also what an earlier one had started."""
         now_s = asyncio.get_running_loop().time()
-        if now_s < self._look_due_s:
+        if now_s < self._scan_due_s:
             return
         busy = frozenset(self._busy)  # of these more is known here
         found = dict(await self._backend.units())
-        if not self.has_looked:
-            found |= await self._find_earlier(fleet, found)
+        if not self.has_scanned:
+            found |= await self._adopt_units(fleet, found)
         known = {name: self.loaded[name] for name in busy & self.loaded.keys()}
         self.loaded = {name: found[name] for name in found.keys() - busy} | known
         self.launched &= self.loaded.keys()
-        self.has_looked = True
-        self._look_due_s = now_s + RECONCILE_INTERVAL_S
+        self.has_scanned = True
+        self._scan_due_s = now_s + RECONCILE_INTERVAL_S
 
-    async def _find_earlier(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
+    async def _adopt_units(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
         """Find what an earlier agent had started; returns the units that it was just ending."""
-        told = {unit for unit, machine in fleet.states if machine == self._machine}
-        states = await self._backend.states(found.keys() | told)
+        reported = {unit for unit, machine in fleet.states if machine == self._machine}
+        states = await self._backend.states(found.keys() | reported)
         if found:
             here = {name: states[name] for name in found}
             units = {
@@ -264,9 +268,9 @@ class Agent:
                 if unit.started_by == self._machine
                 if name in here and here[name].at_rest and await self._has_run(name)
             }
-            self.launched |= reconciler.started_earlier(self._machine, units, here)
+            self.launched |= reconciler.previously_started(self._machine, units, here)
             _log.info("units of an earlier life are here: %s", ", ".join(sorted(found)))
-        return {name: "" for name in told - found.keys() if not states[name].at_rest}
+        return {name: "" for name in reported - found.keys() if not states[name].at_rest}
 
     async def _has_run(self, name: str) -> bool:
         """Whether a unit has run since the machine booted.
@@ -279,34 +283,34 @@ class Agent:
 
     def _due(self, fleet: Fleet) -> list[Task]:
         """The next steps that can be made now: not those that have just failed."""
-        tasks = reconciler.steps(self.belonging.values(), self.loaded, self.launched)
-        tasks += self._revivals({task.name for task in tasks})
+        tasks = reconciler.steps(self.assigned.values(), self.loaded, self.launched)
+        tasks += self._restarts({task.name for task in tasks})
         now_s = asyncio.get_running_loop().time()
         self._failures = {
             task.name: failure
             for task in tasks
             if (failure := self._failures.get(task.name)) is not None and failure.task == task
         }
-        self._find_obstacles(fleet, tasks)
+        self._find_blocked_units(fleet, tasks)
         held = {name for name, failure in self._failures.items() if now_s < failure.retry_s}
-        held |= self._busy.keys() | self.obstacles.keys() | self._kept
+        held |= self._busy.keys() | self.blocked_units.keys() | self._orphans
         return [task for task in tasks if task.name not in held]
 
-    def _revivals(self, changing: Set[str]) -> list[Task]:
+    def _restarts(self, changing: Set[str]) -> list[Task]:
         """Starts of units that have ended with another one, which runs again."""
-        steady = (self.launched & self.belonging.keys()) - self._busy.keys() - changing
+        steady = (self.launched & self.assigned.keys()) - self._busy.keys() - changing
         return [
             Task(Action.START, name, f"it ended with {min(others)}, which runs again")
             for name, others in self._bound.due().items()
             if name in steady
             and others & self.loaded.keys() <= steady
-            and self.belonging[name].desired is DesiredState.LAUNCHED
+            and self.assigned[name].desired is DesiredState.LAUNCHED
         ]
 
-    def _find_obstacles(self, fleet: Fleet, tasks: Iterable[Task]) -> None:
+    def _find_blocked_units(self, fleet: Fleet, tasks: Iterable[Task]) -> None:
         """Find the units that must not start yet, and log those that wait for others."""
-        leaving = self.loaded.keys() - self.belonging.keys()
-        units = [self.belonging[task.name] for task in tasks if task.action is Action.START]
+        leaving = self.loaded.keys() - self.assigned.keys()
+        units = [self.assigned[task.name] for task in tasks if task.action is Action.START]
         found = {unit.name: start_blocker(fleet, self._machine, unit, leaving) for unit in units}
         if UNSEEN in found.values() and self._loading():
             found = {name: reason or UNSEEN for name, reason in found.items()}
@@ -317,19 +321,19 @@ class Agent:
             if blocked and not found[unit.name]:
                 found[unit.name] = f"{blocked} cannot start yet"
         for name, reason in found.items():
-            if reason not in ("", UNSEEN) and self.obstacles.get(name) != reason:
+            if reason not in ("", UNSEEN) and self.blocked_units.get(name) != reason:
                 _log.info("%s waits: %s", name, reason)
-        self.obstacles = {name: reason for name, reason in found.items() if reason}
+        self.blocked_units = {name: reason for name, reason in found.items() if reason}
 
     def _started_with(self, name: str) -> Iterable[str]:
-        unit = self.belonging.get(name)
+        unit = self.assigned.get(name)
         return () if unit is None else unit.starts()
 
     def _loading(self) -> bool:
         """Whether units have just been loaded: they are started together, in their own order."""
-        return asyncio.get_running_loop().time() < self._loaded_s + TOGETHER_S
+        return asyncio.get_running_loop().time() < self._loaded_s + LOAD_BATCH_S
 
-    async def _carry_out(self, tasks: list[Task]) -> None:
+    async def _execute(self, tasks: list[Task]) -> None:
         """Files first: units that need each other must all be loaded when one starts."""
         on_files = [task for task in tasks if task.action in _ON_FILES]
         if on_files:
@@ -341,8 +345,8 @@ class Agent:
         """Do tasks at the same time; slow ones continue in the background."""
         for task in tasks:
             self._busy[task.name] = asyncio.create_task(self._do(task), name=f"fleet {task.name}")
-        if works := [self._busy[task.name] for task in tasks]:
-            await asyncio.wait(works, timeout=TASK_PATIENCE_S)
+        if running := [self._busy[task.name] for task in tasks]:
+            await asyncio.wait(running, timeout=TASK_WAIT_S)
 
     async def _do(self, task: Task) -> None:
         """One step. A unit that was stopped stays busy until it has ended; others do not wait."""
@@ -370,10 +374,10 @@ class Agent:
     async def _act(self, task: Task) -> None:
         name = task.name
         if task.action in _ENDING:
-            await self._bound.before_stop(name, self.belonging, self.launched)
+            await self._bound.before_stop(name, self.assigned, self.launched)
         elif name in self.launched:  # it has ended with another one, or is about to
             await self._await_end(task)
-        async with self._gate:
+        async with self._semaphore:
             if task.action is Action.START:
                 await self._backend.start(name)
                 self.launched.add(name)

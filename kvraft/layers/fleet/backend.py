@@ -5,18 +5,15 @@ A backend is loaded only when it is chosen, as each needs other modules.
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Iterable, Mapping
-from enum import StrEnum
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.fleet.unit_file import UnitFile
-from kvraft.lib.program.optional_deps import missing
+from kvraft.errors import KvraftError
+
+if TYPE_CHECKING:  # runners load this module, and parse no unit files
+    from kvraft.layers.fleet.unit_file import UnitFile
 
 SAMPLE_INTERVAL_S: Final = 1.0  # how old the published state of a unit may be, as in fleet
-BOOTED: Final = "/run/systemd/system"  # there if systemd runs the machine, as sd_booted(3) says
-_ADVICE: Final = "-unit-backend=process does without"
 _AT_REST: Final = frozenset(("inactive", "failed"))
 
 
@@ -84,45 +81,3 @@ class UnitBackend(Protocol):
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"
     ) -> AsyncIterator[str]:
         """The last lines that a unit has put out, as `journalctl` prints them; then new ones."""
-
-
-class BackendKind(StrEnum):
-    """What `-unit-backend` may say."""
-
-    AUTO = "auto"  # systemd where it runs, else processes
-    SYSTEMD = "systemd"
-    PROCESS = "process"
-
-
-class NoBackend(CallerError):
-    """The chosen backend cannot work on this machine; says what would."""
-
-
-def open_backend(
-    kind: BackendKind,
-    directory: str,
-    machine_id: str,
-    user: bool = False,
-    *,
-    present: Iterable[str] = (),
-    booted: str = BOOTED,
-) -> UnitBackend:
-    """The backend that keeps its units in `directory`. Raises NoBackend.
-
-    `user` means the systemd of this user, not the machine's. Without systemd, units may depend on
-    those that are `present` as well as on each other.
-    """
-    has_systemd = os.path.isdir(booted)
-    if kind == BackendKind.SYSTEMD and not has_systemd:
-        raise NoBackend(f"systemd does not run this machine: {booted} is missing; {_ADVICE}")
-    if kind == BackendKind.PROCESS or not has_systemd:
-        from kvraft.layers.fleet.process.backend import PRESENT, ProcessBackend
-
-        return ProcessBackend(directory, machine_id, present=(*PRESENT, *present))
-    from kvraft.layers.fleet.systemd.backend import SystemdBackend
-
-    try:
-        return SystemdBackend(directory, user)
-    except ImportError:
-        reason = missing("dbus_fast", "the systemd backend")
-        raise NoBackend(f"{reason}; {_ADVICE}") from None

@@ -76,12 +76,12 @@ class BoundUnits:
         self,
         states: Mapping[str, RunState],
         units: Iterable[Unit],
-        asked_s: float,
+        queried_s: float,
         expected: Collection[str] = (),
     ) -> None:
         """Find the units that ended with another one which the agent has not stopped.
 
-        `expected` are the units that belong on this machine. `asked_s` is the time before the
+        `expected` are the units that belong on this machine. `queried_s` is the time before the
         states were asked for: they do not show what ended later. If a unit had ended before the
         first look, the other one must have started again soon after that end.
         """
@@ -102,7 +102,7 @@ class BoundUnits:
             )
             causes: set[str] = set()
             if states[unit.name].active == _ACTIVE:
-                self._active_s[unit.name] = asked_s
+                self._active_s[unit.name] = queried_s
                 found.discard(unit.name)
             elif states[unit.name].at_rest and unit.name in self._active_s:
                 causes = await self._started_since(self._active_s.pop(unit.name), others)

@@ -1,7 +1,7 @@
 """The rules for placing units on machines, for engine, agents and `fleetctl why`.
 
-A `Placement` has the units on their machines, and gives the reason against a unit on a machine in plain
-words. Units that were given to a machine come first there, global ones after them. Of units that
+A `Placement` maps units to machines, and explains why a unit cannot run on a machine.
+ Units that were given to a machine come first there, global ones after them. Of units that
 conflict the board has the first by name.
 
 Pure. Invariants: a board depends on the units and machines alone, not on the order in which it gets
@@ -26,8 +26,10 @@ WEIGHT: Final = "weight"  # metadata: a machine with weight=2 takes twice the un
 
 def rejection_reasons(fleet: Fleet, unit: Unit) -> dict[str, str]:
     """The first reason against a unit, for each machine that cannot take it."""
-    board = Placement({**fleet.units, unit.name: unit}.values(), fleet.machines)
-    found = ((machine, board.objection(unit, machine)) for machine in sorted(fleet.machines))
+    placement = Placement({**fleet.units, unit.name: unit}.values(), fleet.machines)
+    found = (
+        (machine, placement.rejection_reason(unit, machine)) for machine in sorted(fleet.machines)
+    )
     return {machine: reason for machine, reason in found if reason}
 
 
@@ -74,16 +76,22 @@ class Placement:
             for peer in unit.needs.peers:
                 self._followers[peer].append(unit.name)
         for unit in present:
-            if unit.target and not unit.needs.is_global and not self._rival(unit, unit.target):
+            if (
+                unit.target
+                and not unit.needs.is_global
+                and not self._conflicting_unit(unit, unit.target)
+            ):
                 self.put(unit.name, unit.target)
-        self.fill_up()
+        self.place_global_units()
 
-    def fill_up(self) -> None:
+    def place_global_units(self) -> None:
         """Place global units on all machines that can have them by now."""
         for unit in self.units.values():
             if unit.needs.is_global:
                 for name, machine in self._machines.items():
-                    if not _unmet_requirement(unit, machine) and not self._rival(unit, name):
+                    if not _unmet_requirement(unit, machine) and not self._conflicting_unit(
+                        unit, name
+                    ):
                         self.units_on[name].add(unit.name)
 
     def put(self, unit: str, machine: str) -> None:
@@ -95,22 +103,22 @@ class Placement:
         if place := self.machine_of.pop(unit, ""):
             self.units_on[place].remove(unit)
 
-    def objection(self, unit: Unit, machine: str, company: Set[str] = frozenset()) -> str:
+    def rejection_reason(self, unit: Unit, machine: str, companions: Set[str] = frozenset()) -> str:
         """The first reason against a unit on a machine, "" for none.
 
-        `company` are units that are to come there with it.
+        `companions` are units that are to come there with it.
         """
         there = self.units_on[machine]
         if reason := _unmet_requirement(unit, self._machines[machine]):
             return reason
         for peer in unit.needs.peers:
-            if peer not in there and peer not in company:
+            if peer not in there and peer not in companions:
                 return f"{peer}, which it has to be with, is not here"
-        if rival := self._rival(unit, machine):
+        if rival := self._conflicting_unit(unit, machine):
             return f"conflicts with {rival}"
-        if unit.needs.is_global:  # it is wherever it fits, see `fill_up`
+        if unit.needs.is_global:  # it is wherever it fits, see `place_global_units`
             return ""
-        if successor := self._successor(unit, machine):
+        if successor := self._replacing_unit(unit, machine):
             return f"gives way to {successor}"
         if self._machines[machine].is_leaving:
             return "is leaving the fleet"
@@ -122,34 +130,37 @@ class Placement:
         """The number of its units, plus some more, divided by its weight."""
         return (len(self.units_on[machine]) + more) / self._weights[machine]
 
-    def best_place(self, unit: Unit) -> str:
+    def best_machine(self, unit: Unit) -> str:
         """The best machine for a unit that has none; "" if no machine can take it.
 
         It leaves out the fewest units that have to be with this one, then has the fewest units to
         avoid, then the lowest load.
         """
         followers = reachable(unit.name, self.followers_of)
-        company = followers | {unit.name}
+        companions = followers | {unit.name}
 
-        def burden(machine: str) -> tuple[int, int, float, str]:
+        def cost(machine: str) -> tuple[int, int, float, str]:
             return (
-                sum(bool(self.objection(self.units[each], machine, company)) for each in followers),
+                sum(
+                    bool(self.rejection_reason(self.units[each], machine, companions))
+                    for each in followers
+                ),
                 len(self._avoids.either_way(unit.name, self.units_on[machine])),
                 self.load(machine, 1),
                 machine,
             )
 
-        suited = [machine for machine in self._machines if not self.objection(unit, machine)]
-        return min(suited, key=burden, default="")
+        suited = [machine for machine in self._machines if not self.rejection_reason(unit, machine)]
+        return min(suited, key=cost, default="")
 
     def followers_of(self, unit: str) -> Sequence[str]:
         """The units that have to be on the same machine."""
         return self._followers.get(unit, ())
 
-    def _rival(self, unit: Unit, machine: str) -> str:
+    def _conflicting_unit(self, unit: Unit, machine: str) -> str:
         return min(self._conflicts.either_way(unit.name, self.units_on[machine]), default="")
 
-    def _successor(self, unit: Unit, machine: str) -> str:
+    def _replacing_unit(self, unit: Unit, machine: str) -> str:
         """The unit that replaces this one there, "" for none.
 
         Units that replace each other, or a unit that they have to be with, would chase each other
@@ -188,7 +199,7 @@ class _Relation:
         self._matching: dict[str, list[set[str]]] = defaultdict(list)
         names = [unit.name for unit in units]
         for glob, matching in by_glob.items():
-            matched = _fitting(glob, names)
+            matched = _matching_names(glob, names)
             for name in matching:
                 self._matched[name].append(matched)
             for name in matched:
@@ -217,19 +228,19 @@ def _others(name: str, groups: Sequence[Set[str]] | None, there: Set[str]) -> Se
     return {each for group in groups for each in group & there if each != name}
 
 
-def _fitting(glob: Glob, names: Sequence[str]) -> set[str]:
+def _matching_names(glob: Glob, names: Sequence[str]) -> set[str]:
     """Those of the sorted names that a pattern fits."""
     start = literal_start(glob.pattern)
     near = islice(names, bisect_left(names, start), None)
     return {
-        name for name in takewhile(lambda name: name.startswith(start), near) if glob.fits(name)
+        name for name in takewhile(lambda name: name.startswith(start), near) if glob.matches(name)
     }
 
 
 def _unmet_requirement(unit: Unit, machine: Machine) -> str:
     """The requirement that a machine does not meet, whatever runs there; "" for none."""
     needs = unit.needs
-    if needs.machine_id and not machine.is_called(needs.machine_id):
+    if needs.machine_id and not machine.has_id(needs.machine_id):
         return f"needs the machine {needs.machine_id}"
     for key, values in needs.metadata.items():
         if machine.metadata.get(key) not in values:

@@ -18,7 +18,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet.agent import Agent, TrustedRegistry
 from kvraft.layers.fleet.api.application import application
-from kvraft.layers.fleet.api.sockets import advertised
+from kvraft.layers.fleet.api.sockets import advertised_url
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.heartbeats import Heartbeats
@@ -60,7 +60,7 @@ class Daemon:
         self._live = LiveFleet(store, keys)
         self._registry = Registry(store, keys)
         self._registration = Registration(
-            store, keys.machine(machine), settings.ttl, self._described, clock=clock
+            store, keys.machine(machine), settings.ttl, self._describe, clock=clock
         )
         self._trusted_registry = trusted_registry or TrustedRegistry()
         self._agent = Agent(
@@ -79,7 +79,7 @@ class Daemon:
             interval_s=settings.engine_reconcile_interval,
             lost=LostMachines(settings.ttl, settings.move_after, settings.max_lost),
             weighted=settings.weighted,
-            steady_s=self._registration.steady_s,
+            uptime_s=self._registration.uptime_s,
             clock=clock,
         )
 
@@ -138,7 +138,7 @@ class Daemon:
         await self._agent.close()
         self._registration.close()
 
-    def _described(self) -> Machine:
+    def _describe(self) -> Machine:
         settings = self._settings
         public_ip = settings.public_ip or local_address()
         capabilities = {
@@ -154,7 +154,7 @@ class Daemon:
             settings.metadata,
             capabilities,
             FLEET_VERSION,
-            advertised(settings.api_listen, public_ip, os.environ),
+            advertised_url(settings.api_listen, public_ip, os.environ),
         )
 
     def state(self) -> dict[str, object]:
@@ -175,5 +175,5 @@ class Daemon:
                 for name, file_hash in sorted(agent.loaded.items())
             },
             "failures": agent.failures,
-            "waiting": agent.obstacles,
+            "waiting": agent.blocked_units,
         }

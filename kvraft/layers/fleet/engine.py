@@ -28,10 +28,10 @@ from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.live_fleet import SETTLE_S, LiveFleet
 from kvraft.layers.fleet.model import SHORT_ID
-from kvraft.layers.fleet.registry import WRITES_AT_ONCE, Registry
+from kvraft.layers.fleet.registry import MAX_CONCURRENT_WRITES, Registry
 from kvraft.layers.fleet.scheduler import (
+    GracePeriod,
     LostMachines,
-    Patience,
     Schedule,
     Unschedule,
     orphans,
@@ -40,10 +40,12 @@ from kvraft.layers.fleet.scheduler import (
 )
 from kvraft.lib.program.logs import logger
 
-START_PATIENCE_S: Final = 90.0  # before the next unit leaves a drained machine; systemd's own limit
-CONTENT_PATIENCE_S: Final = 5.0  # for who has written a unit's content to write the unit, too
+START_GRACE_S: Final = 90.0  # before the next unit leaves a drained machine; systemd's own limit
+CONTENT_GRACE_S: Final = 5.0  # for who has written a unit's content to write the unit, too
 LEASE_INTERVALS: Final = 4  # passes that may fail before another engine leads: 8 s by default
-PLANNED_INLINE: Final = 100  # units whose plan takes a few ms: everything else waits for it
+MAX_UNITS_PLANNED_INLINE: Final = (
+    100  # units whose plan takes a few ms: everything else waits for it
+)
 
 _log = logger("fleet")
 
@@ -73,7 +75,7 @@ class Engine:
         interval_s: float = 2.0,
         lost: LostMachines | None = None,
         weighted: bool = False,
-        steady_s: Callable[[], float] = lambda: math.inf,
+        uptime_s: Callable[[], float] = lambda: math.inf,
         clock: Clock = boot_time,
     ) -> None:
         self.metrics = EngineMetrics()
@@ -83,10 +85,10 @@ class Engine:
         self._keys = keys
         self._interval_s = interval_s
         self._lost = lost or LostMachines()
-        self._starting = Patience(START_PATIENCE_S)
-        self._unused = Patience(CONTENT_PATIENCE_S)
+        self._starting = GracePeriod(START_GRACE_S)
+        self._unused = GracePeriod(CONTENT_GRACE_S)
         self._weighted = weighted
-        self._steady_s = steady_s
+        self._uptime_s = uptime_s
         self._clock = clock
         self._lease = Claim(
             store,
@@ -96,11 +98,11 @@ class Engine:
             outranks=lambda holder: records.read_lease(holder)[1] < records.ENGINE_VERSION,
             clock=clock,
         )
-        self._gate = asyncio.Semaphore(WRITES_AT_ONCE)
+        self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
         self._running: asyncio.Task[object] | None = None
         self._homes: Mapping[str, str] = {}  # where units run that the registry did not know
         self._logged: Set[str] = frozenset()  # absent machines that were logged
-        self._troubles: dict[str, type[ClientError]] = {}
+        self._logged_errors: dict[str, type[ClientError]] = {}
 
     @property
     def leads(self) -> bool:
@@ -121,15 +123,15 @@ class Engine:
 
     async def _watch_machines(self) -> None:
         """Keep track of silent machines, also before leading."""
-        await self._live.reached(0)
+        await self._live.wait_for_index(0)
         while True:
             self._silent_machines()
             await asyncio.sleep(self._interval_s)
 
     def _silent_machines(self) -> frozenset[str]:
         live = self._live
-        steady_s = min(live.steady_s(), self._steady_s())
-        return self._lost.update(live.fleet(), live.view.departed, self._clock(), steady_s)
+        uptime_s = min(live.uptime_s(), self._uptime_s())
+        return self._lost.update(live.fleet(), live.view.departed, self._clock(), uptime_s)
 
     # --- leading --------------------------------------------------------------------------------
 
@@ -164,31 +166,31 @@ class Engine:
     async def _lead(self) -> None:
         """Keep all units where they can run; ends by being interrupted."""
         # The last leader may have worked until the lease was ours.
-        await self._live.reached(self._lease.fencing_index)
+        await self._live.wait_for_index(self._lease.fencing_index)
         while True:
-            await self._name_registry()
+            await self._assign_registry_id()
             seen, began_s = self._live.changes, self._clock()
             tasks = await self._planned()
             planned_s = self._clock() - began_s
-            index = await self._carry_out(tasks)
+            index = await self._execute(tasks)
             await self._remove_unused()
             self.metrics.passes += 1
             # Wait until our own writes are visible, or the next plan repeats them.
-            await _within(self._interval_s * LEASE_INTERVALS, self._live.reached(index))
-            await _within(self._interval_s, self._live.changed(seen))
+            await _within(self._interval_s * LEASE_INTERVALS, self._live.wait_for_index(index))
+            await _within(self._interval_s, self._live.wait_for_change(seen))
             # With thousands of units a plan takes a while: it must not be all that is done.
             await asyncio.sleep(SETTLE_S + 4 * planned_s)
 
-    async def _name_registry(self) -> None:
+    async def _assign_registry_id(self) -> None:
         """Give the registry an id if it has none, see `origin`."""
         if self._live.fleet().registry:
             return
         try:
-            index = await self._registry.name_registry()
+            index = await self._registry.assign_id()
         except ClientError as error:
             self._warn("cannot give the registry an id", error)
         else:
-            await _within(self._interval_s, self._live.reached(index))
+            await _within(self._interval_s, self._live.wait_for_index(index))
 
     async def _planned(self) -> list[Schedule | Unschedule]:
         fleet, absent = self._live.fleet(), self._silent_machines()
@@ -196,17 +198,17 @@ class Engine:
         for machine in log_lines.keys() - self._logged:
             _log.warning("%s", log_lines[machine])
         self._logged = log_lines.keys()
-        given_up = self._starting.exceeded(starting(fleet), self._clock())
+        timed_out = self._starting.exceeded(starting(fleet), self._clock())
         planning = partial(
             plan,
             fleet,
             absent=absent,
-            given_up=given_up,
+            timed_out=timed_out,
             homes=self._homes,
             weighted=self._weighted,
         )
         self._homes = orphans(fleet)
-        if len(fleet.units) <= PLANNED_INLINE:
+        if len(fleet.units) <= MAX_UNITS_PLANNED_INLINE:
             return planning()
         # Here, it would keep the loop from refreshing the lease.
         return await asyncio.to_thread(planning)
@@ -217,7 +219,7 @@ class Engine:
         await asyncio.gather(*(self._remove_content(*each) for each in sorted(found)))
 
     async def _remove_content(self, file_hash: str, version: int) -> None:
-        async with self._gate:
+        async with self._semaphore:
             try:
                 if self._lease.held:
                     await self._registry.remove_content(file_hash, version)
@@ -226,7 +228,7 @@ class Engine:
 
     # --- tasks ----------------------------------------------------------------------------------
 
-    async def _carry_out(self, tasks: Sequence[Schedule | Unschedule]) -> int:
+    async def _execute(self, tasks: Sequence[Schedule | Unschedule]) -> int:
         """Do what can be done, each unit on its own; the index of the last change."""
         units = [list(group) for _, group in groupby(tasks, key=lambda task: task.unit)]
         return max(await asyncio.gather(*(self._move(unit) for unit in units)), default=0)
@@ -234,7 +236,7 @@ class Engine:
     async def _move(self, tasks: Sequence[Schedule | Unschedule]) -> int:
         """Take one unit from its machine, or give it to another, or both."""
         index = 0
-        async with self._gate:
+        async with self._semaphore:
             for task in tasks:
                 if not self._lease.held:
                     break
@@ -248,15 +250,15 @@ class Engine:
                     self._warn(f"cannot {kind} {task.unit}", error)
                     break
                 self.metrics.done[kind] += 1
-                self._troubles.pop(f"cannot {kind} {task.unit}", None)
+                self._logged_errors.pop(f"cannot {kind} {task.unit}", None)
                 verb = "goes to" if given else "leaves"
                 _log.info("%s %s %s: %s", task.unit, verb, task.machine[:SHORT_ID], task.reason)
         return index
 
     def _warn(self, what: str, error: ClientError) -> None:
         """Log what does not work; once, as long as it fails in the same way."""
-        if self._troubles.get(what) is not type(error):
-            self._troubles[what] = type(error)
+        if self._logged_errors.get(what) is not type(error):
+            self._logged_errors[what] = type(error)
             _log.warning("%s: %s", what, error)
 
 

@@ -26,7 +26,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
-from kvraft.layers.fleet.registry import WRITES_AT_ONCE
+from kvraft.layers.fleet.registry import MAX_CONCURRENT_WRITES
 from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("fleet")
@@ -54,16 +54,18 @@ class Heartbeats:
         self._interval_s = heartbeat_interval_s(ttl)
         self._clock = clock
         self._written: dict[str, _Written] = {}
-        self._gate = asyncio.Semaphore(WRITES_AT_ONCE)
-        self._away = False
-        self._refusals = DedupLogger(_log, logging.ERROR)
+        self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
+        self._unreachable = False
+        self._rejections = DedupLogger(_log, logging.ERROR)
 
-    async def keep(self, wanted: Mapping[str, Heartbeat]) -> None:
+    async def keep(self, desired: Mapping[str, Heartbeat]) -> None:
         """Have exactly these in the registry, as far as it can be reached."""
         now_s = self._clock()
-        self._away = False
-        works = [partial(self._remove, key) for key in sorted(self._written.keys() - wanted.keys())]
-        for key, heartbeat in wanted.items():
+        self._unreachable = False
+        works = [
+            partial(self._remove, key) for key in sorted(self._written.keys() - desired.keys())
+        ]
+        for key, heartbeat in desired.items():
             written = self._written.get(key)
             if written is None or written.value != heartbeat.value or not written.version:
                 works.append(partial(self._set, key, heartbeat))
@@ -86,15 +88,15 @@ class Heartbeats:
                 self._written[key] = written._replace(version=0)
 
     async def _attempt(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        async with self._gate:
-            if self._away:
+        async with self._semaphore:
+            if self._unreachable:
                 return
             try:
                 await work()
             except (DidNotHappen, OutcomeUnknown):
-                self._away = True  # the others would only wait for the same
+                self._unreachable = True  # the others would only wait for the same
             except ClientError as error:
-                self._refusals.update(f"the registry refuses what this machine reports: {error}")
+                self._rejections.update(f"the registry refuses what this machine reports: {error}")
 
     async def _set(self, key: str, heartbeat: Heartbeat) -> None:
         sent_s = self._clock()

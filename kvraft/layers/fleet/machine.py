@@ -30,14 +30,14 @@ from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
 ADDRESS_INTERVAL_S: Final = 60.0  # how often the machine's address is looked up, as in fleet
-LOOKS_PER_TTL: Final = 12  # whether the own key is refreshed: no overdue refresh is overlooked
+CHECKS_PER_TTL: Final = 12  # whether the own key is refreshed: no overdue refresh is overlooked
 ID_FILE: Final = "/etc/machine-id"
 _ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
 _ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
 _ROUTES: Final = "/proc/net/route"
 _UP: Final = 1  # RTF_UP of linux/route.h
 _GET_ADDRESS: Final = 0x8915  # SIOCGIFADDR, of netdevice(7)
-_ADDRESS_AT: Final = 20  # in its answer: a name of 16 bytes, family and port before it
+_ADDRESS_AT: Final = 20  # in its result: a name of 16 bytes, family and port before it
 
 _log = logger("fleet")
 
@@ -79,10 +79,10 @@ def local_address() -> str:
         with open(_ROUTES, encoding="ascii") as file:
             device = default_device(file.read())
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-            answer = fcntl.ioctl(any_socket, _GET_ADDRESS, struct.pack("256s", device.encode()))
+            result = fcntl.ioctl(any_socket, _GET_ADDRESS, struct.pack("256s", device.encode()))
     except OSError:
         return ""  # no such file, no such interface, or it has no address
-    address = IPv4Address(answer[_ADDRESS_AT : _ADDRESS_AT + 4])
+    address = IPv4Address(result[_ADDRESS_AT : _ADDRESS_AT + 4])
     unusable = address.is_loopback or address.is_link_local or address.is_multicast
     return "" if unusable else str(address)
 
@@ -112,7 +112,7 @@ class Registration:
         """The fleet has this machine, as far as is known."""
         return self._key in self._lease.keys
 
-    def steady_s(self) -> float:
+    def uptime_s(self) -> float:
         """Seconds for which the store took each refresh of the key in time, up to the last one.
 
         If this machine could not be heard, others could not, either, however short that was. The
@@ -132,12 +132,12 @@ class Registration:
             # It is refreshed every third of the TTL; an outage in which one ends takes two of them.
             if self._lease.remaining_s(self._key) < self._lease.ttl / 2:
                 self._overdue_s = self._clock()
-            await asyncio.sleep(self._lease.ttl / LOOKS_PER_TTL)
+            await asyncio.sleep(self._lease.ttl / CHECKS_PER_TTL)
 
     async def _keep(self) -> None:
         while True:
             if self._written and not self.registered:
-                await self._warn_of_twin()
+                await self._warn_of_duplicate_id()
             value = write_machine(self._describe())
             if value != self._written or not self.registered:
                 await self._write(value)
@@ -145,7 +145,7 @@ class Registration:
                 async with asyncio.timeout(ADDRESS_INTERVAL_S):
                     await self._lease.lost.wait()
 
-    async def _warn_of_twin(self) -> None:
+    async def _warn_of_duplicate_id(self) -> None:
         """Copies of a disk have the same id, and would take the key from each other for ever."""
         with suppress(ClientError):
             there = (await self._store.get(self._key, quorum=True)).value

@@ -13,25 +13,28 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
 from kvraft.client.client import Client
-from kvraft.errors import KvraftError
+from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import settings
 from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, TrustedRegistry
 from kvraft.layers.fleet.api.sockets import serve
-from kvraft.layers.fleet.backend import UnitBackend, open_backend
+from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.machine import local_id
 from kvraft.layers.fleet.records import Keys
-from kvraft.layers.fleet.settings import FleetSettings
+from kvraft.layers.fleet.settings import BackendKind, FleetSettings
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
+from kvraft.lib.program.optional_deps import missing
 from kvraft.lib.program.process import refused
 
+BOOTED: Final = "/run/systemd/system"  # there if systemd runs the machine, as sd_booted(3) says
+_ADVICE: Final = "-unit-backend=process does without"
 MAX_CONFIG_BYTES: Final = 1 << 20  # a file of settings has some hundred
 
 _log = logs.logger("fleet")
@@ -39,57 +42,91 @@ _log = logs.logger("fleet")
 
 def main(argv: list[str] | None = None) -> None:
     """Entry point of the command; ends the process."""
-    words = sys.argv[1:] if argv is None else argv
-    given = settings.parse(words, os.environ, _load)
-    if isinstance(given, Exit):
-        given.exit()
-    logs.configure(_level(given), formatter=process.log_formatter("text", os.environ))
+    args = sys.argv[1:] if argv is None else argv
+    config = settings.parse(args, os.environ, _load)
+    if isinstance(config, Exit):
+        config.exit()
+    logs.configure(_level(config), formatter=process.log_formatter("text", os.environ))
     process.prepare()
-    logs.emit(given.lines)
-    how = process.runner()(daemon.run(partial(start, words, given)))
-    sys.exit(0 if isinstance(how, signal.Signals) else how)
+    logs.emit(config.lines)
+    result = process.runner()(daemon.run(partial(start, args, config)))
+    sys.exit(0 if isinstance(result, signal.Signals) else result)
 
 
-class Parts(NamedTuple):
+class NoBackend(CallerError):
+    """The chosen backend cannot work on this machine; says what would."""
+
+
+def open_backend(
+    kind: BackendKind,
+    directory: str,
+    machine_id: str,
+    user: bool = False,
+    *,
+    present: Iterable[str] = (),
+    booted: str = BOOTED,
+) -> UnitBackend:
+    """The backend that keeps its units in `directory`. Raises NoBackend.
+
+    `user` means the systemd of this user, not the machine's. Without systemd, units may depend on
+    those that are `present` as well as on each other.
+    """
+    has_systemd = os.path.isdir(booted)
+    if kind == BackendKind.SYSTEMD and not has_systemd:
+        raise NoBackend(f"systemd does not run this machine: {booted} is missing; {_ADVICE}")
+    if kind == BackendKind.PROCESS or not has_systemd:
+        from kvraft.layers.fleet.process.backend import PRESENT, ProcessBackend
+
+        return ProcessBackend(directory, machine_id, present=(*PRESENT, *present))
+    from kvraft.layers.fleet.systemd.backend import SystemdBackend
+
+    try:
+        return SystemdBackend(directory, user)
+    except ImportError:
+        reason = missing("dbus_fast", "the systemd backend")
+        raise NoBackend(f"{reason}; {_ADVICE}") from None
+
+
+class Components(NamedTuple):
     """All that a daemon needs, opened as the settings say."""
 
-    given: FleetSettings
+    config: FleetSettings
     machine: str
     store: Client
     backend: UnitBackend
 
 
-def prepare(given: FleetSettings) -> Parts:
+def prepare(config: FleetSettings) -> Components:
     """Open what the settings name, without connecting to anything. Raises KvraftError."""
-    machine = local_id(given.machine_id)
+    machine = local_id(config.machine_id)
     backend = open_backend(
-        given.unit_backend,
-        given.units_directory,
+        config.unit_backend,
+        config.units_directory,
         machine,
-        given.systemd_user,
-        present=given.present_units,
+        config.systemd_user,
+        present=config.present_units,
     )
-    return Parts(given, machine, given.access.client(), backend)
+    return Components(config, machine, config.access.client(), backend)
 
 
 class FleetServer(Server):
     """Runs one daemon after the other: each change of the settings makes a new one."""
 
-    def __init__(self, words: Sequence[str], parts: Parts, shutdown: Shutdown) -> None:
-        self._words = words
-        self._parts = parts
-        self._daemon = Daemon(*parts, trusted_registry=_trusted_registry(parts.given))
+    def __init__(self, args: Sequence[str], components: Components, shutdown: Shutdown) -> None:
+        self._words = args
+        self._components = components
+        self._daemon = Daemon(*components, trusted_registry=_trusted_registry(components.config))
         self._stop_daemon = asyncio.Event()
         self._leaving = False
         self._work = asyncio.create_task(self._run_daemons(shutdown))
-        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._show)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._dump_state)
 
     async def _run_daemons(self, shutdown: Shutdown) -> None:
         try:
-            while await self._run_daemon(self._parts):
-                trusted_registry = _trusted_registry(self._parts.given)
+            while await self._run_daemon(self._components):
+                trusted_registry = _trusted_registry(self._components.config)
                 self._daemon = Daemon(
-                    *self._parts, self._daemon.launched, trusted_registry=trusted_registry
+                    *self._components, self._daemon.launched, trusted_registry=trusted_registry
                 )
         except KvraftError as error:
             _log.critical("%s", error)
@@ -97,9 +134,9 @@ class FleetServer(Server):
         except Exception as error:
             shutdown.fatal(error)
 
-    async def _run_daemon(self, parts: Parts) -> bool:
+    async def _run_daemon(self, components: Components) -> bool:
         """Run one daemon to its end; whether another one follows, with other settings."""
-        api = await serve(self._daemon.application(), parts.given.api_listen, os.environ)
+        api = await serve(self._daemon.application(), components.config.api_listen, os.environ)
         work = asyncio.create_task(self._daemon.run())
         stopped = asyncio.create_task(self._stop_daemon.wait())
         await asyncio.wait((work, stopped), return_when=asyncio.FIRST_COMPLETED)
@@ -111,8 +148,8 @@ class FleetServer(Server):
         await asyncio.wait((work, stopped))
         await api.cleanup()
         await (self._daemon.leave() if leaving else self._daemon.close())
-        await parts.backend.close()
-        await parts.store.close()
+        await components.backend.close()
+        await components.store.close()
         if failure is not None:
             raise failure
         return not leaving
@@ -126,16 +163,16 @@ class FleetServer(Server):
 
     def reload(self) -> None:
         """Apply the settings as they are now; keep the old ones if these are invalid."""
-        given = settings.parse(self._words, os.environ, _load)
+        config = settings.parse(self._words, os.environ, _load)
         try:
-            if isinstance(given, Exit):
-                raise KvraftError(given.text.strip())
-            self._parts = prepare(given)
+            if isinstance(config, Exit):
+                raise KvraftError(config.text.strip())
+            self._components = prepare(config)
         except KvraftError as error:
             _log.error("the settings stay as they were: %s", error)
             return
-        logs.set_levels(_level(given))
-        logs.emit(line for line in given.lines if line.level > logging.INFO)
+        logs.set_levels(_level(config))
+        logs.emit(line for line in config.lines if line.level > logging.INFO)
         _log.info("the settings have been read again")
         self._stop_daemon.set()
 
@@ -145,23 +182,23 @@ class FleetServer(Server):
         self._stop_daemon.set()
         await self._work
 
-    def _show(self) -> None:
+    def _dump_state(self) -> None:
         json.dump(self._daemon.state(), sys.stdout, indent=2)
         sys.stdout.write("\n")
         sys.stdout.flush()
 
 
-async def start(words: Sequence[str], given: FleetSettings, shutdown: Shutdown) -> FleetServer:
+async def start(args: Sequence[str], config: FleetSettings, shutdown: Shutdown) -> FleetServer:
     """Start to take part in the fleet. Raises StartRefused."""
     try:
-        return FleetServer(words, prepare(given), shutdown)
+        return FleetServer(args, prepare(config), shutdown)
     except KvraftError as error:
         raise refused(str(error), "fleet") from error
 
 
-def _trusted_registry(given: FleetSettings) -> TrustedRegistry:
+def _trusted_registry(config: FleetSettings) -> TrustedRegistry:
     return TrustedRegistry(
-        f"{given.units_directory}/{REGISTRY_ID_FILE}", Keys(given.etcd_key_prefix).replaces
+        f"{config.units_directory}/{REGISTRY_ID_FILE}", Keys(config.etcd_key_prefix).replaces
     )
 
 
@@ -170,8 +207,8 @@ def _load(path: str) -> bytes:
         return file.read(MAX_CONFIG_BYTES)
 
 
-def _level(given: FleetSettings) -> int:
-    return logging.DEBUG if given.verbosity else logging.INFO
+def _level(config: FleetSettings) -> int:
+    return logging.DEBUG if config.verbosity else logging.INFO
 
 
 if __name__ == "__main__":

@@ -45,7 +45,7 @@ class Machine:
     api_url: str = ""  # where its fleetd answers, if it says so
 
     @property
-    def is_ours(self) -> bool:
+    def is_kvraft(self) -> bool:
         """It runs kvraft-fleetd, which can do more than the original."""
         return WEIGHTED in self.capabilities
 
@@ -59,7 +59,7 @@ class Machine:
         """It ends its units, and takes no others."""
         return self.capabilities.get(LEAVING, False)
 
-    def is_called(self, word: str) -> bool:
+    def has_id(self, word: str) -> bool:
         """Whether the word is its id, whole or short."""
         return word in (self.id, self.id[:SHORT_ID])
 
@@ -114,9 +114,9 @@ class Fleet:
     leader: str = ""  # the machine whose engine gives units out
     registry: str = ""  # the id of the registry; "" until the engine has given it one
     replaces: str = ""  # the id of the registry that people say it replaces
-    damaged: Set[str] = frozenset()  # units that are known, and cannot be read
+    unreadable: Set[str] = frozenset()  # units that are known, and cannot be read
 
-    def reached(self, unit: Unit) -> DesiredState | None:
+    def current_state(self, unit: Unit) -> DesiredState | None:
         """The state that a unit has reached; None for a global one, which has no single answer."""
         if unit.needs.is_global:
             return None

@@ -19,7 +19,7 @@ from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit
 from kvraft.layers.fleet.unit_file import UnitFile
 
 
-class Found(Enum):
+class LocalState(Enum):
     """The state of a unit on this machine."""
 
     MISSING = "not there"
@@ -49,23 +49,23 @@ class Task(NamedTuple):
 UNSEEN: Final = "the registry does not show yet that it is here"
 """Each unit waits for this, for some milliseconds."""
 
-_NEXT: Final[Mapping[Found, Mapping[DesiredState, Action | None]]] = {
-    Found.MISSING: {
+_NEXT: Final[Mapping[LocalState, Mapping[DesiredState, Action | None]]] = {
+    LocalState.MISSING: {
         DesiredState.INACTIVE: None,
         DesiredState.LOADED: Action.LOAD,
         DesiredState.LAUNCHED: Action.LOAD,
     },
-    Found.OTHER: {
+    LocalState.OTHER: {
         DesiredState.INACTIVE: Action.UNLOAD,
         DesiredState.LOADED: Action.UNLOAD,
         DesiredState.LAUNCHED: Action.UNLOAD,
     },
-    Found.LOADED: {
+    LocalState.LOADED: {
         DesiredState.INACTIVE: Action.UNLOAD,
         DesiredState.LOADED: None,
         DesiredState.LAUNCHED: Action.START,
     },
-    Found.LAUNCHED: {
+    LocalState.LAUNCHED: {
         DesiredState.INACTIVE: Action.UNLOAD,
         DesiredState.LOADED: Action.STOP,
         DesiredState.LAUNCHED: None,
@@ -94,7 +94,7 @@ def steps(
     for name, unit in desired.items():
         if unit.desired is None:
             continue
-        found = _found(unit, loaded.get(name), name in launched)
+        found = _local_state(unit, loaded.get(name), name in launched)
         action = _NEXT[found][unit.desired]
         if action is not None:
             file = unit.file if action is Action.LOAD else None
@@ -102,12 +102,12 @@ def steps(
     return sorted(tasks, key=lambda task: (_ORDER[task.action], task.name))
 
 
-def _found(unit: Unit, file_hash: str | None, launched: bool) -> Found:
+def _local_state(unit: Unit, file_hash: str | None, launched: bool) -> LocalState:
     if file_hash is None:
-        return Found.MISSING
+        return LocalState.MISSING
     if file_hash != unit.file.hash:
-        return Found.OTHER
-    return Found.LAUNCHED if launched else Found.LOADED
+        return LocalState.OTHER
+    return LocalState.LAUNCHED if launched else LocalState.LOADED
 
 
 def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]) -> str:
@@ -118,7 +118,7 @@ def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]
     that get a unit one after the other, the second one sees the first.
     """
     for other in leaving:
-        if _are_rivals(fleet, unit, other):
+        if _are_in_conflict(fleet, unit, other):
             return f"{other} has not ended yet"
     if unit.needs.is_global:
         return ""
@@ -131,16 +131,16 @@ def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]
     return ""
 
 
-def _are_rivals(fleet: Fleet, unit: Unit, name: str) -> bool:
+def _are_in_conflict(fleet: Fleet, unit: Unit, name: str) -> bool:
     """Whether a unit conflicts with another one, or takes its place."""
     other = fleet.units.get(name)
     theirs = other.needs.conflicts if other is not None else ()
-    return any(glob.fits(name) for glob in (*unit.needs.conflicts, *unit.needs.replaces)) or any(
-        glob.fits(unit.name) for glob in theirs
+    return any(glob.matches(name) for glob in (*unit.needs.conflicts, *unit.needs.replaces)) or any(
+        glob.matches(unit.name) for glob in theirs
     )
 
 
-def started_earlier(
+def previously_started(
     machine: str, units: Mapping[str, Unit], states: Mapping[str, RunState]
 ) -> frozenset[str]:
     """The units that an earlier agent has started.

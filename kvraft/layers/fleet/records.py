@@ -31,7 +31,7 @@ _ESCAPED: Final = str.maketrans(
 )
 
 
-class BadRecord(CallerError):
+class InvalidRecord(CallerError):
     """A value of the registry that is not what its key says."""
 
 
@@ -116,7 +116,7 @@ def read_job(text: str) -> str:
     except (TypeError, ValueError):
         found = b""
     if len(found) != _HASH_BYTES:
-        raise BadRecord("its UnitHash is no list of 20 bytes")
+        raise InvalidRecord("its UnitHash is no list of 20 bytes")
     return found.hex()
 
 
@@ -154,7 +154,7 @@ def read_state(unit: str, text: str) -> UnitState:
     machine = fields.get("machineState")
     machine_id = _text(machine, "ID") if isinstance(machine, dict) else ""
     if not machine_id:
-        raise BadRecord("it names no machine")
+        raise InvalidRecord("it names no machine")
     names = ("loadState", "activeState", "subState", "unitHash")
     load, active, sub, file_hash = (_text(fields, name) for name in names)
     return UnitState(unit, machine_id, load, active, sub, file_hash)
@@ -168,7 +168,7 @@ def read_lease(text: str) -> tuple[str, int]:
     """The holder of the lease, and its engine's version; very old engines wrote their id alone."""
     try:
         fields = _object(text)
-    except BadRecord:
+    except InvalidRecord:
         return text, 0
     version = fields.get("Version")
     return _text(fields, "MachineID"), version if isinstance(version, int) else 0
@@ -180,7 +180,7 @@ def _object(text: str) -> dict[str, Any]:
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, dict):
-        raise BadRecord("it is no JSON object")
+        raise InvalidRecord("it is no JSON object")
     return value
 
 

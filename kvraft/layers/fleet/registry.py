@@ -10,7 +10,7 @@ since. A content is written anew for each unit that is to have it, so that no en
 unused in between.
 
 Every change returns the store's index of its last write, or of the write that it found done: a
-caller that waits for it (`LiveFleet.reached`) sees its own change. A call that raised
+caller that waits for it (`LiveFleet.wait_for_index`) sees its own change. A call that raised
 OutcomeUnknown may be repeated.
 """
 
@@ -37,7 +37,9 @@ from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import UnitFile
 
 WRITE_TRIES: Final = 20  # of a unit that others change, too; each lost one means that another won
-WRITES_AT_ONCE: Final = 16  # heartbeats that one machine writes together: a small part of a store
+MAX_CONCURRENT_WRITES: Final = (
+    16  # heartbeats that one machine writes together: a small part of a store
+)
 
 
 class UnknownUnit(CallerError):
@@ -102,7 +104,7 @@ class Registry:
         with suppress(KeyNotFound, CompareFailed):
             await self._store.compare_and_delete(self._keys.content(file_hash), prev_index=version)
 
-    async def name_registry(self) -> int:
+    async def assign_id(self) -> int:
         """Give the registry an id, by which machines know it again."""
         done = await self._store.set(self._keys.registry, secrets.token_hex(_ID_BYTES))
         return done.node.modified_index

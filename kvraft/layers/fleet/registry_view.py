@@ -3,7 +3,7 @@
     view = RegistryView(keys)
     async with store.watch(keys.root, recursive=True, initial=True) as changes:
         async for change in changes:
-            view.take(change)
+            view.apply(change)
             plan(view.fleet())
 
 Pure. Work is done for what has changed only. What is no record is skipped, with the reason in
@@ -38,11 +38,11 @@ class RegistryView:
         self._files: dict[str, UnitFile] = {}  # hash -> content
         self._users: dict[str, set[str]] = defaultdict(set)  # hash -> units with this content
         self._hashes: dict[str, str] = {}  # unit -> hash
-        self._damaged: set[str] = set()  # units that are there, and cannot be read
+        self._unreadable_units: set[str] = set()  # units that are there, and cannot be read
         self._metadata: dict[str, dict[str, str]] = defaultdict(dict)  # set later, by machine
         self.departed: set[str] = set()
         """Machines that have deleted their own key, rather than fallen silent."""
-        self._void_index = 0  # the registry was emptied or set back then: its id counts no more
+        self._reset_index = 0  # the registry was emptied or set back then: its id counts no more
         self.skipped: dict[str, str] = {}
         """Keys that hold no record, with the reason."""
 
@@ -60,7 +60,7 @@ class RegistryView:
         lease = self._value(self._keys.lease)
         leader = "" if lease is None else records.read_lease(lease)[0]
         registry = self._tree.files.get(self._keys.registry)
-        known = registry is not None and registry.modified_index > self._void_index
+        known = registry is not None and registry.modified_index > self._reset_index
         return Fleet(
             self._units.copy(),
             self._machines.copy(),
@@ -68,7 +68,7 @@ class RegistryView:
             leader,
             (registry.value or "") if registry is not None and known else "",
             self._value(self._keys.replaces) or "",
-            frozenset(self._damaged),
+            frozenset(self._unreadable_units),
         )
 
     def unused(self) -> frozenset[tuple[str, int]]:
@@ -80,13 +80,13 @@ class RegistryView:
             if not self._users.get(file_hash)
         )
 
-    def take(self, change: WatchEvent | Resync) -> set[str]:
+    def apply(self, change: WatchEvent | Resync) -> set[str]:
         """Take a change; returns the top directories in which something is different now.
 
         Most changes only refresh a value, which makes no difference.
         """
         if self._is_reset(change):
-            self._void_index = change.index
+            self._reset_index = change.index
         before = self._tree.files.get(change.key) if isinstance(change, WatchEvent) else None
         machines: set[str] = set()
         units: set[str] = set()
@@ -98,18 +98,18 @@ class RegistryView:
             name, _, part = rest.partition("/")
             touched.add(top)
             if top == "unit":
-                self._read(key, self._take_content, name)
+                self._read(key, self._update_content, name)
                 units |= self._users.get(name, set())
             elif top == "job":
                 units.add(name)
             elif top == "machines":
-                self._take_metadata(key, name, part)
+                self._update_metadata(key, name, part)
                 machines.add(name)
             elif top == "states":
                 self._states.pop((name, part), None)
-                self._read(key, self._take_state, name, part)
+                self._read(key, self._update_state, name, part)
         for name in units:
-            self._take_unit(name)
+            self._update_unit(name)
         for name in machines:
             was_there = name in self._machines
             self._machines.pop(name, None)
@@ -126,10 +126,10 @@ class RegistryView:
             return change.index < self._tree.index
         return change.action in REMOVING and is_within(f"{self._keys.root}/job", change.key)
 
-    def _read(self, key: str, take: Callable[..., None], *names: str) -> None:
+    def _read(self, key: str, update: Callable[..., None], *names: str) -> None:
         self.skipped.pop(key, None)
         try:
-            take(key, *names)
+            update(key, *names)
         except CallerError as error:
             self.skipped[key] = str(error)
 
@@ -137,16 +137,16 @@ class RegistryView:
         node = self._tree.files.get(key)
         return None if node is None else node.value
 
-    def _take_content(self, key: str, file_hash: str) -> None:
+    def _update_content(self, key: str, file_hash: str) -> None:
         self._files.pop(file_hash, None)
         if (text := self._value(key)) is not None:
             self._files[file_hash] = records.read_content(text)
 
-    def _take_state(self, key: str, unit: str, machine: str) -> None:
+    def _update_state(self, key: str, unit: str, machine: str) -> None:
         if (text := self._value(key)) is not None:
             self._states[unit, machine] = records.read_state(unit, text)._replace(machine=machine)
 
-    def _take_metadata(self, key: str, machine: str, part: str) -> None:
+    def _update_metadata(self, key: str, machine: str, part: str) -> None:
         directory, _, name = part.partition("/")
         if directory != "metadata" or not name:
             return
@@ -169,13 +169,15 @@ class RegistryView:
             found.api_url,
         )
 
-    def _take_unit(self, name: str) -> None:
+    def _update_unit(self, name: str) -> None:
         self._units.pop(name, None)
         if (before := self._hashes.pop(name, None)) is not None:
             self._users[before].discard(name)
         key = self._keys.job(name, "object")
         self._read(key, self._add_unit, name)
-        (self._damaged.add if key in self.skipped else self._damaged.discard)(name)
+        (self._unreadable_units.add if key in self.skipped else self._unreadable_units.discard)(
+            name
+        )
 
     def _add_unit(self, key: str, name: str) -> None:
         if (text := self._value(key)) is None:
@@ -184,7 +186,7 @@ class RegistryView:
         self._users[file_hash].add(name)
         file = self._files.get(file_hash)
         if file is None:
-            raise records.BadRecord(f"its content, unit/{file_hash}, is missing or damaged")
+            raise records.InvalidRecord(f"its content, unit/{file_hash}, is missing or damaged")
         desired = self._value(self._keys.job(name, "target-state"))
         self._units[name] = Unit(
             name,

@@ -44,7 +44,7 @@ class Glob:
 
     pattern: str
 
-    def fits(self, name: str) -> bool:
+    def matches(self, name: str) -> bool:
         return self._compiled.fullmatch(name) is not None
 
     @cached_property
@@ -97,7 +97,7 @@ def check(file: UnitFile) -> None:
     for peer in needs.peers:
         for what, globs in (("conflict", needs.conflicts), ("replace", needs.replaces)):
             for glob in globs:
-                if glob.fits(peer):
+                if glob.matches(peer):
                     raise RequirementsError(
                         f"unresolvable requirements: peer {quote(peer)} "
                         f"matches {what} {quote(glob.pattern)}"

@@ -57,20 +57,20 @@ def plan(
     fleet: Fleet,
     *,
     absent: Set[str] = frozenset(),
-    given_up: Set[str] = frozenset(),
+    timed_out: Set[str] = frozenset(),
     homes: Mapping[str, str] = MappingProxyType({}),
     weighted: bool = False,
 ) -> list[Schedule | Unschedule]:
     """The tasks, by unit.
 
     Units on machines that are `absent` stay there for now. A machine that is being emptied waits
-    for units that are `starting` elsewhere, but for those that are `given_up`. Units that run
+    for units that are `starting` elsewhere, but for those that are `timed_out`. Units that run
     already, see `orphans`, best go to their `homes`.
     """
     planner = _Planner(fleet, absent, weighted, homes)
     planner.settle()
-    if not planner.tasks() and starting(fleet) <= given_up:
-        planner.empty_machines()
+    if not planner.tasks() and starting(fleet) <= timed_out:
+        planner.drain_machines()
     return planner.tasks()
 
 
@@ -94,7 +94,7 @@ def starting(fleet: Fleet) -> set[str]:
     return {unit.name for unit in fleet.units.values() if _is_starting(fleet, unit)}
 
 
-class Patience:
+class GracePeriod:
     """Finds what has lasted for a given time, such as the start of a unit."""
 
     def __init__(self, limit_s: float) -> None:
@@ -114,14 +114,14 @@ def _is_starting(fleet: Fleet, unit: Unit) -> bool:
     if unit.desired in (None, DesiredState.INACTIVE):
         return False
     state = fleet.states.get((unit.name, unit.target))
-    if state is None or fleet.reached(unit) not in (None, unit.desired):
+    if state is None or fleet.current_state(unit) not in (None, unit.desired):
         return True
     return state.active == "activating" and state.sub != "auto-restart"
 
 
 def rebalance(fleet: Fleet, max_moves: int, *, weighted: bool = False) -> list[Move]:
     """Moves that even out the loads of machines, in order."""
-    return _Planner(fleet, frozenset(), weighted).even_out(max_moves)
+    return _Planner(fleet, frozenset(), weighted).balance(max_moves)
 
 
 class _Planner:
@@ -142,7 +142,7 @@ class _Planner:
             for name, machine in fleet.machines.items()
             if name not in absent and not machine.is_leaving
         }
-        self._board = Placement(fleet.units.values(), self._machines, weighted=weighted)
+        self._placement = Placement(fleet.units.values(), self._machines, weighted=weighted)
         self._units = {
             name: unit
             for name, unit in sorted(fleet.units.items())
@@ -157,8 +157,8 @@ class _Planner:
 
         A unit comes beside the one that it replaces; only then the other one cannot stay.
         """
-        while self._take_off():
-            self._board.fill_up()
+        while self._evict():
+            self._placement.place_global_units()
             self._place(self._waiting)
 
     def tasks(self) -> list[Schedule | Unschedule]:
@@ -169,7 +169,7 @@ class _Planner:
             if unit.desired is DesiredState.INACTIVE and unit.target
         ]
         for name, unit in self._units.items():
-            place = self._board.machine_of.get(name, "")
+            place = self._placement.machine_of.get(name, "")
             if place == unit.target or (not place and unit.target not in self._machines):
                 continue
             if unit.target:
@@ -178,7 +178,7 @@ class _Planner:
                 found.append(Schedule(name, place, self._reasons[name]))
         return sorted(found, key=lambda task: task.unit)
 
-    def _take_off(self) -> bool:
+    def _evict(self) -> bool:
         """Take units that cannot stay from the board, with those that have to be with them.
 
         Returns whether there were any. A unit that had no place because of a rival comes back if
@@ -191,14 +191,14 @@ class _Planner:
             unit = self._units.get(name)
             if unit is None or name in self._waiting:
                 continue
-            place = self._board.machine_of.get(name, unit.target)
+            place = self._placement.machine_of.get(name, unit.target)
             if reason := self._reason_to_leave(unit, place):
                 self._reasons.setdefault(name, reason)
-                self._board.remove(name)
+                self._placement.remove(name)
                 self._waiting[name] = unit
-                pending += self._board.followers_of(name)
+                pending += self._placement.followers_of(name)
             else:
-                self._board.put(name, place)
+                self._placement.put(name, place)
         return len(self._waiting) > before
 
     def _reason_to_leave(self, unit: Unit, place: str) -> str:
@@ -209,7 +209,7 @@ class _Planner:
         if place not in self._machines:
             leaving = place in self._fleet.machines
             return f"{place[:SHORT_ID]} {'leaves the fleet' if leaving else 'is gone'}"
-        return self._board.objection(unit, place)
+        return self._placement.rejection_reason(unit, place)
 
     def _is_ending(self, unit: Unit, place: str) -> bool:
         """Whether a unit has not ended yet on a machine that leaves the fleet."""
@@ -223,24 +223,24 @@ class _Planner:
         pending = sorted(waiting, reverse=True)
         while pending:
             name = pending.pop()
-            if name in waiting and (place := self._best_place(waiting[name])):
-                self._board.put(name, place)
+            if name in waiting and (place := self._best_machine(waiting[name])):
+                self._placement.put(name, place)
                 del waiting[name]
-                pending += reversed(self._board.followers_of(name))
+                pending += reversed(self._placement.followers_of(name))
 
-    def _best_place(self, unit: Unit) -> str:
+    def _best_machine(self, unit: Unit) -> str:
         home = self._homes.get(unit.name, "")
-        if home in self._machines and not self._board.objection(unit, home):
+        if home in self._machines and not self._placement.rejection_reason(unit, home):
             return home
-        return self._board.best_place(unit)
+        return self._placement.best_machine(unit)
 
-    def empty_machines(self) -> None:
+    def drain_machines(self) -> None:
         """Let one unit leave a machine that is being emptied, with those that have to be with it.
 
         The next follows when this one runs elsewhere.
         """
         for name in self._units:
-            place = self._board.machine_of.get(name, "")
+            place = self._placement.machine_of.get(name, "")
             machine = self._machines.get(place)
             if machine is None or DRAIN not in machine.metadata:
                 continue
@@ -249,60 +249,60 @@ class _Planner:
                 self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID]} is being emptied")
                 return
 
-    def even_out(self, max_moves: int) -> list[Move]:
+    def balance(self, max_moves: int) -> list[Move]:
         """Move units from the fullest machine until none can go to an emptier one."""
         groups: dict[str, list[list[str]]] = defaultdict(list)
         for name in reversed(self._units):
-            place = self._board.machine_of.get(name)
+            place = self._placement.machine_of.get(name)
             if place in self._machines and self._leads(name, group := self._together(name)):
                 groups[place].append(group)
         for each in groups.values():
             each.sort(key=len, reverse=True)  # the last ones go first: single units
         moves: list[Move] = []
         while groups and len(moves) < max_moves:
-            source = max(groups, key=lambda name: (self._board.load(name), name))
+            source = max(groups, key=lambda name: (self._placement.load(name), name))
             if not groups[source]:
                 del groups[source]
                 continue
             name, *others = groups[source].pop()
-            if self._move([name, *others], self._board.load(source)):
-                moves.append(Move(name, source, self._board.machine_of[name]))
+            if self._move([name, *others], self._placement.load(source)):
+                moves.append(Move(name, source, self._placement.machine_of[name]))
         return moves
 
     def _leads(self, name: str, group: list[str]) -> bool:
         """Whether all others of a group follow a unit when it moves."""
         return all(
-            set(self._board.units[each].needs.peers).isdisjoint(group) == (each == name)
+            set(self._placement.units[each].needs.peers).isdisjoint(group) == (each == name)
             for each in group
         )
 
     def _together(self, name: str) -> list[str]:
         """A unit, and those on its machine that can only leave together with it."""
-        board = self._board
-        place = board.machine_of.get(name)
+        placement = self._placement
+        place = placement.machine_of.get(name)
 
         def neighbours(each: str) -> Iterable[str]:
-            others = chain(board.followers_of(each), board.units[each].needs.peers)
-            return [other for other in others if board.machine_of.get(other) == place]
+            others = chain(placement.followers_of(each), placement.units[each].needs.peers)
+            return [other for other in others if placement.machine_of.get(other) == place]
 
         return [name, *sorted(reachable(name, neighbours) - {name})]
 
     def _move(self, group: Sequence[str], below: float = float("inf")) -> bool:
         """Move units together to another machine with less than this load; whether there is one."""
-        start = self._board.machine_of[group[0]]
+        start = self._placement.machine_of[group[0]]
         if not self._units.keys() >= set(group):
             return False  # one of them is to be left alone
         for name in group:
-            self._board.remove(name)
+            self._placement.remove(name)
         # Without a target they are new everywhere: no machine takes them that is being emptied.
         waiting = {name: replace(self._units[name], target="") for name in group}
         self._place(waiting)
-        place = self._board.machine_of.get(group[0], start)
-        if not waiting and place != start and self._board.load(place) < below:
+        place = self._placement.machine_of.get(group[0], start)
+        if not waiting and place != start and self._placement.load(place) < below:
             return True
         for name in group:
-            self._board.remove(name)
-            self._board.put(name, start)
+            self._placement.remove(name)
+            self._placement.put(name, start)
         return False
 
 
@@ -321,26 +321,26 @@ class LostMachines:
         self._present: Set[str] = frozenset()
         self._silent: dict[str, float] = {}  # machine -> when its key was gone
         self._earliest_s = 0.0  # until then all machines are waited for
-        self._given_up: set[str] = set()
+        self._timed_out: set[str] = set()
 
     def update(
-        self, fleet: Fleet, departed: Set[str], now_s: float, steady_s: float = math.inf
+        self, fleet: Fleet, departed: Set[str], now_s: float, uptime_s: float = math.inf
     ) -> frozenset[str]:
         """The machines that are away, and keep their units for now.
 
-        `steady_s` tells for how long all machines could be heard.
+        `uptime_s` tells for how long all machines could be heard.
         """
-        self._earliest_s = now_s + self._ttl_s / 2 - steady_s
+        self._earliest_s = now_s + self._ttl_s / 2 - uptime_s
         with_units = {unit.target for unit in fleet.units.values() if unit.target}
         gone = (self._present | self._silent.keys() | with_units) - fleet.machines.keys() - departed
-        self._given_up &= with_units - fleet.machines.keys()
+        self._timed_out &= with_units - fleet.machines.keys()
         self._present = fleet.machines.keys()
         self._silent = {
-            name: self._silent.get(name, now_s) for name in sorted(gone - self._given_up)
+            name: self._silent.get(name, now_s) for name in sorted(gone - self._timed_out)
         }
         if not self._too_many():
             due = {name for name, since_s in self._silent.items() if self._due_s(since_s) <= now_s}
-            self._given_up |= due
+            self._timed_out |= due
             for name in due:
                 del self._silent[name]
         return frozenset(self._silent)
@@ -350,12 +350,12 @@ class LostMachines:
         units = Counter(unit.target for unit in fleet.units.values())
         return {
             name: f"{name[:SHORT_ID]} silent for {now_s - since_s + self._ttl_s:.0f}s, "
-            + self._prospect(units[name], self._due_s(since_s) - now_s)
+            + self._describe_outlook(units[name], self._due_s(since_s) - now_s)
             for name, since_s in self._silent.items()
             if units[name]
         }
 
-    def _prospect(self, units: int, left_s: float) -> str:
+    def _describe_outlook(self, units: int, left_s: float) -> str:
         what = "1 unit" if units == 1 else f"{units} units"
         if self._too_many():
             lost, all_of_them = len(self._silent), len(self._silent) + len(self._present)

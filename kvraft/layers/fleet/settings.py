@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from enum import StrEnum
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from kvraft import __version__
 from kvraft.client.store_access import StoreAccess
-from kvraft.layers.fleet.backend import BackendKind
 from kvraft.lib.go.durations import parse_seconds, read_duration
 from kvraft.lib.program.flags import (
     Exit,
@@ -76,9 +76,17 @@ _OBSOLETE: Final = ("disable-watches", "enable-grpc", "verify-units", "authorize
 """Settings of the original that mean nothing here."""
 _ALL_PERCENT: Final = 100
 # A file with a bad number in one of these has always worked.
-_FORGIVING: Final = frozenset(
+_LENIENT: Final = frozenset(
     ("verbosity", "token-limit", "etcd-request-timeout", "engine-reconcile-interval")
 )
+
+
+class BackendKind(StrEnum):
+    """What `-unit-backend` may say."""
+
+    AUTO = "auto"  # systemd where it runs, else processes
+    SYSTEMD = "systemd"
+    PROCESS = "process"
 
 
 class FleetSettings(NamedTuple):
@@ -209,7 +217,7 @@ def _set(flags: FlagSet, flag: str, value: str, place: str) -> None:
         flags.set(flag, value)
     except FlagValueError as error:
         reason = f"{place}: invalid value {quote(value)}: {error}"
-        if flag not in _FORGIVING:
+        if flag not in _LENIENT:
             raise FlagValueError(reason) from None
         _note(flags.lines, f"{reason}; it is ignored")
 

@@ -33,7 +33,7 @@ _log = logger("fleet")
 _FAILED: Final = "failed"
 
 
-def heartbeats_of(
+def build_heartbeats(
     keys: Keys, machine: str, agent: Agent, states: Mapping[str, RunState]
 ) -> dict[str, Heartbeat]:
     """The keys about the units of a machine.
@@ -46,7 +46,7 @@ def heartbeats_of(
         value = records.write_state(UnitState(name, machine, *states[name], agent.loaded[name]))
         heartbeats[keys.state(name, machine)] = Heartbeat(value)
         heartbeats[keys.last_state(name)] = Heartbeat(value, shared=True)
-        unit = agent.belonging.get(name)
+        unit = agent.assigned.get(name)
         if unit is not None and not unit.needs.is_global:
             if name in agent.launched or (
                 states[name] == BAD and unit.desired is DesiredState.LAUNCHED
@@ -99,13 +99,13 @@ class StateReporter:
     async def report(self) -> None:
         """Ask for all states, and report what is new."""
         self._agent.acted.clear()
-        if not self._agent.has_looked:
+        if not self._agent.has_scanned:
             return  # what an earlier daemon has reported still holds
         self._compare_registry()
-        before, asked_s = self.states, asyncio.get_running_loop().time()
+        before, queried_s = self.states, asyncio.get_running_loop().time()
         try:
             self.states = await self._backend.states(tuple(self._agent.loaded))
-            await self._agent.observe(self.states, asked_s)
+            await self._agent.observe(self.states, queried_s)
         except (BackendError, OSError):
             await self._write_heartbeats()  # what cannot be looked at is still here
             raise
@@ -136,7 +136,7 @@ class StateReporter:
     async def _write_heartbeats(self) -> None:
         self._note_gone()
         await self._heartbeats.keep(
-            heartbeats_of(self._keys, self._machine, self._agent, self.states)
+            build_heartbeats(self._keys, self._machine, self._agent, self.states)
         )
 
     def _note_gone(self) -> None:

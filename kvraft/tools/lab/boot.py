@@ -31,7 +31,7 @@ SETTLE_S: Final = 20.0  # for units of the user, once those of CoreOS answer
 LOG_LINES: Final = 10  # of a failed unit: they usually have the reason
 _DOCUMENT: Final = "/usr/share/oem/cloud-config.yml"
 # Commands that succeed once the service of a unit answers; other units only have to run.
-_ANSWERS: Final = {
+_READINESS_CHECKS: Final = {
     **dict.fromkeys(("etcd.service", "etcd2.service"), "etcdctl ls /"),
     "fleet.service": "fleetctl list-machines --full --no-legend"
     ' | grep "$(cat $KVRAFT_LAB_ROOT/etc/machine-id)"',
@@ -102,8 +102,8 @@ def wait_for_units() -> list[str]:
     states = asyncio.run(_states())
     started = sorted(name for name, state in states.items() if state.active != "inactive")
     deadline_s = time.monotonic() + BOOT_S
-    for name in filter(_ANSWERS.__contains__, started):
-        while not _answers(name):
+    for name in filter(_READINESS_CHECKS.__contains__, started):
+        while not _is_ready(name):
             if time.monotonic() > deadline_s:
                 raise ProgramFailed(f"{name} does not answer\n{asyncio.run(_last_lines(name))}")
             time.sleep(POLL_S)
@@ -117,12 +117,12 @@ def wait_for_units() -> list[str]:
         time.sleep(POLL_S)
 
 
-def _answers(name: str) -> bool:
+def _is_ready(name: str) -> bool:
     state = asyncio.run(_states()).get(name, NOT_FOUND)
-    question = _ANSWERS.get(name, "true")
+    check = _READINESS_CHECKS.get(name, "true")
     return (
         state.active == "active"
-        and not subprocess.run(question, shell=True, capture_output=True, check=False).returncode
+        and not subprocess.run(check, shell=True, capture_output=True, check=False).returncode
     )
 
 

@@ -34,7 +34,7 @@ def listener(name: str) -> socket.socket:
     return listening
 
 
-def ask(name: str, command: str, host: str = "") -> dict[str, Any]:
+def request(name: str, command: str, host: str = "") -> dict[str, Any]:
     """Send a command; returns the answer. Raises NoLab or CallerError.
 
     Any user may take the name, but another user's answer is not read: with `enter` we would run
@@ -52,19 +52,19 @@ def ask(name: str, command: str, host: str = "") -> dict[str, Any]:
             line = ""
         if not line:
             raise NoLab(f"no lab of the name {name} runs; `kvraft lab up` starts one")
-        answer: dict[str, Any] = json.loads(line)
-        answer["supervisor"] = supervisor
-    if answer.get("refused"):
-        raise CallerError(answer["refused"])
-    return answer
+        response: dict[str, Any] = json.loads(line)
+        response["supervisor"] = supervisor
+    if response.get("refused"):
+        raise CallerError(response["refused"])
+    return response
 
 
 def end(name: str) -> None:
     """End a lab; returns when all its processes have ended. Raises NoLab."""
-    supervisor = ask(name, "status")["supervisor"]
+    supervisor = request(name, "status")["supervisor"]
     with open(f"/proc/{supervisor}/stat", encoding="utf-8") as file:
         parent = file.read().rpartition(")")[2].split()[1]  # which ends last
-    ask(name, DOWN)
+    request(name, DOWN)
     while any(os.path.exists(f"/proc/{pid}") for pid in (supervisor, parent)):
         time.sleep(POLL_S / 4)
 

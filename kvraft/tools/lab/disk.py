@@ -23,24 +23,24 @@ _UNITS: Final = "/etc/systemd/system"
 _WRITTEN: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
 
 
-def enter(folder: str) -> None:
-    """Make a disk in `folder`, and change the root to it. Raises ProgramFailed."""
-    root = f"{folder}/root"
+def enter(host_dir: str) -> None:
+    """Make a disk in `host_dir`, and change the root to it. Raises ProgramFailed."""
+    root = f"{host_dir}/root"
     is_new = not os.path.exists(root)
     os.makedirs(root, exist_ok=True)
     programs.run("mount", "--bind", root, root)
     if os.stat("/").st_uid == os.geteuid():
         for source in ("/", *_program_mounts()):
-            _cover(source, folder)
+            _cover(source, host_dir)
     else:
-        _cover_each("/", folder, _mounts())
-    os.makedirs(f"{folder}/units", exist_ok=True)  # the real machine's are not this host's
+        _cover_each("/", host_dir, _mounts())
+    os.makedirs(f"{host_dir}/units", exist_ok=True)  # the real machine's are not this host's
     os.makedirs(root + _UNITS, exist_ok=True)
-    programs.run("mount", "--bind", f"{folder}/units", root + _UNITS)
+    programs.run("mount", "--bind", f"{host_dir}/units", root + _UNITS)
     if is_new:
         programs.install(root, {programs.ROOT_VARIABLE: ""})
     _add_own(root)
-    _add_lab(f"{root}{programs.LAB}", f"{folder}/../../ssh")
+    _add_lab(f"{root}{programs.LAB}", f"{host_dir}/../../ssh")
     os.chdir(root)
     programs.run("pivot_root", ".", ".")
     programs.run("umount", "-l", ".")
@@ -66,10 +66,10 @@ def _program_mounts() -> list[str]:
     return sorted(found - {"/"})
 
 
-def _cover(source: str, folder: str, option: str = "") -> None:
+def _cover(source: str, host_dir: str, option: str = "") -> None:
     """Mount a directory with a layer above it; without one where the file system allows none."""
-    root = f"{folder}/root{source}"
-    layer = f"{folder}/layers/{quote(source, safe='')}"
+    root = f"{host_dir}/root{source}"
+    layer = f"{host_dir}/layers/{quote(source, safe='')}"
     upper, work = f"{layer}/upper", f"{layer}/work"
     for path in (root, upper, work):
         os.makedirs(path, exist_ok=True)
@@ -83,10 +83,10 @@ def _cover(source: str, folder: str, option: str = "") -> None:
         programs.run("mount", "--rbind", source, root)
 
 
-def _cover_each(directory: str, folder: str, mounts: list[str]) -> None:
+def _cover_each(directory: str, host_dir: str, mounts: list[str]) -> None:
     """Cover the entries of a directory one by one, as far as this user may read them."""
     for entry in os.scandir(directory):
-        shown = f"{folder}/root{entry.path}"
+        shown = f"{host_dir}/root{entry.path}"
         if entry.is_symlink():
             if not os.path.lexists(shown):
                 os.symlink(os.readlink(entry), shown)
@@ -95,9 +95,9 @@ def _cover_each(directory: str, folder: str, mounts: list[str]) -> None:
             if entry.path in _NOT_SHOWN or not os.access(entry, os.R_OK | os.X_OK):
                 continue
             if any(mount.startswith(f"{entry.path}/") for mount in mounts):
-                _cover_each(entry.path, folder, mounts)
+                _cover_each(entry.path, host_dir, mounts)
             else:
-                _cover(entry.path, folder, ",userxattr")
+                _cover(entry.path, host_dir, ",userxattr")
 
 
 def _mounts() -> list[str]:

@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.errors import CallerError
 from kvraft.layers.flannel.subnet_file import read_subnet_file
 from kvraft.tools.lab import programs
-from kvraft.tools.lab.isolation import Bridge, CableError, inside, ip
+from kvraft.tools.lab.isolation import Bridge, IpCommandError, inside, ip
 from kvraft.tools.lab.port_forward import forward
 
 STATE_DIR: Final = "/run/docker"
@@ -86,7 +86,7 @@ def save_container(container: Container) -> None:
 def remove_container(container: Container) -> None:
     with suppress(FileNotFoundError):
         os.unlink(f"{STATE_DIR}/{container.name}")
-    with suppress(CableError):
+    with suppress(IpCommandError):
         ip(f"netns del {container.name}")
 
 
@@ -107,12 +107,12 @@ def connect_container(container: Container) -> Container:
 @contextmanager
 def _locked() -> Iterator[None]:
     os.makedirs(STATE_DIR, exist_ok=True)
-    folder = os.open(STATE_DIR, os.O_RDONLY)
+    directory = os.open(STATE_DIR, os.O_RDONLY)
     try:
-        fcntl.flock(folder, fcntl.LOCK_EX)
+        fcntl.flock(directory, fcntl.LOCK_EX)
         yield
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
 def make_bridge() -> None:
@@ -134,7 +134,7 @@ def _bridge() -> tuple[Bridge, IPv4Network]:
 _TAG: Final = "latest"
 _WEB_PORT: Final = 80
 _STOP_S: Final = 10
-_HEAD: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
+_COLUMNS: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
 _FIELD: Final = re.compile(r"{{\s*\.?([\w.]+)\s*}}")
 # Further flags of `docker run` in guides: with a value, and without.
 _IGNORED: Final = """
@@ -181,7 +181,7 @@ def run(words: Sequence[str]) -> int:
             return 0
         os.setsid()
     environ = dict(each.partition("=")[::2] for each in given.env)
-    code = asyncio.run(_look_after(container, environ))
+    code = asyncio.run(_supervise(container, environ))
     if given.rm:
         remove_container(container)
     return code
@@ -192,7 +192,7 @@ def _published(text: str) -> tuple[int, int]:
     return int(outside), int(own.partition("/")[0])
 
 
-async def _look_after(container: Container, environ: dict[str, str]) -> int:
+async def _supervise(container: Container, environ: dict[str, str]) -> int:
     command = container.command
     if not command or shutil.which(command[0]) is None:
         inner = {str(own) for _, own in container.ports} or {str(_WEB_PORT)}
@@ -229,7 +229,7 @@ def pull(words: Sequence[str]) -> int:
 
 
 def ps(words: Sequence[str]) -> int:
-    rows = [_HEAD]
+    rows = [_COLUMNS]
     for each in list_containers():
         if each.is_running() or "-a" in words:
             ports = ", ".join(f"0.0.0.0:{outside}->{own}/tcp" for outside, own in each.ports)

@@ -11,11 +11,11 @@ import sys
 from functools import partial
 
 
-async def _answer(text: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _respond(text: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
         await reader.readuntil(b"\r\n\r\n")
-        head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n"
-        writer.write(b"%bContent-Length: %d\r\n\r\n%b" % (head, len(text), text))
+        headers = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n"
+        writer.write(b"%bContent-Length: %d\r\n\r\n%b" % (headers, len(text), text))
         await writer.drain()
     except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         pass  # the client does not speak HTTP
@@ -26,7 +26,7 @@ async def _answer(text: bytes, reader: asyncio.StreamReader, writer: asyncio.Str
 async def _serve(image: str, container: str, ports: list[str]) -> None:
     text = f"{image} ({container}) on {socket.gethostname()}\n".encode()
     for port in ports:
-        await asyncio.start_server(partial(_answer, text), port=int(port))
+        await asyncio.start_server(partial(_respond, text), port=int(port))
     await asyncio.Event().wait()
 
 

@@ -20,7 +20,7 @@ from kvraft.layers.fleet.process.processes import kill_by_environment
 from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
 
 
-class CableError(CallerError):
+class IpCommandError(CallerError):
     """`ip` has failed; the text is its own."""
 
 
@@ -69,7 +69,7 @@ def ip(*lines: str, namespace: str = "") -> None:
     text = "".join(f"{line}\n" for line in lines)
     done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise CableError(f"ip: {done.stderr.strip()}")
+        raise IpCommandError(f"ip: {done.stderr.strip()}")
 
 
 MAX_SHARED_LABS: Final = 100  # without namespaces, where each needs addresses of its own
@@ -82,7 +82,7 @@ class Isolation(ABC):
     """One kind of isolation."""
 
     network: str  # the beginning of all addresses
-    folder: str  # for everything that the lab writes
+    directory: str  # for everything that the lab writes
     is_shared: bool  # whether hosts see each other's files and processes
 
     @abstractmethod
@@ -98,7 +98,7 @@ class Isolation(ABC):
         """Remove a host's network, and the rest of its processes once the first one is killed."""
 
     @abstractmethod
-    def set_cable(self, host: Host, *, connected: bool) -> None:
+    def set_link(self, host: Host, *, connected: bool) -> None:
         """Pull the cable, or put it back. Raises CallerError."""
 
 
@@ -109,11 +109,11 @@ class Namespaces(Isolation):
     is_shared = False
 
     def __init__(self) -> None:
-        self.folder = "/run"  # in the supervisor's own view: a file system in memory
+        self.directory = "/run"  # in the supervisor's own view: a file system in memory
         self._bridge = Bridge("lab", f"{self.network}.1", 24)
 
     def prepare(self) -> None:
-        subprocess.run(("mount", "-t", "tmpfs", "lab", self.folder), check=True)
+        subprocess.run(("mount", "-t", "tmpfs", "lab", self.directory), check=True)
         ip("link set lo up")
         self._bridge.make()
 
@@ -124,7 +124,7 @@ class Namespaces(Isolation):
     def clear(self, host: Host) -> None:
         ip(f"link del {host.name}", f"netns del {host.name}")
 
-    def set_cable(self, host: Host, *, connected: bool) -> None:
+    def set_link(self, host: Host, *, connected: bool) -> None:
         ip(f"link set {host.name} {'up' if connected else 'down'}")
 
 
@@ -133,8 +133,8 @@ class Loopback(Isolation):
 
     is_shared = True
 
-    def __init__(self, folder: str, network: str) -> None:
-        self.folder = folder
+    def __init__(self, directory: str, network: str) -> None:
+        self.directory = directory
         self.network = network
 
     def prepare(self) -> None:
@@ -144,9 +144,9 @@ class Loopback(Isolation):
         return []
 
     def clear(self, host: Host) -> None:
-        sweep(f"{self.folder}/hosts/{host.name}/")
+        kill_matching(f"{self.directory}/hosts/{host.name}/")
 
-    def set_cable(self, host: Host, *, connected: bool) -> None:
+    def set_link(self, host: Host, *, connected: bool) -> None:
         raise CallerError("without namespaces there is no cable to pull; `kill` works")
 
 
@@ -169,12 +169,12 @@ def free_network() -> str:
     raise CallerError(f"port {DISCOVERY_PORT} is taken at all addresses that a lab may have")
 
 
-def sweep(mark: str) -> None:
+def kill_matching(mark: str) -> None:
     """Kill all processes with this text in their environment."""
     kill_by_environment(lambda environ: mark.encode() in environ)
 
 
-def remove(folder: str) -> None:
+def remove(directory: str) -> None:
     """Remove a lab without namespaces: its processes and its files."""
-    sweep(f"{folder}/")
-    shutil.rmtree(folder, ignore_errors=True)
+    kill_matching(f"{directory}/")
+    shutil.rmtree(directory, ignore_errors=True)

@@ -99,10 +99,10 @@ def main(words: Sequence[str]) -> NoReturn:
         elif given.command == control.DOWN:
             control.end(given.name)
         else:
-            answer = control.ask(given.name, given.command, getattr(given, "host", ""))
+            response = control.request(given.name, given.command, getattr(given, "host", ""))
             if given.command == "status":
-                show(answer["hosts"])
-            _complain(answer.get("broken", ()))
+                show(response["hosts"])
+            _print_warnings(response.get("broken", ()))
     except CallerError as error:
         sys.exit(f"kvraft lab: {error}")
     except KeyboardInterrupt:
@@ -122,7 +122,7 @@ def up(given: argparse.Namespace) -> None:
         listening = control.listener(given.name)
     except OSError:
         with suppress(control.NoLab):  # the other lab is still starting
-            control.ask(given.name, "status")  # raises for another user's
+            control.request(given.name, "status")  # raises for another user's
         raise CallerError(
             f"there is a lab of the name {given.name}: end it with `kvraft lab down`, or give this "
             "one another --name"
@@ -131,9 +131,9 @@ def up(given: argparse.Namespace) -> None:
         user_gate.open_netlink()
     )  # the supervisor may be in another network and see other users
     ports = [socket.create_server(("127.0.0.1", 0)) for _ in hosts]
-    folder = "" if namespaces else _new_folder(given.name)
+    directory = "" if namespaces else _new_directory(given.name)
     request = {
-        "folder": folder,
+        "folder": directory,
         "network": network,
         "hosts": hosts,
         "control": listening.fileno(),
@@ -157,8 +157,8 @@ def up(given: argparse.Namespace) -> None:
         last = _last_line(process.stdout)
     except BaseException:
         process.kill()  # this ends the supervisor, and so everything else
-        if folder:  # the supervisor may have had no time to remove it
-            isolation.remove(folder)
+        if directory:  # the supervisor may have had no time to remove it
+            isolation.remove(directory)
         raise
     if last is None:
         raise CallerError(f"the lab cannot start: {process.stderr.read().decode().strip()}")
@@ -167,32 +167,32 @@ def up(given: argparse.Namespace) -> None:
     if not namespaces:
         print("no namespaces are allowed here: hosts share this machine's network and disk")
     show(last["hosts"])
-    _complain(last["broken"])
+    _print_warnings(last["broken"])
 
 
-def _complain(lines: Iterable[str]) -> None:
+def _print_warnings(lines: Iterable[str]) -> None:
     for line in lines:
         print(line, file=sys.stderr)
 
 
-def _new_folder(name: str) -> str:
+def _new_directory(name: str) -> str:
     """Make an empty folder, and remove the rest of a killed lab. Raises CallerError."""
-    folder = f"{tempfile.gettempdir()}/kvraft-lab-{os.getuid()}-{name}"
-    if os.path.isdir(folder) and os.lstat(folder).st_uid == os.getuid():
-        isolation.remove(folder)
+    directory = f"{tempfile.gettempdir()}/kvraft-lab-{os.getuid()}-{name}"
+    if os.path.isdir(directory) and os.lstat(directory).st_uid == os.getuid():
+        isolation.remove(directory)
     try:
-        os.mkdir(folder, 0o700)
+        os.mkdir(directory, 0o700)
     except FileExistsError:
-        raise CallerError(f"{folder} is another user's: give this lab another --name") from None
-    return folder
+        raise CallerError(f"{directory} is another user's: give this lab another --name") from None
+    return directory
 
 
 def _last_line(lines: Iterable[bytes]) -> dict[str, Any] | None:
     """The last line of the supervisor; the empty ones before only show that it runs."""
     for line in lines:
-        said: dict[str, Any] = json.loads(line)
-        if said:
-            return said
+        output: dict[str, Any] = json.loads(line)
+        if output:
+            return output
     return None
 
 
@@ -206,38 +206,46 @@ def _read(path: str | None) -> str:
     except (OSError, UnicodeDecodeError) as error:
         raise CallerError(f"{path}: {error}") from None
     findings = validate(text)
-    said = "\n".join(map(str, findings))
+    output = "\n".join(map(str, findings))
     if any(found.level == ERROR for found in findings):
-        raise CallerError(f"{path}: nothing was started\n{said}")
-    if said:
-        print(f"{path}:\n{said}", file=sys.stderr)
+        raise CallerError(f"{path}: nothing was started\n{output}")
+    if output:
+        print(f"{path}:\n{output}", file=sys.stderr)
     return text
 
 
 def show_log(name: str) -> NoReturn:
     """Print the log of the hosts' boots. Raises CallerError."""
-    answer = control.ask(name, "status")
-    words = [*_to_supervisor(answer), "cat", answer["log"]]
+    response = control.request(name, "status")
+    words = [*_to_supervisor(response), "cat", response["log"]]
     os.execvp(words[0], words)
 
 
-def _to_supervisor(answer: Mapping[str, Any]) -> list[str]:
+def _to_supervisor(response: Mapping[str, Any]) -> list[str]:
     """The words that run a command in the namespaces of the supervisor."""
-    if answer["shared"]:
+    if response["shared"]:
         return []
     user = ("--user", "--preserve-credentials") if os.geteuid() else ()
-    return ["nsenter", f"--target={answer['supervisor']}", *user, "--mount", "--pid", "--net", "--"]
+    return [
+        "nsenter",
+        f"--target={response['supervisor']}",
+        *user,
+        "--mount",
+        "--pid",
+        "--net",
+        "--",
+    ]
 
 
 def enter(given: argparse.Namespace) -> NoReturn:
     """Become a process of a host. Raises CallerError."""
-    answer = control.ask(given.name, "enter", given.host)
-    if not answer["init"]:
+    response = control.request(given.name, "enter", given.host)
+    if not response["init"]:
         raise CallerError(f"{given.host} is off")
-    root = answer["root"]
+    root = response["root"]
     about = programs.environment(given.host, root, os.environ.get("TERM", "dumb"))
-    entrance = programs.entrance(answer["init"], root)
-    words = [*_to_supervisor(answer), *entrance, *(given.words or programs.SHELL)]
+    nsenter = programs.nsenter_command(response["init"], root)
+    words = [*_to_supervisor(response), *nsenter, *(given.words or programs.SHELL)]
     os.execvpe(words[0], words, about)
 
 

@@ -20,16 +20,16 @@ import httptools
 from kvraft.lib.http.user_gate import UserGate
 
 PIPE_BYTES: Final = 64 << 10  # copied at once between a client outside and a host
-_REFUSAL: Final = (
+_FORBIDDEN: Final = (
     b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This lab belongs to another user; `kvraft lab up` starts one of your own.\n"
 )
 _ADDRESSES: Final = frozenset((b"/v2/members", b"/v2/machines"))  # with URLs of members
-_HEAD_END: Final = b"\r\n\r\n"
+_HEADERS_END: Final = b"\r\n\r\n"
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 
 
-class Outside(NamedTuple):
+class ExternalAccess(NamedTuple):
     """The users that may connect, and the URLs that replace those of members."""
 
     gate: UserGate
@@ -37,7 +37,7 @@ class Outside(NamedTuple):
 
 
 async def forward(
-    listening: socket.socket, host: str, ports: Sequence[int], outside: Outside | None = None
+    listening: socket.socket, host: str, ports: Sequence[int], outside: ExternalAccess | None = None
 ) -> asyncio.Server:
     """Begin to forward, to the first of the host's ports that is open."""
     return await asyncio.start_server(partial(_serve, host, ports, outside), sock=listening)
@@ -46,19 +46,20 @@ async def forward(
 async def _serve(
     host: str,
     ports: Sequence[int],
-    outside: Outside | None,
+    outside: ExternalAccess | None,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> None:
     if outside and not outside.gate.admits(writer.get_extra_info("socket")):
-        writer.write(_REFUSAL)
+        writer.write(_FORBIDDEN)
         writer.close()
         return
     requests = _Requests(outside.urls if outside else {})
     with suppress(OSError):
         from_host, to_host = await _connect(host, ports)
         await asyncio.gather(
-            _copy(reader, to_host, requests.notice), _copy(from_host, writer, requests.answer)
+            _copy(reader, to_host, requests.observe_request),
+            _copy(from_host, writer, requests.response),
         )
         to_host.close()
     writer.close()
@@ -80,7 +81,7 @@ class _Requests:
         self._urls = urls
         self._parser = httptools.HttpRequestParser(self) if urls else None
         self._url = b""
-        self._answer: bytes | None = None  # the received part of an answer that has to be changed
+        self._response: bytes | None = None  # the received part of an answer that has to be changed
 
     def on_url(self, url: bytes) -> None:
         """Called by the parser."""
@@ -90,10 +91,10 @@ class _Requests:
         """Called by the parser. A client waits for the answer before it sends more."""
         assert self._parser is not None
         if self._url.partition(b"?")[0] in _ADDRESSES and self._parser.get_method() == b"GET":
-            self._answer = b""
+            self._response = b""
         self._url = b""
 
-    def notice(self, data: bytes) -> bytes:
+    def observe_request(self, data: bytes) -> bytes:
         """Parse a part of a request, and pass it on unchanged."""
         if self._parser is not None:
             try:
@@ -102,21 +103,25 @@ class _Requests:
                 self._parser = None  # the member will refuse the request
         return data
 
-    def answer(self, data: bytes) -> bytes:
+    def response(self, data: bytes) -> bytes:
         """The part of the answers that can be passed on now."""
-        if self._answer is None:
+        if self._response is None:
             return data
-        self._answer += data
-        head, end, body = self._answer.partition(_HEAD_END)
-        length = _LENGTH.search(head)
+        self._response += data
+        headers, end, body = self._response.partition(_HEADERS_END)
+        length = _LENGTH.search(headers)
         if not end or (length and len(body) < int(length[1])):
             return b""
-        self._answer = None
+        self._response = None
         if length is None:
-            return head + end + body
+            return headers + end + body
         for inside, outside in self._urls.items():
             body = body.replace(inside, outside)
-        return b"%b%d%b" % (head[: length.start(1)], len(body), head[length.end(1) :]) + end + body
+        return (
+            b"%b%d%b" % (headers[: length.start(1)], len(body), headers[length.end(1) :])
+            + end
+            + body
+        )
 
 
 async def _copy(

@@ -70,8 +70,8 @@ def run(*words: str) -> str:
     done = subprocess.run(words, capture_output=True, text=True, errors="replace", check=False)
     sys.stderr.write(done.stdout + done.stderr)
     if done.returncode:
-        said = (done.stderr or done.stdout).strip()
-        raise ProgramFailed(f"{words[0]}: {said or f'status {done.returncode}'}")
+        output = (done.stderr or done.stdout).strip()
+        raise ProgramFailed(f"{words[0]}: {output or f'status {done.returncode}'}")
     return done.stdout
 
 
@@ -100,7 +100,7 @@ def install(root: str, environ: Mapping[str, str]) -> None:
         os.chmod(path, 0o755)
 
 
-def entrance(init: int, root: str) -> list[str]:
+def nsenter_command(init: int, root: str) -> list[str]:
     """The words that run a command in the namespaces of a host's first process.
 
     `root` is that of a host without a disk of its own, which has no namespaces either.

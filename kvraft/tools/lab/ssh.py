@@ -39,12 +39,12 @@ def run(host: str, command: Sequence[str]) -> int:
         socket.create_connection((host, _PORT), SSH_S).close()
     with socket.socket(socket.AF_UNIX) as supervisor:
         supervisor.connect(SOCKET)
-        asked = [host, " ".join(command), os.environ.get("TERM", "dumb")]
-        socket.send_fds(supervisor, [json.dumps(asked).encode() + b"\n"], _STREAMS)
-        answer = supervisor.makefile().readline()
-    if not answer:
+        message = [host, " ".join(command), os.environ.get("TERM", "dumb")]
+        socket.send_fds(supervisor, [json.dumps(message).encode() + b"\n"], _STREAMS)
+        response = supervisor.makefile().readline()
+    if not response:
         raise ConnectionRefusedError("Connection refused")
-    return int(answer)
+    return int(response)
 
 
 def main() -> None:

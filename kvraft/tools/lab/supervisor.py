@@ -31,7 +31,7 @@ from kvraft.lib.http.user_gate import ONLY_USER, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORTS, DISCOVERY_PORT, POLL_S, Host, with_token
-from kvraft.tools.lab.port_forward import Outside, forward
+from kvraft.tools.lab.port_forward import ExternalAccess, forward
 from kvraft.tools.lab.programs import ROOT_VARIABLE, SSH_S
 
 MAX_COMMAND_BYTES: Final = 64 << 10  # for another host; arrives in one piece
@@ -43,7 +43,7 @@ _TERMINAL: Final = (
 
 
 class RunningHost(NamedTuple):
-    """A host that is on: its name, its first process, and its root as in `programs.entrance`."""
+    """A host that is on: its name, its first process, and its root as in `nsenter_command`."""
 
     name: str
     init: int
@@ -106,7 +106,7 @@ class SshServer:
         else:
             words = list(programs.SHELL)
         return await asyncio.create_subprocess_exec(
-            *programs.entrance(found.init, found.root),
+            *programs.nsenter_command(found.init, found.root),
             *words,
             stdin=in_,
             stdout=out,
@@ -116,16 +116,16 @@ class SshServer:
         )
 
 
-_HOSTS_FOLDER: Final = "hosts"  # in the lab's folder, with their disks
+_HOSTS_DIR: Final = "hosts"  # in the lab's folder, with their disks
 
 
-class Machine:
+class HostProcess:
     """One host, as the supervisor controls it."""
 
     def __init__(self, host: Host, url: str, isolation: Isolation) -> None:
         self.host = host
         self.url = url  # of its store, for programs outside of the lab
-        self.disk = f"{isolation.folder}/{_HOSTS_FOLDER}/{host.name}"
+        self.disk = f"{isolation.directory}/{_HOSTS_DIR}/{host.name}"
         self.root = self.disk if isolation.is_shared else ""
         self._isolation = isolation
         self._boot = "off"
@@ -145,7 +145,7 @@ class Machine:
             return 0
         return next(iter(descendants(process.pid)), process.pid)
 
-    async def switch_on(self) -> str:
+    async def power_on(self) -> str:
         """Boot the host; returns "" once all units answer, or the problem."""
         if self._boot != "off":
             return f"{self.host.name} is on"
@@ -164,18 +164,18 @@ class Machine:
         line = await process.stdout.readline()
         if self._process is not process:
             return f"{self.host.name}: it was switched off"
-        answer = json.loads(line or b'{"problem": "it has ended", "broken": []}')
-        problem: str = answer["problem"]
-        self.broken = answer["broken"]
+        response = json.loads(line or b'{"problem": "it has ended", "broken": []}')
+        problem: str = response["problem"]
+        self.broken = response["broken"]
         self._boot = "failed" if problem else "ready"
         return problem and f"{self.host.name}: {problem}"
 
-    def complaints(self) -> list[str]:
+    def warnings(self) -> list[str]:
         """Lines about units that do not run."""
         log = f"kvraft lab enter {self.host.name} journalctl -u"
         return [f"{self.host.name}: {name} does not run; see {log} {name}" for name in self.broken]
 
-    async def switch_off(self) -> None:
+    async def power_off(self) -> None:
         """Cut the power: no process of the host can react."""
         if self._process is not None:
             if self._process.returncode is None:
@@ -184,16 +184,16 @@ class Machine:
             self._isolation.clear(self.host)
         self._process, self._boot, self._is_cut = None, "off", False
 
-    def set_cable(self, *, connected: bool) -> None:
+    def set_link(self, *, connected: bool) -> None:
         """Pull the network cable, or put it back. Raises CallerError."""
-        self._isolation.set_cable(self.host, connected=connected)
+        self._isolation.set_link(self.host, connected=connected)
         self._is_cut = not connected
 
 
 class Supervisor:
     """All hosts, and the commands for them."""
 
-    def __init__(self, machines: Sequence[Machine], token: str, isolation: Isolation) -> None:
+    def __init__(self, machines: Sequence[HostProcess], token: str, isolation: Isolation) -> None:
         """`token` is the discovery URL of the members."""
         self._isolation = isolation
         self._machines = {machine.host.name: machine for machine in machines}
@@ -204,9 +204,9 @@ class Supervisor:
         """Switch on all hosts, those with the store first; returns "" or a problem."""
         central = [each for each in self._machines.values() if each.host.is_central]
         workers = [each for each in self._machines.values() if not each.host.is_central]
-        starting = [asyncio.create_task(each.switch_on()) for each in central]
+        starting = [asyncio.create_task(each.power_on()) for each in central]
         await self._wait_for_members(len(central), starting)
-        starting += [asyncio.create_task(each.switch_on()) for each in workers]
+        starting += [asyncio.create_task(each.power_on()) for each in workers]
         while starting:
             done, _ = await asyncio.wait(starting, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
@@ -221,10 +221,10 @@ class Supervisor:
         if control.peer(writer.get_extra_info("socket"))[1] == os.getuid():
             command, name = json.loads(await reader.readline())
             try:
-                answer = await self._execute(command, name)
+                response = await self._execute(command, name)
             except KvraftError as error:
-                answer = {"refused": str(error)}
-            writer.write(json.dumps(answer).encode() + b"\n")
+                response = {"refused": str(error)}
+            writer.write(json.dumps(response).encode() + b"\n")
         writer.close()
         await writer.wait_closed()
         if command == control.DOWN:
@@ -236,13 +236,13 @@ class Supervisor:
             return {"refused": f"{name} is none of {', '.join(self._machines)}"}
         if machine is not None:
             if command == "kill":
-                await machine.switch_off()
+                await machine.power_off()
             elif command == "start":
-                return {"refused": await machine.switch_on(), "broken": machine.complaints()}
+                return {"refused": await machine.power_on(), "broken": machine.warnings()}
             elif command in ("cut", "heal"):
                 if machine.state == "off":
                     return {"refused": f"{name} is off"}
-                machine.set_cable(connected=command == "heal")
+                machine.set_link(connected=command == "heal")
             return {"init": machine.init(), "root": machine.root, "shared": shared}
         return {"hosts": self.host_rows(), "log": _log_path(self._isolation), "shared": shared}
 
@@ -253,8 +253,8 @@ class Supervisor:
                 return RunningHost(machine.host.name, init, machine.root)
         return None
 
-    def complaints(self) -> list[str]:
-        return [text for machine in self._machines.values() for text in machine.complaints()]
+    def warnings(self) -> list[str]:
+        return [text for machine in self._machines.values() for text in machine.warnings()]
 
     def host_rows(self) -> list[list[str]]:
         return [[*each.host[:2], each.state, each.url] for each in self._machines.values()]
@@ -274,7 +274,7 @@ class ProgressPrinter:
     def __init__(self) -> None:
         self._task = asyncio.create_task(self._repeat())
 
-    def say(self, **what: object) -> None:
+    def report(self, **what: object) -> None:
         """Print a line; without a reader the lab ends."""
         try:
             print(json.dumps(what), flush=True)
@@ -283,7 +283,7 @@ class ProgressPrinter:
 
     async def _repeat(self) -> None:
         while True:
-            self.say()
+            self.report()
             await asyncio.sleep(POLL_S)
 
     async def close(self) -> None:
@@ -297,7 +297,7 @@ async def run(given: dict[str, Any], isolation: Isolation) -> None:
     isolation.prepare()
     _log_to(_log_path(isolation))
     discovery = f"{isolation.network}.1:{DISCOVERY_PORT}"
-    words = ("--embedded", f"{isolation.folder}/discovery", "--addr", discovery)
+    words = ("--embedded", f"{isolation.directory}/discovery", "--addr", discovery)
     await asyncio.create_subprocess_exec(
         *programs.python("kvraft.server.discovery"),
         *(*words, "--host", f"http://{discovery}"),
@@ -306,7 +306,7 @@ async def run(given: dict[str, Any], isolation: Isolation) -> None:
     hosts = [Host(*each) for each in given["hosts"]]
     size = sum(host.is_central for host in hosts)
     token = await asyncio.to_thread(_get, f"http://{discovery}/new?size={size}")
-    outside = Outside(
+    outside = ExternalAccess(
         UserGate(given["user"], socket.socket(fileno=given["kernel"])),
         {
             f"http://{host.address}:{port}".encode(): url.encode()
@@ -319,12 +319,12 @@ async def run(given: dict[str, Any], isolation: Isolation) -> None:
         document = with_token(host.document, token.strip())
         if isolation.is_shared:  # all hosts share the ports of one machine
             document = document.replace("0.0.0.0", host.address)
-        machines.append(Machine(host._replace(document=document), url, isolation))
+        machines.append(HostProcess(host._replace(document=document), url, isolation))
         await forward(socket.socket(fileno=descriptor), host.address, CLIENT_PORTS, outside)
     supervisor = Supervisor(machines, token.strip(), isolation)
-    ssh = asyncio.create_task(SshServer(f"{isolation.folder}/ssh", supervisor.find).run())
+    ssh = asyncio.create_task(SshServer(f"{isolation.directory}/ssh", supervisor.find).run())
     problem = await supervisor.boot()
-    progress.say(problem=problem, hosts=supervisor.host_rows(), broken=supervisor.complaints())
+    progress.report(problem=problem, hosts=supervisor.host_rows(), broken=supervisor.warnings())
     await progress.close()
     if not problem:
         listening = socket.socket(fileno=given["control"])
@@ -334,7 +334,7 @@ async def run(given: dict[str, Any], isolation: Isolation) -> None:
 
 
 def _log_path(isolation: Isolation) -> str:
-    return f"{isolation.folder}/log"
+    return f"{isolation.directory}/log"
 
 
 def _log_to(path: str) -> None:
@@ -360,27 +360,27 @@ def _get(url: str) -> str:
 
 def main() -> None:
     given = json.load(sys.stdin)
-    folder = given["folder"]
-    if not folder:
+    directory = given["folder"]
+    if not directory:
         asyncio.run(run(given, Namespaces()))
         os._exit(0)  # the kernel ends the rest
-    os.environ[ROOT_VARIABLE] = f"{folder}/"  # marks all processes of the lab
+    os.environ[ROOT_VARIABLE] = f"{directory}/"  # marks all processes of the lab
     os.environ[ONLY_USER] = str(os.getuid())  # other users of the machine share its network
     guard = os.getpid()
     if child := os.fork():
         os.waitpid(child, 0)
     else:
-        threading.Thread(target=_watch, args=(guard, folder), daemon=True).start()
-        asyncio.run(run(given, Loopback(folder, given["network"])))
-    remove(folder)
+        threading.Thread(target=_watch, args=(guard, directory), daemon=True).start()
+        asyncio.run(run(given, Loopback(directory, given["network"])))
+    remove(directory)
     os._exit(0)
 
 
-def _watch(guard: int, folder: str) -> None:
+def _watch(guard: int, directory: str) -> None:
     """Remove the lab when the parent has ended."""
     while os.getppid() == guard:
         time.sleep(POLL_S)
-    remove(folder)
+    remove(directory)
     os._exit(1)
 
 

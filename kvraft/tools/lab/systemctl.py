@@ -238,10 +238,10 @@ UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in (
 """Of two files with one name the first counts."""
 WANTED: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
 _MASKED: Final = "/dev/null"
-_AGAIN: Final = "Restart=always\nRestartSec=3\n"
+_RESTART: Final = "Restart=always\nRestartSec=3\n"
 _ETCD: Final = (
     f"[Service]\nEnvironment=ETCD_DATA_DIR={ROOT}/var/lib/etcd2 ETCD_NAME=%m\n"
-    f"ExecStart=/usr/bin/etcd2\n{_AGAIN}"
+    f"ExecStart=/usr/bin/etcd2\n{_RESTART}"
 )
 # Documents set up and restart these units, but in a lab they have nothing to do.
 _IDLE: Final = """
@@ -252,20 +252,20 @@ BUILT_IN: Final = {
     **dict.fromkeys(("etcd.service", "etcd2.service"), _ETCD),  # the first guides use etcd.service
     **dict.fromkeys(_IDLE, "[Service]\nExecStart=/bin/sleep infinity\n"),
     "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
-    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_AGAIN}",
+    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_RESTART}",
     "flanneld.service": "[Service]\nEnvironmentFile=-/run/flannel/options.env\n"
-    f"ExecStart=/usr/bin/flanneld\n{_AGAIN}",
+    f"ExecStart=/usr/bin/flanneld\n{_RESTART}",
     "confd.service": "[Service]\n"
-    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_AGAIN}",
+    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_RESTART}",
 }
 if ROOT:  # flanneld must not change the network of the real machine
-    BUILT_IN["flanneld.service"] = f"[Service]\nExecStart=/bin/sleep infinity\n{_AGAIN}"
+    BUILT_IN["flanneld.service"] = f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART}"
 
 
 def known_units() -> set[str]:
     found = set(BUILT_IN)
-    for folder in filter(os.path.isdir, UNIT_DIRS):
-        found |= {name for name in os.listdir(folder) if name.endswith(".service")}
+    for directory in filter(os.path.isdir, UNIT_DIRS):
+        found |= {name for name in os.listdir(directory) if name.endswith(".service")}
     return {name for name in found if not names.split(name).is_template}
 
 
@@ -276,8 +276,8 @@ def unit_text(name: str) -> str | None:
     """
     unit = names.split(name)
     for own in filter(None, (name, unit.template)):
-        for folder in UNIT_DIRS:
-            path = f"{folder}/{own}"
+        for directory in UNIT_DIRS:
+            path = f"{directory}/{own}"
             if os.path.islink(path) and os.readlink(path) == _MASKED:
                 return ""
             if os.path.exists(path):
@@ -307,8 +307,8 @@ def _placed(text: str) -> str:
 def _drop_ins(name: str) -> list[str]:
     """The texts of all drop-ins, in the order of their names."""
     found: dict[str, str] = {}
-    for folder in reversed(UNIT_DIRS):
-        directory = f"{folder}/{name}.d"
+    for unit_dir in reversed(UNIT_DIRS):
+        directory = f"{unit_dir}/{name}.d"
         if os.path.isdir(directory):
             found |= {each: f"{directory}/{each}" for each in os.listdir(directory)}
     return [_read(found[each]) for each in sorted(found) if each.endswith(".conf")]

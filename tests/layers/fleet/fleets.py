@@ -73,7 +73,7 @@ def bring_up(fleet, names):
     return replace(fleet, units=units, states=states)
 
 
-def carry_out(fleet, tasks):
+def apply_plan(fleet, tasks):
     """The fleet after a plan; a task has to fit what the registry has."""
     units = dict(fleet.units)
     for task in tasks:

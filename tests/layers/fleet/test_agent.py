@@ -48,17 +48,17 @@ def test_an_id_counts_until_the_registry_is_emptied_or_set_back():
         return KeyNode(key, value, value is None, index, index)
 
     view = RegistryView(KEYS)
-    view.take(Resync(None, 10, "initial"))
+    view.apply(Resync(None, 10, "initial"))
     named = WatchEvent("set", node(KEYS.registry, "one", 11), None, 11)
-    view.take(named)
-    view.take(WatchEvent("delete", node(KEYS.job("a.service"), None, 12), None, 12))
+    view.apply(named)
+    view.apply(WatchEvent("delete", node(KEYS.job("a.service"), None, 12), None, 12))
     assert view.fleet().registry == "one"
     for key in (f"{KEYS.root}/job", KEYS.root, "/_coreos.com"):
-        view.take(WatchEvent("delete", node(key, None, 13), None, 13))
+        view.apply(WatchEvent("delete", node(key, None, 13), None, 13))
         assert view.fleet().registry == "", key
-        view.take(WatchEvent("set", node(KEYS.registry, "two", 14), None, 14))
+        view.apply(WatchEvent("set", node(KEYS.registry, "two", 14), None, 14))
         assert view.fleet().registry == "two"
-    view.take(Resync(node(KEYS.registry, "one", 11), 12, "a backup was restored"))
+    view.apply(Resync(node(KEYS.registry, "one", 11), 12, "a backup was restored"))
     assert view.fleet().registry == ""
 
 

@@ -18,7 +18,7 @@ LOOK_S = 300  # longer than any entry goes without a refresh
 
 @pytest.mark.asyncio(loop_factories=["virtual"])
 async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatch):
-    monkeypatch.setattr(engine, "PLANNED_INLINE", UNITS)  # threads know no virtual time
+    monkeypatch.setattr(engine, "MAX_UNITS_PLANNED_INLINE", UNITS)  # threads know no virtual time
     hosts = [Host(store, f"m{number}") for number in range(MACHINES)]
     for host in hosts:
         host.start()

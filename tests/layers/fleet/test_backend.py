@@ -4,8 +4,9 @@ import sys
 
 import pytest
 
-from kvraft.layers.fleet.backend import BackendKind, NoBackend, open_backend
+from kvraft.layers.fleet.main import NoBackend, open_backend
 from kvraft.layers.fleet.process.backend import ProcessBackend
+from kvraft.layers.fleet.settings import BackendKind
 from kvraft.layers.fleet.systemd.backend import SystemdBackend
 
 

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from jepsen_like.sim.layers.fakes import RUNNING, Host, unit, until
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.agent import LEAVE_S
+from kvraft.layers.fleet.agent import LEAVE_TIMEOUT_S
 from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
@@ -256,7 +256,7 @@ async def test_a_machine_that_leaves_takes_its_units_and_keys_along(world, one, 
     one.backend.slow_s["stuck.service"] = 1000
     began_s = now()
     await one.stop()
-    assert now() - began_s < LEAVE_S + 5, "systemd kills it after 90 s"
+    assert now() - began_s < LEAVE_TIMEOUT_S + 5, "systemd kills it after 90 s"
     assert one.backend.alive == ["stuck.service"]
     assert world.keys_about(one) >= {KEYS.machine("m1"), KEYS.state("stuck.service", "m1")}
     assert KEYS.state("a.service", "m1") not in world.store.nodes

@@ -42,11 +42,11 @@ class Site:
         for name in names:
             await self.registry.submit(name, FILE, DesiredState.LAUNCHED)
 
-    def start(self, name, lost=None, steady_s=lambda: math.inf):
+    def start(self, name, lost=None, uptime_s=lambda: math.inf):
         link = self.links[name] = Link(self.store)
         live = LiveFleet(link, KEYS)
         registry = Registry(link, KEYS)
-        engine = Engine(live, registry, name, link, KEYS, lost=lost, steady_s=steady_s, clock=now)
+        engine = Engine(live, registry, name, link, KEYS, lost=lost, uptime_s=uptime_s, clock=now)
         self.engines[name] = engine
 
         async def both():

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.live_fleet import SILENCE_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import IDLE_PROBE_S, LiveFleet
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unit_file import parse
@@ -29,42 +29,42 @@ async def live(store):
 
 async def test_a_waiter_sees_the_change(store, live):
     assert not live.connected
-    await live.reached(0)
+    await live.wait_for_index(0)
     assert live.connected
     assert not live.fleet().units
     index = await Registry(store, KEYS).submit("a.service", FILE, DesiredState.LOADED)
-    await live.reached(index)
+    await live.wait_for_index(index)
     assert live.fleet().units["a.service"].desired == DesiredState.LOADED
 
 
 async def test_a_change_during_the_work_is_not_missed(store, live):
-    await live.reached(0)
+    await live.wait_for_index(0)
     seen, before = live.changes, live.fleet()
     await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
     await asyncio.sleep(1)
-    await live.changed(seen)
+    await live.wait_for_change(seen)
     assert (set(before.machines), set(live.fleet().machines)) == (set(), {"m1"})
 
 
 async def test_refreshes_are_no_changes(store, live):
-    await live.reached(0)
+    await live.wait_for_index(0)
     key, value = KEYS.machine("m1"), records.write_machine(Machine("m1"))
-    await live.reached((await store.set(key, value, ttl=30)).node.modified_index)
+    await live.wait_for_index((await store.set(key, value, ttl=30)).node.modified_index)
     seen = live.changes
-    await live.reached((await store.set(key, value, ttl=30)).node.modified_index)
+    await live.wait_for_index((await store.set(key, value, ttl=30)).node.modified_index)
     assert live.changes == seen
-    await live.changed()
+    await live.wait_for_change()
     assert not live.fleet().machines
 
 
 async def test_a_store_that_is_away_changes_nothing(store, live):
     await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
-    await live.reached(0)
+    await live.wait_for_index(0)
     await asyncio.sleep(60)
     assert live.connected
-    assert live.age_s() <= SILENCE_S + 1
+    assert live.age_s() <= IDLE_PROBE_S + 1
     store.down = True
-    await asyncio.sleep(2 * SILENCE_S + CALLER_TIMEOUT_S)
+    await asyncio.sleep(2 * IDLE_PROBE_S + CALLER_TIMEOUT_S)
     assert not live.connected
     await asyncio.sleep(300)
     assert live.age_s() >= 300
@@ -83,18 +83,18 @@ async def test_an_outage_is_logged_by_a_new_watch(store, live, monkeypatch):
         begun.append(store.down)
         return watch(key, recursive=recursive, initial=initial)
 
-    await live.reached(0)
+    await live.wait_for_index(0)
     monkeypatch.setattr(store, "watch", counted)
     store.down = True
-    await asyncio.sleep(2 * SILENCE_S + CALLER_TIMEOUT_S)
+    await asyncio.sleep(2 * IDLE_PROBE_S + CALLER_TIMEOUT_S)
     assert begun == [True]
 
 
 async def test_a_key_that_is_no_record_is_logged_once(store, live, caplog):
-    await live.reached(0)
+    await live.wait_for_index(0)
     for number in range(3):
         await store.set(KEYS.machine("m1"), f"no record {number}")
         await store.set(KEYS.machine("m2"), records.write_machine(Machine("m2")))
-    await live.reached(store.index)
+    await live.wait_for_index(store.index)
     (record,) = caplog.records
     assert record.getMessage() == f"{KEYS.machine('m1')} is skipped: it is no JSON object"

@@ -70,7 +70,7 @@ def test_machines_that_could_not_be_heard_are_not_silent():
     """The store is back, and all keys have expired meanwhile."""
     lost = LostMachines(ttl_s=30)
     lost.update(fleet("a b", web="a"), NOBODY, 0)
-    assert lost.update(fleet("", web="a"), NOBODY, 300, steady_s=0) == {"a", "b"}
+    assert lost.update(fleet("", web="a"), NOBODY, 300, uptime_s=0) == {"a", "b"}
     assert lost.log_lines(fleet("", web="a"), 300) == {"a": "a silent for 30s, 1 unit moves in 15s"}
-    assert lost.update(fleet("b", web="a"), NOBODY, 314, steady_s=14) == {"a"}
-    assert not lost.update(fleet("b", web="a"), NOBODY, 315, steady_s=15)
+    assert lost.update(fleet("b", web="a"), NOBODY, 314, uptime_s=14) == {"a"}
+    assert not lost.update(fleet("b", web="a"), NOBODY, 315, uptime_s=15)

@@ -97,15 +97,15 @@ async def test_an_outage_in_which_a_key_can_end_is_noticed(store):
     """Another machine may have refreshed its key a third of the TTL before."""
     async with registered(store) as registration:
         await asyncio.sleep(100)
-        assert registration.steady_s() > 89  # up to the last refresh
+        assert registration.uptime_s() > 89  # up to the last refresh
         for phase_s in range(10):
             store.down = True
             await asyncio.sleep(21)
             store.down = False
             await asyncio.sleep(5)
-            assert registration.steady_s() < 8, phase_s
+            assert registration.uptime_s() < 8, phase_s
             await asyncio.sleep(60 + phase_s)
-            assert registration.steady_s() > 45, phase_s
+            assert registration.uptime_s() > 45, phase_s
 
 
 @VIRTUAL
@@ -114,7 +114,7 @@ async def test_the_time_since_the_last_refresh_does_not_count(store):
     async with registered(store) as registration:
         store.down = True
         await asyncio.sleep(14)
-        assert registration.steady_s() < 1
+        assert registration.uptime_s() < 1
 
 
 @VIRTUAL

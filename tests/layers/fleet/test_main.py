@@ -8,8 +8,7 @@ import pytest
 
 from jepsen_like.sim.layers.fakes import FakeBackend, Link, unit, until
 from kvraft.layers.fleet import main, records
-from kvraft.layers.fleet.backend import NoBackend
-from kvraft.layers.fleet.main import Parts
+from kvraft.layers.fleet.main import Components, NoBackend
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
 from kvraft.lib.program.daemon import Shutdown
@@ -38,7 +37,7 @@ class World:
         self.configure("a=1")
         self.keys = FakeKeys()
         self.backend = FakeBackend()
-        self.refusal = None
+        self.error = None
 
     def configure(self, metadata, *more):
         lines = (f"metadata={metadata}", "public_ip=10.0.0.1", "disable_engine=true", *more)
@@ -46,9 +45,9 @@ class World:
         self.file.write_text("\n".join(lines))
 
     def prepare(self, given):
-        if self.refusal is not None:
-            raise self.refusal
-        return Parts(given, "m1", Store(self.keys), self.backend)
+        if self.error is not None:
+            raise self.error
+        return Components(given, "m1", Store(self.keys), self.backend)
 
     async def start(self):
         words = ["-config", str(self.file)]
@@ -99,7 +98,7 @@ async def test_bad_settings_leave_the_old_ones(world, caplog):
     world.configure("a=2", "agent_ttl=soon")
     world.host.reload()
     world.configure("a=3")
-    world.refusal = NoBackend("no systemd")
+    world.error = NoBackend("no systemd")
     world.host.reload()
     await asyncio.sleep(1)
     assert world.metadata == {"a": "1"}
@@ -129,7 +128,7 @@ async def test_a_daemon_that_is_stopped_while_settings_change_leaves_in_order(wo
 async def test_the_daemon_shows_its_state(world, capsys):
     await world.start()
     await until(world.host.ready)
-    world.host._show()
+    world.host._dump_state()
     await world.host.stop()
     shown = json.loads(capsys.readouterr().out)
     assert (shown["machine"], shown["registered"], shown["units"]) == ("m1", True, {})
@@ -143,7 +142,7 @@ async def test_an_address_that_cannot_be_served_ends_the_process(world):
 
 
 async def test_a_machine_that_cannot_run_units_is_refused(world):
-    world.refusal = NoBackend("no systemd")
-    with pytest.raises(StartRefused) as refusal:
+    world.error = NoBackend("no systemd")
+    with pytest.raises(StartRefused) as error:
         await world.start()
-    assert [line.text for line in refusal.value.lines] == ["no systemd"]
+    assert [line.text for line in error.value.lines] == ["no systemd"]

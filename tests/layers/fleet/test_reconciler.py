@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.sim.layers.fakes import DEAD, FAILED, RUNNING, unit
 from kvraft.layers.fleet.backend import RunState
 from kvraft.layers.fleet.model import DesiredState
-from kvraft.layers.fleet.reconciler import Action, started_earlier, steps
+from kvraft.layers.fleet.reconciler import Action, previously_started, steps
 from tests.layers.fleet.fleets import a_unit
 
 OLD, NEW = unit(), unit("MachineMetadata=disk=ssd")
@@ -94,4 +94,4 @@ def test_units_that_an_earlier_agent_has_started_are_known_again():
         "never": desired("never", DesiredState.LAUNCHED),
         "elsewhere": desired("elsewhere", DesiredState.LAUNCHED, started_by="m2"),
     }
-    assert started_earlier("m1", units, states) == {"runs", "begins", "failed", "ended"}
+    assert previously_started("m1", units, states) == {"runs", "begins", "failed", "ended"}

@@ -30,7 +30,7 @@ def content(word):
 
 def view_of(store):
     view = RegistryView(KEYS)
-    view.take(Resync(store.tree(KEYS.root), store.index, "initial"))
+    view.apply(Resync(store.tree(KEYS.root), store.index, "initial"))
     assert not view.skipped
     return view
 

@@ -21,12 +21,12 @@ class Registry:
     def put(self, key, value):
         self.index += 1
         node = KeyNode(key, value, modified_index=self.index, created_index=self.index)
-        return self.view.take(WatchEvent("set", node, None, self.index))
+        return self.view.apply(WatchEvent("set", node, None, self.index))
 
     def remove(self, key):
         self.index += 1
         node = KeyNode(key, modified_index=self.index)
-        return self.view.take(WatchEvent("delete", node, None, self.index))
+        return self.view.apply(WatchEvent("delete", node, None, self.index))
 
     def submit(self, name):
         self.put(KEYS.content(SLEEP.hash), records.write_content(SLEEP))
@@ -39,7 +39,7 @@ def test_a_unit_from_its_keys():
     (unit,) = registry.view.fleet().units.values()
     assert (unit.name, unit.file, unit.desired) == ("a@2.service", SLEEP, DesiredState.INACTIVE)
     assert unit.needs.peers == ("a@1.service",)
-    assert registry.view.fleet().reached(unit) == DesiredState.INACTIVE
+    assert registry.view.fleet().current_state(unit) == DesiredState.INACTIVE
 
     for part, value in (("target-state", "launched"), ("target", "m1"), ("job-state", "m1")):
         assert registry.put(KEYS.job(unit.name, part), value) == {"job"}
@@ -50,7 +50,7 @@ def test_a_unit_from_its_keys():
     unit = fleet.units[unit.name]
     assert (unit.desired, unit.target, unit.started_by) == (DesiredState.LAUNCHED, "m1", "m1")
     assert fleet.states == {(unit.name, "m1"): STATE}
-    assert fleet.reached(unit) == DesiredState.LAUNCHED
+    assert fleet.current_state(unit) == DesiredState.LAUNCHED
 
     registry.remove(KEYS.job(unit.name))
     assert not registry.view.fleet().units
@@ -119,9 +119,9 @@ def test_a_lost_watch_changes_nothing():
             100,
         )
     )
-    registry.view.take(Resync(KeyNode(KEYS.root, dir=True, nodes=nodes), 200, "lost"))
+    registry.view.apply(Resync(KeyNode(KEYS.root, dir=True, nodes=nodes), 200, "lost"))
     assert registry.view.fleet() == before
-    registry.view.take(Resync(None, 201, "lost"))
+    registry.view.apply(Resync(None, 201, "lost"))
     assert not registry.view.fleet().units
 
 

@@ -81,5 +81,5 @@ def test_unknown_options():
 
 
 def test_a_pattern_without_an_end_fits_nothing():
-    assert not Glob("[a").fits("[a")
-    assert Glob("a?[^b]").fits("abc")
+    assert not Glob("[a").matches("[a")
+    assert Glob("a?[^b]").matches("abc")

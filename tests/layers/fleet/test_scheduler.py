@@ -11,15 +11,15 @@ from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.constraints import local_units, rejection_reasons
 from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.scheduler import (
+    GracePeriod,
     Move,
-    Patience,
     Schedule,
     Unschedule,
     plan,
     rebalance,
     starting,
 )
-from tests.layers.fleet.fleets import bring_up, carry_out, make_machine, read_fleet
+from tests.layers.fleet.fleets import apply_plan, bring_up, make_machine, read_fleet
 
 SCENARIOS = {
     "units go where there are fewest": (
@@ -308,7 +308,7 @@ def test_a_machine_is_emptied_while_no_more_than_one_unit_is_on_its_way():
     left = []
     while tasks := plan(fleet):
         left.append([task.unit for task in tasks if isinstance(task, Unschedule)])
-        fleet = carry_out(fleet, tasks)
+        fleet = apply_plan(fleet, tasks)
         assert plan(fleet) == []
         fleet = bring_up(fleet, left[-1])
     assert left == [["a.service"], ["b.service"]]
@@ -327,19 +327,19 @@ def test_a_unit_that_never_starts_keeps_no_machine_from_being_emptied():
     )
     assert starting(fleet) == {"bad.service"}
     assert plan(fleet) == []
-    assert len(plan(fleet, given_up={"bad.service"})) == 2
+    assert len(plan(fleet, timed_out={"bad.service"})) == 2
 
 
 def test_each_unit_has_its_own_time_to_start():
-    patience = Patience(90)
+    grace = GracePeriod(90)
     one = read_fleet("machine m1 \n a.service starting on m1")
     both = read_fleet("machine m1 \n a.service starting on m1 \n b.service starting on m1")
-    assert patience.exceeded(starting(one), 5) == set()
-    assert patience.exceeded(starting(both), 94) == set()
-    assert patience.exceeded(starting(both), 95) == {"a.service"}
-    assert patience.exceeded(starting(both), 184) == {"a.service", "b.service"}
-    assert patience.exceeded(starting(Fleet()), 185) == set()
-    assert patience.exceeded(starting(one), 186) == set()
+    assert grace.exceeded(starting(one), 5) == set()
+    assert grace.exceeded(starting(both), 94) == set()
+    assert grace.exceeded(starting(both), 95) == {"a.service"}
+    assert grace.exceeded(starting(both), 184) == {"a.service", "b.service"}
+    assert grace.exceeded(starting(Fleet()), 185) == set()
+    assert grace.exceeded(starting(one), 186) == set()
 
 
 @pytest.mark.parametrize(
@@ -465,7 +465,7 @@ def random_fleets():
 
 def test_after_a_plan_there_is_nothing_to_plan():
     for seed, fleet in random_fleets().items():
-        assert plan(carry_out(fleet, plan(fleet))) == [], seed
+        assert plan(apply_plan(fleet, plan(fleet))) == [], seed
 
 
 def test_a_plan_does_not_depend_on_the_order_of_units_and_machines():
@@ -476,7 +476,7 @@ def test_a_plan_does_not_depend_on_the_order_of_units_and_machines():
 
 def test_all_run_that_can_and_no_two_conflict():
     for seed, before in random_fleets().items():
-        fleet = carry_out(before, plan(before))
+        fleet = apply_plan(before, plan(before))
         there = [unit for unit in fleet.units.values() if unit.target in fleet.machines]
         for unit in fleet.units.values():
             if unit.desired is not DesiredState.INACTIVE and unit not in there:
@@ -484,13 +484,13 @@ def test_all_run_that_can_and_no_two_conflict():
                 assert unit.needs.is_global or reasons.keys() == fleet.machines.keys(), seed
         for one, other in permutations(there, 2):
             if one.target == other.target:
-                assert not any(glob.fits(other.name) for glob in one.needs.conflicts), seed
+                assert not any(glob.matches(other.name) for glob in one.needs.conflicts), seed
 
 
 def settled(fleet):
     """The fleet once its engine and its machines have nothing left to do."""
     while tasks := plan(fleet, weighted=True):
-        fleet = carry_out(fleet, tasks)
+        fleet = apply_plan(fleet, tasks)
         fleet = bring_up(replace(fleet, states={}), fleet.units)
     return fleet
 
@@ -525,6 +525,6 @@ def test_no_unit_moves_without_a_reason():
     """A fleet at rest stays as it is when units come that need no others."""
     new = read_fleet("x.service \n y.service \n z.service Global=true").units
     for seed, before in random_fleets().items():
-        fleet = carry_out(before, plan(before))
+        fleet = apply_plan(before, plan(before))
         tasks = plan(replace(fleet, units={**fleet.units, **new}))
         assert {task.unit for task in tasks} <= new.keys(), seed

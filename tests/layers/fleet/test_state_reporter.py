@@ -10,7 +10,7 @@ from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
 from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import Keys
-from kvraft.layers.fleet.state_reporter import StateReporter, heartbeats_of
+from kvraft.layers.fleet.state_reporter import StateReporter, build_heartbeats
 from tests.layers.fleet.fleets import a_fleet, a_unit
 
 KEYS = Keys()
@@ -52,7 +52,7 @@ async def test_no_directory_is_left_but_those_that_others_use():
 def test_a_unit_that_can_never_run_counts_as_started():
     agent = Agent("m1", FakeBackend())
     agent.loaded = {"a.service": "a1", "b.service": "b1"}
-    agent.belonging = fleet("a.service", "b.service").units
-    heartbeats = heartbeats_of(KEYS, "m1", agent, {"a.service": BAD, "b.service": DEAD})
+    agent.assigned = fleet("a.service", "b.service").units
+    heartbeats = build_heartbeats(KEYS, "m1", agent, {"a.service": BAD, "b.service": DEAD})
     assert heartbeats[KEYS.job("a.service", "job-state")] == Heartbeat("m1", shared=True)
     assert KEYS.job("b.service", "job-state") not in heartbeats

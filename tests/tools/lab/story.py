@@ -135,29 +135,31 @@ def tell(what, begun_s, *, passed):
 def take(step, host):
     """Repeat a step until its output is the expected one."""
     begun_s = time.monotonic()
-    while not (passed := re.fullmatch(step.expected, said := run(host, step.command)) is not None):
+    while not (
+        passed := re.fullmatch(step.expected, output := run(host, step.command)) is not None
+    ):
         if time.monotonic() - begun_s > LIMIT_S:
             break
         time.sleep(PAUSE_S)
     tell(f"{step.what} ({host})", begun_s, passed=passed)
     if not passed:
-        print(f"    $ {step.command}\n    {said!r}\n    is not {step.expected!r}")
+        print(f"    $ {step.command}\n    {output!r}\n    is not {step.expected!r}")
     return passed
 
 
-def worker_of(unit, asked):
-    """The host that runs a unit, according to `asked`; "" if none does."""
-    found = run(asked, f"fleetctl list-units --no-legend --fields=unit,machine | grep {unit}")
+def worker_of(unit, message):
+    """The host that runs a unit, according to `message`; "" if none does."""
+    found = run(message, f"fleetctl list-units --no-legend --fields=unit,machine | grep {unit}")
     number = found.rpartition("/")[2].rpartition(".")[2]
     return f"worker{int(number) - 103}" if number.isdecimal() else ""
 
 
-def failover(asked):
+def failover(message):
     """Kill the worker with the unit; the other one has to take over."""
     begun_s = time.monotonic()
-    lost = worker_of("ticker", asked)
+    lost = worker_of("ticker", message)
     subprocess.run((*LAB, "kill", lost), check=True)
-    while (now := worker_of("ticker", asked)) in ("", lost):
+    while (now := worker_of("ticker", message)) in ("", lost):
         if time.monotonic() - begun_s > LIMIT_S:
             break
         time.sleep(PAUSE_S)
@@ -205,7 +207,7 @@ def story(killed, before):
                 run(host, "cat >/root/ticker.service", TICKER)
             passed = take(step, host) and passed
         passed = failover(alive) and passed
-        own = spaces(descendants(control.ask("lab", "status")["supervisor"])) - spaces(
+        own = spaces(descendants(control.request("lab", "status")["supervisor"])) - spaces(
             [os.getpid()]
         )
     ended_s = time.monotonic()

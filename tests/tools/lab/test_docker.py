@@ -13,7 +13,7 @@ from kvraft.tools.lab.docker import Container
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
+def directory(tmp_path, monkeypatch):
     monkeypatch.setattr(docker, "STATE_DIR", str(tmp_path))
     docker.save_container(
         Container(
@@ -78,7 +78,7 @@ def test_options_end_before_the_command(monkeypatch):
         return 0
 
     monkeypatch.setattr(docker, "connect_container", connect)
-    monkeypatch.setattr(docker, "_look_after", look_after)
+    monkeypatch.setattr(docker, "_supervise", look_after)
     options = "--privileged -it -h name -v /a:/b:ro --name a -p 80:80"
     assert docker.run([*options.split(), "busybox", "ls", "-it", "--rm"]) == 0
     assert (seen[0].name, seen[0].command) == ("a", ["ls", "-it", "--rm"])

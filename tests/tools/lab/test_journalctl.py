@@ -31,12 +31,12 @@ def environ(tmp_path):
 
 
 def test_one_unit_or_all(environ):
-    for options, said in (
+    for options, output in (
         (["-xe"], b"zero\none\ntwo\n"),
         (["-n", "1", "-u", "a", "-u", "b"], b"two\n"),
         (["-u", "b"], b"zero\n"),
     ):
-        assert subprocess.check_output((*WORDS, *options), env=environ) == said
+        assert subprocess.check_output((*WORDS, *options), env=environ) == output
 
 
 def test_a_reader_that_has_seen_enough(environ):

@@ -49,7 +49,7 @@ class Lab:
         """Wait until the lab has ended."""
         while True:
             try:
-                control.ask(self.name, "status")
+                control.request(self.name, "status")
             except control.NoLab:
                 return True
             time.sleep(0.05)
@@ -138,7 +138,7 @@ def test_a_host_from_its_start_to_its_end(lab):
 
 def test_nothing_is_left_if_it_is_killed(lab):
     lab.run("up", "--central", "1", "--workers", "0")
-    os.kill(control.ask(lab.name, "status")["supervisor"], signal.SIGKILL)
+    os.kill(control.request(lab.name, "status")["supervisor"], signal.SIGKILL)
     assert lab.is_gone()
 
 
@@ -164,4 +164,4 @@ def test_the_place_of_a_lab_that_another_user_has_taken():
         listening.listen()
         patch.setattr(control, "peer", lambda _: (os.getpid(), os.getuid() + 1))
         with pytest.raises(CallerError, match=f"has taken the name {name}"):
-            control.ask(name, "enter", "central1")
+            control.request(name, "enter", "central1")

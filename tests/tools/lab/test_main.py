@@ -23,5 +23,5 @@ def test_what_is_passed_over_in_a_document_is_said(tmp_path, capsys):
     document = tmp_path / "cloud-config.yml"
     document.write_text("#cloud-config\ncoreos:\n  etcd2:\n    nam: a\n")
     assert main._read(str(document)).startswith("#cloud-config")
-    said = capsys.readouterr().err
-    assert said == f'{document}:\nline 4: warning: unrecognized key "nam"\n'
+    output = capsys.readouterr().err
+    assert output == f'{document}:\nline 4: warning: unrecognized key "nam"\n'

@@ -9,7 +9,7 @@ import socket
 import pytest
 
 from kvraft.lib.http.user_gate import UserGate, open_netlink
-from kvraft.tools.lab.port_forward import Outside, forward
+from kvraft.tools.lab.port_forward import ExternalAccess, forward
 
 INSIDE = b'{"clientURLs":["http://172.17.8.101:2379"]}'
 OUTSIDE = b'{"clientURLs":["http://127.0.0.1:9"]}'
@@ -31,7 +31,7 @@ async def test_clients_are_sent_to_ports_outside():
     """Other answers with such an address are not changed."""
     with open_netlink() as kernel:
         urls = {b"http://172.17.8.101:2379": b"http://127.0.0.1:9"}
-        outside = Outside(UserGate(os.getuid(), kernel), urls)
+        outside = ExternalAccess(UserGate(os.getuid(), kernel), urls)
         async with await asyncio.start_server(member, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
             listening = socket.create_server(("127.0.0.1", 0))

@@ -14,7 +14,7 @@ async def test_stop_and_start_return_when_it_is_done(tmp_path):
     def slow(directive, text):
         return f"{directive}=/bin/sh -c 'sleep 0.2; echo {text} >>{tmp_path}/said'"
 
-    def said():
+    def output():
         return (tmp_path / "said").read_text().split()
 
     async with backend_in(tmp_path) as backend:
@@ -28,13 +28,13 @@ async def test_stop_and_start_return_when_it_is_done(tmp_path):
             ),
         )
         assert await manager.start("key.service") == 0
-        assert said() == ["up"]
+        assert output() == ["up"]
         assert await manager.is_active("web.service") == 0
         assert await manager.restart("web.service") == 0
-        assert said() == ["up", "removed", "up"]
+        assert output() == ["up", "removed", "up"]
         assert await manager.is_active("key.service") == 0, "it runs again with what it needs"
         assert await manager.stop("web.service") == 0
-        assert said() == ["up", "removed", "up", "removed"]
+        assert output() == ["up", "removed", "up", "removed"]
 
 
 @pytest.mark.asyncio

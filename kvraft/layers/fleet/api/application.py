@@ -29,12 +29,12 @@ from kvraft.layers.fleet.api import resources
 from kvraft.layers.fleet.api.resources import (
     JSON,
     ApiRequest,
+    ApiResponse,
     Change,
     Destroy,
-    Reply,
-    RequestRefused,
+    RequestRejected,
+    SetDesiredState,
     Submit,
-    Want,
 )
 from kvraft.layers.fleet.backend import BackendError, UnitBackend
 from kvraft.layers.fleet.engine import EngineMetrics
@@ -54,7 +54,7 @@ MACHINE_ID: Final = "X-Machine-Id"
 _NUMBER: Final = re.compile("[0-9]{1,9}")
 
 
-class Output:
+class OutputHandlers:
     """The answers about output."""
 
     def __init__(self, machine: str, backend: UnitBackend) -> None:
@@ -77,7 +77,7 @@ class Output:
             return web.Response(text="".join([f"{line}\n" async for line in lines]))
         if len(self._followers) >= MAX_FOLLOWERS:
             message = f"{MAX_FOLLOWERS} clients follow journals here already"
-            raise RequestRefused(HTTPStatus.TOO_MANY_REQUESTS, message)
+            raise RequestRejected(HTTPStatus.TOO_MANY_REQUESTS, message)
         response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "text/plain; charset=utf-8"})
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(None) as timeout:
@@ -112,9 +112,11 @@ def _count(text: str) -> int:
 
 
 MAX_BODY_BYTES: Final = 1 << 20  # unit files have some kilobytes, and the store takes no more
-REACH_S: Final = 2.0  # for the own picture to show a change; fleetctl waits 3 s for an answer
+SYNC_TIMEOUT_S: Final = (
+    2.0  # for the own picture to show a change; fleetctl waits 3 s for an answer
+)
 SERVER: Final = f"fleetd/{FLEET_VERSION}"
-AWAY: Final = "fleet server unable to communicate with etcd"
+STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 _log = logger("fleet")
 
@@ -127,8 +129,8 @@ def application(
     engine: EngineMetrics,
     machine: str,
 ) -> web.Application:
-    api = _Api(live, registry, token_limit)
-    output = Output(machine, backend)
+    api = RegistryHandlers(live, registry, token_limit)
+    output = OutputHandlers(machine, backend)
     fleet_metrics = FleetMetrics(live, engine)
 
     async def show_metrics(_request: web.Request) -> web.Response:
@@ -137,8 +139,8 @@ def application(
             headers={hdrs.CONTENT_TYPE: METRICS_CONTENT_TYPE},
         )
 
-    app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_refusing])
-    app.on_response_prepare.append(_name_server)
+    app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_error_middleware])
+    app.on_response_prepare.append(_set_server_header)
     app.on_shutdown.append(output.end_followers)
     unit = "/kvraft/v1/units/{name}"
     app.router.add_get("/metrics", show_metrics)
@@ -146,11 +148,11 @@ def application(
     app.router.add_get(f"{unit}/status", output.status)
     app.router.add_get(f"{unit}/journal", output.journal)
     app.router.add_get(f"{unit}/tail", api.tail)
-    app.router.add_route("*", "/{path:.*}", api.original)
+    app.router.add_route("*", "/{path:.*}", api.fleet_v1)
     return app
 
 
-class _Api:
+class RegistryHandlers:
     """The answers from the registry."""
 
     def __init__(self, live: LiveFleet, registry: Registry, token_limit: int) -> None:
@@ -159,9 +161,9 @@ class _Api:
         self._token_limit = token_limit
         self._changing: set[asyncio.Task[int]] = set()
 
-    async def original(self, request: web.Request) -> web.Response:
+    async def fleet_v1(self, request: web.Request) -> web.Response:
         """The API of the original fleetd."""
-        asked = ApiRequest(
+        api_request = ApiRequest(
             request.method,
             request.path,
             {name: request.query.getall(name) for name in request.query},
@@ -169,46 +171,46 @@ class _Api:
             await request.read(),
         )
         await self._check_store()
-        reply = resources.answer(self._live.fleet(), asked, self._token_limit)
-        if reply.changes:
-            if _has_left(request):  # by now others may have done otherwise
-                raise RequestRefused(
+        api_response = resources.handle(self._live.fleet(), api_request, self._token_limit)
+        if api_response.changes:
+            if _has_disconnected(request):  # by now others may have done otherwise
+                raise RequestRejected(
                     HTTPStatus.REQUEST_TIMEOUT, "the client has gone: nothing is done"
                 )
             # To its end, even if the client leaves: nothing must stay half-done.
-            change = asyncio.create_task(self._carry_out(reply.changes))
+            change = asyncio.create_task(self._execute(api_response.changes))
             self._changing.add(change)
             change.add_done_callback(self._changing.discard)
             index = await asyncio.shield(change)
             with contextlib.suppress(TimeoutError):  # it is done, even if it cannot be seen yet
-                await self._reached(index)
-        return _response(reply)
+                await self._wait_for_index(index)
+        return _response(api_response)
 
     async def fleet(self, _request: web.Request) -> web.Response:
         await self._check_store()
-        text = resources.everything(self._live.fleet())
-        return _response(Reply(HTTPStatus.OK, text))
+        text = resources.fleet_document(self._live.fleet())
+        return _response(ApiResponse(HTTPStatus.OK, text))
 
     async def tail(self, request: web.Request) -> web.Response:
         """The last lines of a unit that failed, on whichever machine."""
         text = await self._registry.tail(request.match_info["name"])
         if text is None:
-            raise RequestRefused(HTTPStatus.NOT_FOUND, "no last lines are kept of this unit")
+            raise RequestRejected(HTTPStatus.NOT_FOUND, "no last lines are kept of this unit")
         return web.Response(text=text)
 
     async def _check_store(self) -> None:
         """Raises RequestRefused while the store is away; at first the picture is waited for."""
         with contextlib.suppress(TimeoutError):
-            await self._reached(0)
+            await self._wait_for_index(0)
             if self._live.connected:
                 return
-        raise RequestRefused(HTTPStatus.SERVICE_UNAVAILABLE, AWAY)
+        raise RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)
 
-    async def _reached(self, index: int) -> None:
-        async with asyncio.timeout(REACH_S):
-            await self._live.reached(index)
+    async def _wait_for_index(self, index: int) -> None:
+        async with asyncio.timeout(SYNC_TIMEOUT_S):
+            await self._live.wait_for_index(index)
 
-    async def _carry_out(self, changes: Sequence[Change]) -> int:
+    async def _execute(self, changes: Sequence[Change]) -> int:
         """Returns the store's index of the last change."""
         return max([await self._apply(change) for change in changes])
 
@@ -216,14 +218,14 @@ class _Api:
         match change:
             case Submit():
                 return await self._registry.submit(*change)
-            case Want():
+            case SetDesiredState():
                 return await self._registry.set_desired_state(*change)
             case Destroy():
                 return await self._registry.destroy(*change)
         return await self._registry.set_metadata(*change)
 
 
-def _has_left(request: web.Request) -> bool:
+def _has_disconnected(request: web.Request) -> bool:
     """Whether the client has closed its connection.
 
     The event loop learns of it too late if this process has just stood still: the request and the
@@ -237,7 +239,7 @@ def _has_left(request: web.Request) -> bool:
 
 
 @web.middleware
-async def _refusing(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _error_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Answer all errors in one form."""
     try:
         if (unit := request.match_info.get("name")) is not None:
@@ -245,33 +247,35 @@ async def _refusing(request: web.Request, handler: Handler) -> web.StreamRespons
         return await handler(request)
     except web.HTTPRequestEntityTooLarge:
         message = f"the body has more than {MAX_BODY_BYTES} bytes"
-        refused: CallerError = RequestRefused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message)
+        rejection: CallerError = RequestRejected(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message)
     except KvraftError as error:
-        refused = _refused(error)
-    return _response(resources.refusal(refused))
+        rejection = _translate_error(error)
+    return _response(resources.error_response(rejection))
 
 
-def _refused(error: KvraftError) -> CallerError:
+def _translate_error(error: KvraftError) -> CallerError:
     if isinstance(error, UnknownUnit):  # another client was quicker to destroy it
-        return RequestRefused(HTTPStatus.NOT_FOUND, "unit does not exist")
+        return RequestRejected(HTTPStatus.NOT_FOUND, "unit does not exist")
     if isinstance(error, CallerError):
         return error
     if isinstance(error, OutcomeUnknown):
-        return RequestRefused(
-            HTTPStatus.SERVICE_UNAVAILABLE, f"{AWAY}; the change may have been made"
+        return RequestRejected(
+            HTTPStatus.SERVICE_UNAVAILABLE, f"{STORE_UNREACHABLE}; the change may have been made"
         )
     if isinstance(error, ClientError) and not isinstance(error, EtcdError):
-        return RequestRefused(HTTPStatus.SERVICE_UNAVAILABLE, AWAY)
+        return RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)
     _log.error("a request could not be served: %s", error)
-    return RequestRefused(HTTPStatus.INTERNAL_SERVER_ERROR, str(error))
+    return RequestRejected(HTTPStatus.INTERNAL_SERVER_ERROR, str(error))
 
 
-def _response(reply: Reply) -> web.Response:
-    headers = {hdrs.CONTENT_TYPE: JSON} if reply.body else {}
-    return web.Response(status=reply.status, body=reply.body.encode(), headers=headers)
+def _response(api_response: ApiResponse) -> web.Response:
+    headers = {hdrs.CONTENT_TYPE: JSON} if api_response.body else {}
+    return web.Response(
+        status=api_response.status, body=api_response.body.encode(), headers=headers
+    )
 
 
-async def _name_server(_request: web.Request, response: web.StreamResponse) -> None:
+async def _set_server_header(_request: web.Request, response: web.StreamResponse) -> None:
     """Name the server, except without a store, as the original does."""
     response.headers[hdrs.SERVER] = SERVER
     if response.status == HTTPStatus.SERVICE_UNAVAILABLE:

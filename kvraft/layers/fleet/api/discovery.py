@@ -117,14 +117,14 @@ def document() -> str:
             for name, properties in _SCHEMAS.items()
         },
         "resources": {
-            name: {"methods": {each.name.partition(".")[2]: _described(each) for each in methods}}
+            name: {"methods": {each.name.partition(".")[2]: _describe(each) for each in methods}}
             for name, methods in _RESOURCES.items()
         },
     }
     return json.dumps(found, indent=2) + "\n"
 
 
-def _described(method: _Method) -> dict[str, Any]:
+def _describe(method: _Method) -> dict[str, Any]:
     verb, _, path = method.request.partition(" ")
     found: dict[str, Any] = {
         "id": f"fleet.{method.name}",

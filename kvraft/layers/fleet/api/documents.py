@@ -25,7 +25,7 @@ _TOKEN: Final = struct.Struct("<HH")  # limit, page
 _ALPHABET: Final = re.compile(r"[\w-]*", re.ASCII)
 
 
-class BadDocument(CallerError):
+class InvalidDocument(CallerError):
     """A body that is not what the request needs."""
 
 
@@ -51,7 +51,7 @@ def listing(name: str, entries: Iterable[Document], next_token: str = "") -> Doc
 
 def unit_document(fleet: Fleet, unit: Unit) -> Document:
     fields = {
-        "currentState": fleet.reached(unit),
+        "currentState": fleet.current_state(unit),
         "desiredState": unit.desired,
         "machineID": unit.target,
         "name": unit.name,
@@ -131,8 +131,8 @@ class _Fields:
         return value or []
 
 
-def _wrong_kind(value: object, target: str) -> BadDocument:
-    return BadDocument(f"json: cannot unmarshal {gojson.kind(value)} into Go {target}")
+def _wrong_kind(value: object, target: str) -> InvalidDocument:
+    return InvalidDocument(f"json: cannot unmarshal {gojson.kind(value)} into Go {target}")
 
 
 def _load(body: bytes) -> object:
@@ -140,7 +140,7 @@ def _load(body: bytes) -> object:
     try:
         return gojson.load(text)
     except gojson.JsonError as error:
-        raise BadDocument(str(error) if text.strip() else "EOF") from None
+        raise InvalidDocument(str(error) if text.strip() else "EOF") from None
 
 
 # --- pages of long lists ----------------------------------------------------------------
@@ -174,7 +174,7 @@ def write_token(page: int, limit: int) -> str:
     return base64.urlsafe_b64encode(_TOKEN.pack(limit, page)).decode()
 
 
-def cut(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], str]:
+def paginate(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], str]:
     """One page, and the token of the next; "" after the last.
 
     As with the original, a list that fills its last page has an empty one after it.

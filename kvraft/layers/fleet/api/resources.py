@@ -51,7 +51,7 @@ class Submit(NamedTuple):
     desired: DesiredState
 
 
-class Want(NamedTuple):
+class SetDesiredState(NamedTuple):
     """Change the wanted state of a unit."""
 
     name: str
@@ -72,10 +72,10 @@ class SetMetadata(NamedTuple):
     value: str | None
 
 
-Change = Submit | Want | Destroy | SetMetadata
+Change = Submit | SetDesiredState | Destroy | SetMetadata
 
 
-class Reply(NamedTuple):
+class ApiResponse(NamedTuple):
     """The answer that is sent once the changes are made."""
 
     status: int
@@ -83,7 +83,7 @@ class Reply(NamedTuple):
     changes: tuple[Change, ...] = ()
 
 
-class RequestRefused(CallerError):
+class RequestRejected(CallerError):
     """A refused request, with its status; any other CallerError is a 400."""
 
     def __init__(self, status: int, message: str = "") -> None:
@@ -91,19 +91,19 @@ class RequestRefused(CallerError):
         self.status = status
 
 
-def answer(fleet: Fleet, request: ApiRequest, token_limit: int) -> Reply:
+def handle(fleet: Fleet, request: ApiRequest, token_limit: int) -> ApiResponse:
     try:
-        return _answer(fleet, request, token_limit)
+        return _route(fleet, request, token_limit)
     except CallerError as error:
-        return refusal(error)
+        return error_response(error)
 
 
-def refusal(error: CallerError) -> Reply:
-    status = error.status if isinstance(error, RequestRefused) else HTTPStatus.BAD_REQUEST
-    return Reply(status, write_json({"error": {"code": status, "message": str(error)}}))
+def error_response(error: CallerError) -> ApiResponse:
+    status = error.status if isinstance(error, RequestRejected) else HTTPStatus.BAD_REQUEST
+    return ApiResponse(status, write_json({"error": {"code": status, "message": str(error)}}))
 
 
-def everything(fleet: Fleet) -> str:
+def fleet_document(fleet: Fleet) -> str:
     """The whole fleet at once; the original has only pages, which may not fit together."""
     found = {
         "leader": fleet.leader,
@@ -124,20 +124,22 @@ def everything(fleet: Fleet) -> str:
     return write_json(found)
 
 
-def _answer(fleet: Fleet, request: ApiRequest, token_limit: int) -> Reply:
+def _route(fleet: Fleet, request: ApiRequest, token_limit: int) -> ApiResponse:
     page = partial(_page, request.query, token_limit)
     match _parts(request.path):
         case []:
-            raise RequestRefused(HTTPStatus.METHOD_NOT_ALLOWED)
+            raise RequestRejected(HTTPStatus.METHOD_NOT_ALLOWED)
         case ["discovery"]:
             if request.method != "GET":
                 raise CallerError("only HTTP GET supported against this resource")
-            return Reply(HTTPStatus.OK, discovery.document())
+            return ApiResponse(HTTPStatus.OK, discovery.document())
         case ["machines"]:
             _allow(request, "GET", "PATCH")
             if request.method == "PATCH":
                 changes = documents.read_changes(request.body)
-                return Reply(HTTPStatus.NO_CONTENT, changes=tuple(map(_metadata_change, changes)))
+                return ApiResponse(
+                    HTTPStatus.NO_CONTENT, changes=tuple(map(_metadata_change, changes))
+                )
             return page("machines", _sorted(fleet.machines), documents.machine_document)
         case ["units"]:
             _allow(request, "GET")
@@ -152,9 +154,9 @@ def _answer(fleet: Fleet, request: ApiRequest, token_limit: int) -> Reply:
             _allow(request, "GET")
             found = _states(fleet, {"unitName": [name]})
             if not found:
-                raise RequestRefused(HTTPStatus.NOT_FOUND, "unit state does not exist")
-            return Reply(HTTPStatus.OK, write_json(documents.state_document(found[0])))
-    raise RequestRefused(HTTPStatus.NOT_FOUND)
+                raise RequestRejected(HTTPStatus.NOT_FOUND, "unit state does not exist")
+            return ApiResponse(HTTPStatus.OK, write_json(documents.state_document(found[0])))
+    raise RequestRejected(HTTPStatus.NOT_FOUND)
 
 
 def _parts(path: str) -> list[str]:
@@ -164,7 +166,7 @@ def _parts(path: str) -> list[str]:
     for root in ROOTS:
         if path == root or path.startswith(f"{root}/"):
             return path[len(root) :].split("/")[1:]
-    raise RequestRefused(HTTPStatus.NOT_FOUND)
+    raise RequestRejected(HTTPStatus.NOT_FOUND)
 
 
 def _allow(request: ApiRequest, *methods: str) -> None:
@@ -172,7 +174,7 @@ def _allow(request: ApiRequest, *methods: str) -> None:
         *others, last = methods
         allowed = f"{', '.join(others)} and {last}" if others else last
         message = f"only {allowed} supported against this resource"
-        raise RequestRefused(HTTPStatus.METHOD_NOT_ALLOWED, message)
+        raise RequestRejected(HTTPStatus.METHOD_NOT_ALLOWED, message)
 
 
 def _page(
@@ -181,10 +183,10 @@ def _page(
     name: str,
     entries: Sequence[T],
     write: Callable[[T], documents.Document],
-) -> Reply:
+) -> ApiResponse:
     page = documents.read_token(query.get("nextPageToken", ()), limit)
-    found, token = documents.cut(entries, page, limit)
-    return Reply(HTTPStatus.OK, write_json(documents.listing(name, map(write, found), token)))
+    found, token = documents.paginate(entries, page, limit)
+    return ApiResponse(HTTPStatus.OK, write_json(documents.listing(name, map(write, found), token)))
 
 
 def _sorted(entries: Mapping[str, T]) -> list[T]:
@@ -211,20 +213,20 @@ def _metadata_change(change: documents.MetadataChange) -> SetMetadata:
     return SetMetadata(place[1], place[2], change.value)
 
 
-def _unit(fleet: Fleet, request: ApiRequest, name: str) -> Reply:
+def _unit(fleet: Fleet, request: ApiRequest, name: str) -> ApiResponse:
     unit = fleet.units.get(name)
     if request.method == "PUT":
         _check_content_type(request.content_types)
         try:
             body = documents.read_unit(request.body)
-        except documents.BadDocument as error:
+        except documents.InvalidDocument as error:
             raise CallerError(f"unable to decode body: {error}") from None
         return _put(unit, name, body)
     if unit is None:
-        raise RequestRefused(HTTPStatus.NOT_FOUND, "unit does not exist")
+        raise RequestRejected(HTTPStatus.NOT_FOUND, "unit does not exist")
     if request.method == "DELETE":
-        return Reply(HTTPStatus.NO_CONTENT, changes=(Destroy(name),))
-    return Reply(HTTPStatus.OK, write_json(documents.unit_document(fleet, unit)))
+        return ApiResponse(HTTPStatus.NO_CONTENT, changes=(Destroy(name),))
+    return ApiResponse(HTTPStatus.OK, write_json(documents.unit_document(fleet, unit)))
 
 
 def _check_content_type(given: Sequence[str]) -> None:
@@ -234,10 +236,10 @@ def _check_content_type(given: Sequence[str]) -> None:
         problem = f"only acceptable Content-Type is {JSON}"
     else:
         return
-    raise RequestRefused(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, problem)
+    raise RequestRejected(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, problem)
 
 
-def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> Reply:
+def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> ApiResponse:
     """Create a unit, replace it, or bring it further; checked in the order of the original."""
     if body.name not in ("", name):
         raise CallerError(
@@ -245,7 +247,7 @@ def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> Reply:
         )
     names.check(name)
     if unit is None and not body.options:
-        raise RequestRefused(HTTPStatus.CONFLICT, "unit does not exist and options field empty")
+        raise RequestRejected(HTTPStatus.CONFLICT, "unit does not exist and options field empty")
     file = UnitFile.of(body.options)
     unit_file.check(file)
     requirements.check(file)
@@ -253,10 +255,10 @@ def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> Reply:
         raise CallerError(f"invalid value {quote(body.desired)} for JobState")
     desired = DesiredState(body.desired or DesiredState.INACTIVE)
     if unit is None or (body.options and file != unit.file):
-        return Reply(HTTPStatus.CREATED, changes=(Submit(name, file, desired),))
+        return ApiResponse(HTTPStatus.CREATED, changes=(Submit(name, file, desired),))
     if not body.desired:
         message = "must provide DesiredState to update existing unit"
-        raise RequestRefused(HTTPStatus.CONFLICT, message)
+        raise RequestRejected(HTTPStatus.CONFLICT, message)
     if names.split(name).is_template and desired is not DesiredState.INACTIVE:
         raise CallerError(f"cannot activate template {quote(name)}")
-    return Reply(HTTPStatus.NO_CONTENT, changes=(Want(name, desired),))
+    return ApiResponse(HTTPStatus.NO_CONTENT, changes=(SetDesiredState(name, desired),))

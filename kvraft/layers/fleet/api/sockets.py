@@ -21,7 +21,7 @@ from kvraft.lib.program.logs import logger
 SHUTDOWN_S: Final = 1.0  # that open requests have when the daemon ends
 MAX_CONNECTIONS: Final = 256  # to the API: the rest of the descriptors is for the machine's units
 UNIX: Final = "unix://"
-FIRST_PASSED: Final = 3  # the descriptor with which systemd begins, sd_listen_fds(3)
+LISTEN_FDS_START: Final = 3  # the descriptor with which systemd begins, sd_listen_fds(3)
 REFUSALS: Final = RejectionTexts(
     host=b"The host name %b is not one of this machine's; "
     b"ask fleetd at the machine's IP address, or at its unix socket\n",
@@ -69,10 +69,10 @@ def _names(listen: str) -> set[str]:
     return names
 
 
-def advertised(listen: str, public_ip: str, environ: Mapping[str, str]) -> str:
+def advertised_url(listen: str, public_ip: str, environ: Mapping[str, str]) -> str:
     """The URL where other machines find the API; "" if it is not known."""
     if not listen:
-        for sock in passed_sockets(environ):
+        for sock in inherited_sockets(environ):
             with sock:
                 if sock.family == socket.AF_UNIX:
                     return f"{UNIX}{sock.getsockname()}"
@@ -87,7 +87,7 @@ def advertised(listen: str, public_ip: str, environ: Mapping[str, str]) -> str:
 
 def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, Any]]:
     """The sockets and addresses, as arguments of `Front.open`. Raises CannotListen."""
-    for sock in passed_sockets(environ):
+    for sock in inherited_sockets(environ):
         yield {"sock": sock}
     if listen.startswith(UNIX):
         path = listen.removeprefix(UNIX)
@@ -103,13 +103,13 @@ def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, An
         yield {"host": address.host or None, "port": address.port}
 
 
-def passed_sockets(environ: Mapping[str, str]) -> list[socket.socket]:
+def inherited_sockets(environ: Mapping[str, str]) -> list[socket.socket]:
     """The sockets that systemd has opened for this process; a later call finds them again."""
     count = environ.get("LISTEN_FDS", "")
     if environ.get("LISTEN_PID") != str(os.getpid()) or not count.isdecimal():
         return []
     found = []
-    for number in range(FIRST_PASSED, FIRST_PASSED + int(count)):
+    for number in range(LISTEN_FDS_START, LISTEN_FDS_START + int(count)):
         os.set_inheritable(number, False)  # a unit must not keep the API's address
         found.append(socket.socket(fileno=os.dup(number)))
     return found

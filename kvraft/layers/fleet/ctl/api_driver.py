@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from kvraft.lib.http.message import Response
 
 ROOT: Final = "/fleet/v1"
-OUR_ROOT: Final = "/kvraft/v1"  # what the original does not have
+KVRAFT_ROOT: Final = "/kvraft/v1"  # what the original does not have
 PARTS: Final = ("units", "machines", "states")
 BAD_REQUEST: Final = 400
 NOT_FOUND: Final = 404
 EXIT_STATUS: Final = "x-exit-status"  # headers of our fleetd
 MACHINE_ID: Final = "x-machine-id"
-NOT_HERE: Final = 4  # the exit code of `systemctl status` for an unknown unit
+UNKNOWN_UNIT: Final = 4  # the exit code of `systemctl status` for an unknown unit
 PERMISSION_DENIED: Final = os.strerror(errno.EACCES).lower()
 
 
@@ -61,9 +61,9 @@ class ApiDriver:
         self._timeout_s = timeout_s
 
     def fleet(self, *parts: str, names: Collection[str] | None = None) -> Fleet:
-        found = None if parts or names is not None else self._whole()
+        found = None if parts or names is not None else self._get_fleet()
         if found is None:
-            found = {part: list(self._listed(part, names)) for part in parts or PARTS}
+            found = {part: list(self._list(part, names)) for part in parts or PARTS}
         return Fleet(
             {unit.name: unit for unit in map(_unit, found.get("units", ()))},
             {machine.id: machine for machine in map(_machine, found.get("machines", ()))},
@@ -82,34 +82,34 @@ class ApiDriver:
         self._put(name, {"name": name, "desiredState": desired})
 
     def destroy(self, name: str) -> None:
-        self._ask("DELETE", _unit_path(name))
+        self._request("DELETE", _unit_path(name))
 
     def set_metadata(self, machine: str, name: str, value: str | None) -> None:
         change: dict[str, object] = {"op": "remove", "path": f"/{machine}/metadata/{name}"}
         if value is not None:
             change |= {"op": "add", "value": {"value": value}}
-        self._ask("PATCH", "/machines", body=[change])
+        self._request("PATCH", "/machines", body=[change])
 
     def tail(self, name: str) -> str | None:
         """GET what our fleetd has kept; the original answers as if there were nothing."""
-        reply = self._exchange("GET", f"{OUR_ROOT}{_unit_path(name)}/tail")
-        if reply.status == NOT_FOUND:
+        response = self._exchange("GET", f"{KVRAFT_ROOT}{_unit_path(name)}/tail")
+        if response.status == NOT_FOUND:
             return None
-        _check(reply)
-        return reply.body.decode("utf-8", "replace")
+        _check(response)
+        return response.body.decode("utf-8", "replace")
 
-    def status_here(self, name: str) -> UnitStatus | None:
+    def local_status(self, name: str) -> UnitStatus | None:
         """GET the status from our fleetd; the original has no such thing."""
-        reply = self._exchange("GET", f"{OUR_ROOT}{_unit_path(name)}/status")
-        code = reply.headers.get(EXIT_STATUS, "")
-        if reply.status >= BAD_REQUEST or not code.isdecimal() or int(code) == NOT_HERE:
+        response = self._exchange("GET", f"{KVRAFT_ROOT}{_unit_path(name)}/status")
+        code = response.headers.get(EXIT_STATUS, "")
+        if response.status >= BAD_REQUEST or not code.isdecimal() or int(code) == UNKNOWN_UNIT:
             return None
-        text = reply.body.decode("utf-8", "replace")
-        return UnitStatus(text, int(code), reply.headers.get(MACHINE_ID, ""))
+        text = response.body.decode("utf-8", "replace")
+        return UnitStatus(text, int(code), response.headers.get(MACHINE_ID, ""))
 
-    def journal_here(self, name: str, query: Mapping[str, str], write: Write) -> None:
+    def local_journal(self, name: str, query: Mapping[str, str], write: Write) -> None:
         """GET the journal, to its end."""
-        path = f"{OUR_ROOT}{_unit_path(name)}/journal"
+        path = f"{KVRAFT_ROOT}{_unit_path(name)}/journal"
         _check(self._exchange("GET", path, encode_form(list(query.items())), write=write))
 
     def close(self) -> None:
@@ -117,41 +117,41 @@ class ApiDriver:
         if self._tunnel is not None:
             self._tunnel.close()
 
-    def _whole(self) -> dict[str, Any] | None:
+    def _get_fleet(self) -> dict[str, Any] | None:
         """All at once and with what is ours, which the original cannot tell."""
-        reply = self._exchange("GET", f"{OUR_ROOT}/fleet")
+        response = self._exchange("GET", f"{KVRAFT_ROOT}/fleet")
         # if anything is wrong, the original's requests say what
-        return None if reply.status >= BAD_REQUEST else _document(reply)
+        return None if response.status >= BAD_REQUEST else _document(response)
 
-    def _listed(self, part: str, names: Collection[str] | None) -> Iterator[Mapping[str, Any]]:
+    def _list(self, part: str, names: Collection[str] | None) -> Iterator[Mapping[str, Any]]:
         path = "state" if part == "states" else part
         if names is None or part == "machines":
-            yield from self._all(path, part)
+            yield from self._pages(path, part)
             return
         for name in names:
             if part == "states":
-                yield from self._all(path, part, ("unitName", name))
+                yield from self._pages(path, part, ("unitName", name))
                 continue
             try:
-                yield self._ask("GET", _unit_path(name))
+                yield self._request("GET", _unit_path(name))
             except ApiError as error:
                 if error.status != NOT_FOUND:
                     raise
 
-    def _all(self, path: str, field: str, *query: tuple[str, str]) -> Iterator[Mapping[str, Any]]:
+    def _pages(self, path: str, field: str, *query: tuple[str, str]) -> Iterator[Mapping[str, Any]]:
         """Everything that a list has, page by page."""
         token = ""
         while True:
             pages = [("nextPageToken", token)] if token else []
-            page = self._ask("GET", f"/{path}", *pages, *query)
+            page = self._request("GET", f"/{path}", *pages, *query)
             yield from page.get(field) or ()
             if not (token := page.get("nextPageToken", "")):
                 return
 
     def _put(self, name: str, body: object) -> None:
-        self._ask("PUT", _unit_path(name), body=body)
+        self._request("PUT", _unit_path(name), body=body)
 
-    def _ask(
+    def _request(
         self, method: str, path: str, *query: tuple[str, str], body: object = None
     ) -> dict[str, Any]:
         form = encode_form([("alt", "json"), *query])
@@ -188,13 +188,13 @@ def _advice(error: TransportError) -> str:
     return "start one there with --api-listen, or say with --endpoint where one is"
 
 
-def _document(reply: Response) -> dict[str, Any]:
+def _document(response: Response) -> dict[str, Any]:
     """The JSON object of an answer. Raises DriverError."""
-    _check(reply)
-    if not reply.body:
+    _check(response)
+    if not response.body:
         return {}
     try:
-        found = json.loads(reply.body)
+        found = json.loads(response.body)
     except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
@@ -202,18 +202,19 @@ def _document(reply: Response) -> dict[str, Any]:
     return found
 
 
-def _check(reply: Response) -> None:
+def _check(response: Response) -> None:
     """Raises ApiError for a refusal, as the original tells of it."""
-    if reply.status < BAD_REQUEST:
+    if response.status < BAD_REQUEST:
         return
-    text = reply.body.decode("utf-8", "replace")
+    text = response.body.decode("utf-8", "replace")
     try:
         message = json.loads(text)["error"]["message"]
     except (ValueError, RecursionError, LookupError, TypeError):
         raise ApiError(
-            f"googleapi: got HTTP response code {reply.status} with body: {text}", reply.status
+            f"googleapi: got HTTP response code {response.status} with body: {text}",
+            response.status,
         ) from None
-    raise ApiError(f"googleapi: Error {reply.status}: {message}", reply.status)
+    raise ApiError(f"googleapi: Error {response.status}: {message}", response.status)
 
 
 def _unit_path(name: str) -> str:

@@ -55,7 +55,7 @@ class Context:
         streams = self.stdin, self.stdout, self.stderr
         return Context(self.options, self.environ, streams, self._connect, self._clock)
 
-    def say(self, line: str) -> None:
+    def echo(self, line: str) -> None:
         """Print a line, at once: the next one may take long."""
         self.stdout.write(line + "\n")
         self.stdout.flush()

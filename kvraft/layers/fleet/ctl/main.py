@@ -138,7 +138,7 @@ def _help(words: Sequence[str], out: TextIO) -> int:
 
 
 def _connect(options: Flags, warn: Callable[[str], None]) -> Driver:
-    from kvraft.layers.fleet.ctl.driver import connect
+    from kvraft.layers.fleet.ctl.connect import connect
 
     return connect(options, warn)
 

@@ -28,7 +28,7 @@ ATTEMPT_S: Final = 2.0  # what --block-attempts counts
 FIRST_PAUSE_S: Final = 0.05  # a fleet that follows its store is that quick
 PAUSE_S: Final = 0.25  # as the original
 QUIET_S: Final = 1.5  # units that are up by then are no news
-AWAY_S: Final = 10.0  # a fleetd that is started again takes less
+UNREACHABLE_TIMEOUT_S: Final = 10.0  # a fleetd that is started again takes less
 SHOWN_REASONS: Final = 4
 _CLEAR: Final = "\r\x1b[K"
 
@@ -50,7 +50,7 @@ def _unreadable(error: DriverError) -> Failure:
 
 
 @contextmanager
-def changing(what: str) -> Iterator[None]:
+def reporting_change_errors(what: str) -> Iterator[None]:
     """Around calls that change the fleet: says what could not be changed. Raises Failure."""
     try:
         yield
@@ -58,14 +58,14 @@ def changing(what: str) -> Iterator[None]:
         raise Failure(f"Error changing {what}: {error}\n", BAD_ARGUMENTS) from None
 
 
-def the_unit(arguments: Sequence[str]) -> str:
+def single_unit(arguments: Sequence[str]) -> str:
     """The name of the one unit that a command is about. Raises Failure."""
     if len(arguments) != 1:
         raise Failure("Give one unit\n", OWN_USAGE)
     return names.complete(arguments[0])
 
 
-def unit_in(fleet: Fleet, name: str) -> Unit:
+def require_unit(fleet: Fleet, name: str) -> Unit:
     """A unit that has to exist. Raises Failure."""
     if (unit := fleet.units.get(name)) is None:
         raise Failure(f"Unit {name} does not exist.\n", BAD_ARGUMENTS)
@@ -80,12 +80,12 @@ def states_of(fleet: Fleet, unit: Unit) -> list[UnitState]:
     return [state] if state else []
 
 
-def copies(fleet: Fleet, unit: Unit) -> list[Unit]:
+def placed_copies(fleet: Fleet, unit: Unit) -> list[Unit]:
     """The unit for each machine that has it, with that as its target; a global one is on many."""
     return [replace(unit, target=state.machine) for state in states_of(fleet, unit)]
 
 
-def is_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
+def is_in_state_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
     """Whether a word of systemd is true of a unit on all its machines.
 
     A machine that still has other content is about to replace it, whatever its state is.
@@ -100,7 +100,7 @@ def is_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
 # --- many looks -------------------------------------------------------------------------
 
 
-class Polling:
+class Poller:
     """Reads a fleet until a time is over."""
 
     def __init__(
@@ -124,7 +124,7 @@ class Polling:
         A fleetd may be away for a moment: the next picture comes late then.
         """
         context = self._context
-        answered_s = warned_s = context.now_s()
+        responded_s = warned_s = context.now_s()
         pause_s = FIRST_PAUSE_S
         while True:
             left_s = self._deadline_s - context.now_s()
@@ -132,13 +132,13 @@ class Polling:
                 fleet = context.driver.fleet(*parts, names=only)
             except DriverError as error:
                 now_s = context.now_s()
-                if left_s <= 0 or now_s >= answered_s + AWAY_S:
+                if left_s <= 0 or now_s >= responded_s + UNREACHABLE_TIMEOUT_S:
                     raise self._unreadable(error) from None
-                if context.stderr.isatty() and now_s >= max(answered_s, warned_s) + QUIET_S:
+                if context.stderr.isatty() and now_s >= max(responded_s, warned_s) + QUIET_S:
                     warned_s = now_s
                     context.warn(f"the fleet does not answer: {error}")
             else:
-                answered_s = context.now_s()
+                responded_s = context.now_s()
                 yield fleet
             if left_s <= 0:
                 return
@@ -154,14 +154,14 @@ def wait(
     Each is printed when it gets there.
     """
     timeout_s = attempts * ATTEMPT_S if attempts > 0 else math.inf
-    polling = Polling(context, timeout_s, lambda error: _not_reached([str(error)]))
+    poller = Poller(context, timeout_s, lambda error: _not_reached([str(error)]))
     reports = ProgressReports(context)
     pending = list(units)
-    for fleet in polling.fleets("units", "states", "machines", only=pending):
+    for fleet in poller.fleets("units", "states", "machines", only=pending):
         pending[:] = _print_arrived(context, fleet, pending, goals)
         if not pending:
             return
-        reports.tell(fleet, pending)
+        reports.report(fleet, pending)
     late = "timed out waiting for unit {} to report state " + goals[0]
     raise _not_reached([late.format(name) for name in pending])
 
@@ -175,7 +175,7 @@ def _print_arrived(
         unit = fleet.units.get(name)
         if unit is None:
             raise _not_reached([f"unit {name} has been destroyed meanwhile"])
-        reached = fleet.reached(unit)
+        reached = fleet.current_state(unit)
         if (unit.desired if reached is None else reached) not in goals:
             others.append(name)
             continue
@@ -184,7 +184,7 @@ def _print_arrived(
             if reached in (None, DesiredState.INACTIVE)
             else label_of(unit.target, fleet.machines)
         )
-        context.say(f"Unit {name} {reached or ''}" + (f" on {where}" if where else ""))
+        context.echo(f"Unit {name} {reached or ''}" + (f" on {where}" if where else ""))
         for state in states_of(fleet, unit):
             if state.load != "loaded":
                 context.warn(f"{name} cannot run there: {state.load}; see `status {name}`")
@@ -200,10 +200,10 @@ def _not_reached(reasons: list[str]) -> Failure:
 def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> None:
     """Wait until a word of systemd is true of a unit on all its machines. Raises Failure."""
     progress = ProgressLine(context)
-    for fleet in Polling(context, timeout_s).fleets("units", "states", only=[name]):
-        unit = unit_in(fleet, name)
+    for fleet in Poller(context, timeout_s).fleets("units", "states", only=[name]):
+        unit = require_unit(fleet, name)
         progress.show("")
-        if is_everywhere(fleet, unit, word):
+        if is_in_state_everywhere(fleet, unit, word):
             return
         now = ", ".join(f"{state.active} {state.sub}" for state in states_of(fleet, unit))
         progress.show(f"{name} is {now or 'on no machine'}")
@@ -214,7 +214,7 @@ def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> 
 def wait_failed(context: Context, name: str, what: str) -> Failure:
     """The failure of a wait: what has not happened, and what the unit does instead."""
     fleet = read_fleet(context)
-    unit = unit_in(fleet, name)
+    unit = require_unit(fleet, name)
     everywhere = [f"{state.machine[:SHORT_ID]} {state.active}" for state in states_of(fleet, unit)]
     now = ", ".join(everywhere) if unit.needs.is_global else describe(fleet, unit)
     return Failure(f"{name} is {what}: {now}\n", NOT_DONE)
@@ -258,7 +258,7 @@ class ProgressReports:
         self._next_s = context.now_s() + QUIET_S
         self._reported: dict[str, str] = {}
 
-    def tell(self, fleet: Fleet, units: Collection[str]) -> None:
+    def report(self, fleet: Fleet, units: Collection[str]) -> None:
         """`fleet` needs no more than these units, their states, and all machines."""
         now_s = self._context.now_s()
         if now_s < self._next_s:
@@ -298,6 +298,6 @@ def _reasons(fleet: Fleet, unit: Unit) -> str:
     machines = defaultdict(list)
     for machine, reason in found.items():
         machines[reason].append(short_id(machine))
-    told = [f"{', '.join(some)}: {reason}" for reason, some in machines.items()]
-    more = [f"and {len(told) - SHOWN_REASONS} more reasons"] if len(told) > SHOWN_REASONS else []
-    return "".join(f"\n  {line}" for line in told[:SHOWN_REASONS] + more)
+    lines = [f"{', '.join(some)}: {reason}" for reason, some in machines.items()]
+    more = [f"and {len(lines) - SHOWN_REASONS} more reasons"] if len(lines) > SHOWN_REASONS else []
+    return "".join(f"\n  {line}" for line in lines[:SHOWN_REASONS] + more)

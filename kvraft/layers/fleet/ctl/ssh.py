@@ -22,11 +22,11 @@ FAILED: Final = 255  # the exit code of ssh when it could not connect
 DEFAULT_PORT: Final = 22
 
 
-class Unreachable(CallerError):
+class SshError(CallerError):
     """No machine can be reached with what was given; says why in the words of fleetctl."""
 
 
-class Access(NamedTuple):
+class SshOptions(NamedTuple):
     """The global options about ssh."""
 
     username: str = "core"
@@ -37,7 +37,7 @@ class Access(NamedTuple):
 
 
 def command(
-    access: Access,
+    ssh_options: SshOptions,
     host: str,
     words: Sequence[str] = (),
     *,
@@ -50,43 +50,43 @@ def command(
     """
     agent = ["-A"] if forward_agent else []
     through = []
-    if access.tunnel:
-        jump = shlex.join(_to_tunnel(access, ["-W", "[%h]:%p"]))
+    if ssh_options.tunnel:
+        jump = shlex.join(_to_tunnel(ssh_options, ["-W", "[%h]:%p"]))
         through = ["-o", f"ProxyCommand={jump}"]
-    return [PROGRAM, *_options(access, port), *agent, *through, "--", host, *words]
+    return [PROGRAM, *_options(ssh_options, port), *agent, *through, "--", host, *words]
 
 
-def forward(access: Access, local: str, remote: str) -> list[str]:
+def forward(ssh_options: SshOptions, local: str, remote: str) -> list[str]:
     """The command line that makes a local socket lead to an endpoint, as the tunnel's host sees it.
 
     The endpoint is the path of a socket or `HOST:PORT`. The command prints a line once the socket
     works, and ends with its input, however that comes about.
     """
     options = ["-o", "ExitOnForwardFailure=yes", "-L", f"{local}:{remote}"]
-    return _to_tunnel(access, options, "echo; exec cat")
+    return _to_tunnel(ssh_options, options, "echo; exec cat")
 
 
-def _to_tunnel(access: Access, options: Sequence[str], *words: str) -> list[str]:
-    host, port = access.tunnel, str(DEFAULT_PORT)
+def _to_tunnel(ssh_options: SshOptions, options: Sequence[str], *words: str) -> list[str]:
+    host, port = ssh_options.tunnel, str(DEFAULT_PORT)
     try:
-        host, port = split_host_port(access.tunnel)
+        host, port = split_host_port(ssh_options.tunnel)
     except UrlError:
         host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal():
-        raise Unreachable(f"--tunnel {access.tunnel}: give HOST or HOST:PORT")
-    return [PROGRAM, *_options(access, int(port)), *options, "--", host, *words]
+        raise SshError(f"--tunnel {ssh_options.tunnel}: give HOST or HOST:PORT")
+    return [PROGRAM, *_options(ssh_options, int(port)), *options, "--", host, *words]
 
 
-def _options(access: Access, port: int) -> list[str]:
-    known = "/dev/null" if not access.strict else access.known_hosts
+def _options(ssh_options: SshOptions, port: int) -> list[str]:
+    known = "/dev/null" if not ssh_options.strict else ssh_options.known_hosts
     settings = [
-        f"ConnectTimeout={max(1, math.ceil(access.timeout_s))}",
-        f"StrictHostKeyChecking={'ask' if access.strict else 'no'}",
+        f"ConnectTimeout={max(1, math.ceil(ssh_options.timeout_s))}",
+        f"StrictHostKeyChecking={'ask' if ssh_options.strict else 'no'}",
         *([f'UserKnownHostsFile="{known}"'] if known else []),
-        *([] if access.strict else ["LogLevel=ERROR"]),  # it would warn of each host again
+        *([] if ssh_options.strict else ["LogLevel=ERROR"]),  # it would warn of each host again
     ]
     options = [word for setting in settings for word in ("-o", setting)]
-    return ["-l", access.username, "-p", str(port), *options]
+    return ["-l", ssh_options.username, "-p", str(port), *options]
 
 
 # --- which machine ----------------------------------------------------------------------
@@ -96,34 +96,34 @@ def machine_by_id(fleet: Fleet, word: str) -> Machine:
     """The machine whose id begins like this."""
     found = [machine for machine in fleet.machines.values() if machine.id.startswith(word)]
     if not found:
-        raise Unreachable("machine does not exist")
+        raise SshError("machine does not exist")
     if len(found) > 1:
-        raise Unreachable("found more than one machine")
+        raise SshError("found more than one machine")
     return found[0]
 
 
 def machine_of_unit(fleet: Fleet, word: str) -> Machine:
     unit = fleet.units.get(names.complete(word))
     if unit is None:
-        raise Unreachable("unit does not exist")
+        raise SshError("unit does not exist")
     if unit.needs.is_global:
-        raise Unreachable("global units unsupported")
+        raise SshError("global units unsupported")
     machine = fleet.machines.get(unit.target)
     if machine is None:
-        raise Unreachable(f"unit {unit.name} is on no machine")
+        raise SshError(f"unit {unit.name} is on no machine")
     return machine
 
 
 def machine_or_unit(fleet: Fleet, word: str) -> Machine:
     """The machine that a word means, be it a machine's id or a unit's name."""
     found = []
-    for look in (machine_by_id, machine_of_unit):
+    for find in (machine_by_id, machine_of_unit):
         try:
-            found.append(look(fleet, word))
-        except Unreachable:
+            found.append(find(fleet, word))
+        except SshError:
             pass
     if not found:
-        raise Unreachable("could not find matching unit or machine")
+        raise SshError("could not find matching unit or machine")
     if len(found) > 1:
-        raise Unreachable(f"{word} is both a machine and a unit: give --machine or --unit")
+        raise SshError(f"{word} is both a machine and a unit: give --machine or --unit")
     return found[0]

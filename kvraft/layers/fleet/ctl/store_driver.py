@@ -76,12 +76,12 @@ class StoreDriver:
     def tail(self, name: str) -> str | None:
         return self._call(self._registry.tail, name)
 
-    def status_here(self, name: str) -> UnitStatus | None:
+    def local_status(self, name: str) -> UnitStatus | None:
         """The store runs no units."""
         return None
 
-    def journal_here(self, name: str, query: Mapping[str, str], write: Write) -> None:
-        """Never called, as `status_here` knows no units."""
+    def local_journal(self, name: str, query: Mapping[str, str], write: Write) -> None:
+        """Never called, as `local_status` knows no units."""
 
     def close(self) -> None:
         self._portal.call(self._client.close)
@@ -95,7 +95,7 @@ class StoreDriver:
         except KeyNotFound:
             return Fleet()  # nothing has been written yet
         view = RegistryView(self._keys)
-        view.take(Resync(result.node, result.etcd_index, "read"))
+        view.apply(Resync(result.node, result.etcd_index, "read"))
         return view.fleet()
 
     def _call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:

@@ -26,7 +26,7 @@ _SHOWN: Final = 80  # characters of a bad line
 _LINE_END: Final = re.compile(r"[ \t\r]+$", re.MULTILINE)
 
 
-class BadSource(CallerError):
+class UnitSourceError(CallerError):
     """A file that is there, but is no unit; `place` says where in it, if that is known."""
 
     def __init__(self, reason: str, place: str = "") -> None:
@@ -60,9 +60,9 @@ def read_bytes(path: str) -> bytes | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
-        raise BadSource(f"{path}: {(error.strerror or str(error)).lower()}") from None
+        raise UnitSourceError(f"{path}: {(error.strerror or str(error)).lower()}") from None
     if len(data) > MAX_BYTES:
-        raise BadSource(f"{path}: larger than {MAX_BYTES} bytes, which no store takes")
+        raise UnitSourceError(f"{path}: larger than {MAX_BYTES} bytes, which no store takes")
     return data
 
 
@@ -73,7 +73,7 @@ def parse_content(data: bytes, path: str) -> UnitFile:
         return parse(text)
     except UnitFileError as error:
         bad = [*text.split("\n"), ""][error.line - 1]
-        raise BadSource(str(error), f"{path}:{error.line}: {bad[:_SHOWN]}") from None
+        raise UnitSourceError(str(error), f"{path}:{error.line}: {bad[:_SHOWN]}") from None
 
 
 def decode(data: bytes, path: str) -> str:
@@ -82,11 +82,11 @@ def decode(data: bytes, path: str) -> str:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise BadSource(
+        raise UnitSourceError(
             f"not UTF-8: save it as UTF-8 (byte {error.start})", f"{path}:{line}"
         ) from None
     if "\0" in text:
-        raise BadSource("it has zero bytes: save it as UTF-8", path)
+        raise UnitSourceError("it has zero bytes: save it as UTF-8", path)
     return _LINE_END.sub("", text)
 
 
@@ -98,7 +98,7 @@ _REPLACEABLE: Final = {
 }
 
 
-class SubmissionRefused(CallerError):
+class SubmissionRejected(CallerError):
     """An argument from which no unit comes; the text is what people see."""
 
 
@@ -113,17 +113,17 @@ def new_files(
     for name in given:
         names.check(name)
     templates = (names.split(name).template for name in given)
-    asked = list(dict.fromkeys([*given, *filter(None, templates)]))
+    queried = list(dict.fromkeys([*given, *filter(None, templates)]))
     try:
-        fleet = context.driver.fleet("units", "states", names=asked)
+        fleet = context.driver.fleet("units", "states", names=queried)
     except DriverError as error:
-        raise DriverError(f"error retrieving Unit({asked[0]}) from Registry: {error}") from None
+        raise DriverError(f"error retrieving Unit({queried[0]}) from Registry: {error}") from None
     submission = Submission(fleet, desired, replace=replace)
     files = {name: submission.choose(argument) for name, argument in given.items()}
     for line in submission.warnings:
         context.warn(line)
     for line in submission.notes:
-        context.say(line)
+        context.echo(line)
     return {name: file for name, file in files.items() if file is not None}
 
 
@@ -156,13 +156,13 @@ class Submission:
         if file := self._local(path, name, "file"):
             return file
         if not (template_file := template_path(path)):
-            raise SubmissionRefused(f"unable to find Unit({name}) in Registry or on filesystem")
+            raise SubmissionRejected(f"unable to find Unit({name}) in Registry or on filesystem")
         template = names.split(name).template
         if unit := self._fleet.units.get(template):
             return unit.file
         if file := self._local(template_file, name, "template"):
             return file
-        raise SubmissionRefused(
+        raise SubmissionRejected(
             f"failed getting Unit({name}) from template: "
             f"unable to find template Unit({template}) in Registry or on filesystem"
         )
@@ -174,7 +174,7 @@ class Submission:
             file = read_unit_file(path)
             if file is None and (template_file := template_path(path)):
                 file = read_unit_file(template_file)
-        except BadSource:
+        except UnitSourceError:
             if self._replace:
                 self._local(path, name, "file")
             file = UnitFile(())  # it differs in any case
@@ -186,11 +186,11 @@ class Submission:
                 )
             return None
         if file is None:
-            raise SubmissionRefused(f"unable to find Unit({name}) on filesystem")
+            raise SubmissionRejected(f"unable to find Unit({name}) on filesystem")
         if file.hash == unit.file.hash:
             self.notes.append(f"Found same Unit({name}) in Registry, nothing to do")
             return None
-        state = self._fleet.reached(unit) or unit.desired
+        state = self._fleet.current_state(unit) or unit.desired
         if state not in _REPLACEABLE[self._wanted]:
             self.warnings.append(
                 f"Warning: can not replace Unit({name}) in state '{state}', "
@@ -203,21 +203,21 @@ class Submission:
     def _local(self, path: str, name: str, kind: str) -> UnitFile | None:
         try:
             return read_unit_file(path)
-        except BadSource as error:
+        except UnitSourceError as error:
             place = f"\n{error.place}" if error.place else ""
-            raise SubmissionRefused(
+            raise SubmissionRejected(
                 f"failed getting Unit({name}) from {kind}: {error}{place}"
             ) from None
 
     def _check(self, name: str, file: UnitFile) -> None:
         """Refuse what every fleet would refuse."""
         if self._wanted is not DesiredState.INACTIVE and names.split(name).is_template:
-            raise SubmissionRefused(f"cannot activate template {quote(name)}")
+            raise SubmissionRejected(f"cannot activate template {quote(name)}")
         try:
             requirements.check(file)
             unit_file.check(file)
         except CallerError as error:
-            raise SubmissionRefused(str(error)) from None
+            raise SubmissionRejected(str(error)) from None
         self.warnings += [
             f"WARNING: Unit {name}: unrecognized requirement in [X-Fleet] section: {quote(option)}"
             for option in requirements.unknown_options(file)

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 CHUNK_BYTES: Final = 64 << 10
-ANSWER_S: Final = 10.0  # for an answer to begin once the input has ended; fleetd needs 2
+RESPONSE_TIMEOUT_S: Final = 10.0  # for an answer to begin once the input has ended; fleetd needs 2
 STDIN: Final = 0
 STDOUT: Final = 1
 
 
-def access(options: Flags) -> ssh.Access:
+def read_ssh_options(options: Flags) -> ssh.SshOptions:
     """The global options about ssh; the directory of known hosts is made, as ssh makes none."""
     strict = options.boolean("strict-host-key-checking")
     known_hosts = os.path.expanduser(options.text("known-hosts-file"))
@@ -35,7 +35,7 @@ def access(options: Flags) -> ssh.Access:
             os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)
         except OSError:
             pass  # ssh says that it cannot write there, and goes on
-    return ssh.Access(
+    return ssh.SshOptions(
         options.text("ssh-username"),
         options.seconds("ssh-timeout"),
         strict,
@@ -52,16 +52,16 @@ class Tunnel:
     Unreachable. It ends with this process, if it is not closed before.
     """
 
-    def __init__(self, settings: ssh.Access, endpoint: str, *, tcp: bool = False) -> None:
+    def __init__(self, settings: ssh.SshOptions, endpoint: str, *, tcp: bool = False) -> None:
         self._directory = tempfile.mkdtemp(prefix="fleetctl-")
         self.address = _free_port() if tcp else f"{self._directory}/fleet.sock"
         pipe = subprocess.PIPE
         try:
             command = ssh.forward(settings, self.address, endpoint)
             self._ssh = subprocess.Popen(command, stdin=pipe, stdout=pipe)
-        except (OSError, ssh.Unreachable) as error:
+        except (OSError, ssh.SshError) as error:
             shutil.rmtree(self._directory, ignore_errors=True)
-            raise ssh.Unreachable(str(error)) from None
+            raise ssh.SshError(str(error)) from None
         assert self._ssh.stdout is not None
         connected = b""
         try:
@@ -70,7 +70,7 @@ class Tunnel:
             if not connected:
                 self.close()
         if not connected:
-            raise ssh.Unreachable(f"no connection to {settings.tunnel}")
+            raise ssh.SshError(f"no connection to {settings.tunnel}")
 
     def close(self) -> None:
         self._ssh.terminate()  # the network may be gone, and nothing is under way any more
@@ -92,27 +92,27 @@ def join(connection: socket.socket) -> None:
     with selectors.PollSelector() as selector:  # stdin may be a file, which epoll does not take
         selector.register(STDIN, selectors.EVENT_READ)
         selector.register(connection, selectors.EVENT_READ)
-        unanswered = ended = False
+        awaiting_response = ended = False
         while True:
-            found = selector.select(ANSWER_S if ended else None)
+            found = selector.select(RESPONSE_TIMEOUT_S if ended else None)
             for key, _ in found:
                 if key.fileobj is connection:
                     if not (data := _receive(connection)):
                         return
                     _write(data)
-                    unanswered = False
-                elif _pass_on(os.read(STDIN, CHUNK_BYTES), connection):
-                    unanswered = True
+                    awaiting_response = False
+                elif _forward(os.read(STDIN, CHUNK_BYTES), connection):
+                    awaiting_response = True
                 else:
                     selector.unregister(STDIN)
                     ended = True
-            if ended and not (unanswered and found):
+            if ended and not (awaiting_response and found):
                 ended = False
                 with suppress(OSError):  # the other side has ended, too
                     connection.shutdown(socket.SHUT_WR)
 
 
-def _pass_on(data: bytes, connection: socket.socket) -> bool:
+def _forward(data: bytes, connection: socket.socket) -> bool:
     """Whether there was data, and the other side could take it."""
     try:
         connection.sendall(data)

@@ -14,8 +14,9 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.layers.fleet.ctl import ssh
-from kvraft.layers.fleet.ctl.driver import DriverError, fleetd_at
-from kvraft.layers.fleet.ctl.tunnel import access
+from kvraft.layers.fleet.ctl.connect import fleetd_at
+from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.ctl.tunnel import read_ssh_options
 from kvraft.layers.fleet.model import LAB_VARIABLE, Fleet, Machine, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 MACHINE_ID: Final = "/etc/machine-id"
-NO_PROGRAM: Final = 127  # as shells say that there is no such program
+COMMAND_NOT_FOUND: Final = 127  # as shells say that there is no such program
 SIGNALLED: Final = 128  # and that a signal has ended one
 
 
@@ -50,15 +51,15 @@ class OutputReader:
         """Print the status of a unit; returns the exit status of `systemctl status`."""
         with self._fleetd_with(fleet, unit) as found:
             if found:
-                self._context.say(found.status.text.removesuffix("\n"))
+                self._context.echo(found.status.text.removesuffix("\n"))
                 return found.status.code
-        return self._run_there(fleet, unit, _status(unit))
+        return self._run_on_machine(fleet, unit, _status(unit))
 
     def status_text(self, fleet: Fleet, unit: Unit) -> str:
         """The same as text, "" if no machine can tell."""
         if text := self.fleetd_status(fleet, unit):
             return text
-        command = self._command_there(fleet, unit, _status(unit))
+        command = self._command_on_machine(fleet, unit, _status(unit))
         try:
             ran = subprocess.run(
                 command, stdin=subprocess.DEVNULL, capture_output=True, check=False
@@ -88,7 +89,7 @@ class OutputReader:
         with self._fleetd_with(fleet, unit) as found:
             if found:
                 try:
-                    found.driver.journal_here(unit.name, query, write or self._writer())
+                    found.driver.local_journal(unit.name, query, write or self._writer())
                 except DriverError as error:
                     text = f"Error reading the journal of {unit.name}: {error}\n"
                     raise Failure(text, BAD_ARGUMENTS) from None
@@ -98,7 +99,7 @@ class OutputReader:
         command += ["-n", query["lines"], "--output", query["output"]]
         if query.get("follow") == "true":
             command.append("-f")
-        return self._run_there(fleet, unit, command, write)
+        return self._run_on_machine(fleet, unit, command, write)
 
     def ssh(self, machine: Machine, words: Sequence[str], *, forward_agent: bool) -> int:
         """Run a command on a machine, or a shell; its exit status."""
@@ -110,7 +111,7 @@ class OutputReader:
         with closing(self._fleetds(fleet.machines.get(unit.target))) as fleetds:
             for driver in fleetds:
                 try:
-                    status = driver.status_here(unit.name)
+                    status = driver.local_status(unit.name)
                 except DriverError:
                     continue  # the tools of systemd need no fleetd
                 if status and _is_from(status, unit):
@@ -140,16 +141,18 @@ class OutputReader:
 
     # --- other programs -----------------------------------------------------------------
 
-    def _run_there(
+    def _run_on_machine(
         self, fleet: Fleet, unit: Unit, command: Sequence[str], write: Write | None = None
     ) -> int:
-        command_line = self._command_there(fleet, unit, command)
+        command_line = self._command_on_machine(fleet, unit, command)
         code = self._run(command_line, write)
         if code == ssh.FAILED and command_line[0] == ssh.PROGRAM:
             self._context.warn(f"Unable to SSH to remote host: {unit.name} is there")
         return code
 
-    def _command_there(self, fleet: Fleet, unit: Unit, command: Sequence[str]) -> Sequence[str]:
+    def _command_on_machine(
+        self, fleet: Fleet, unit: Unit, command: Sequence[str]
+    ) -> Sequence[str]:
         """The command line that runs a command on the unit's machine."""
         if unit.target in _local_ids(self._context.environ):
             return command
@@ -167,13 +170,13 @@ class OutputReader:
         port = self._flags.number("ssh-port")
         try:
             return ssh.command(
-                access(self._flags),
+                read_ssh_options(self._flags),
                 machine.public_ip,
                 words,
                 port=port,
                 forward_agent=forward_agent,
             )
-        except ssh.Unreachable as error:
+        except ssh.SshError as error:
             raise Failure(f"Failed building SSH client: {error}\n", BAD_ARGUMENTS) from None
 
     def _run(self, command: Sequence[str], write: Write | None = None) -> int:
@@ -188,7 +191,7 @@ class OutputReader:
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             raise Failure(
-                f"{command[0]}: {reason}; install it, or see PATH\n", NO_PROGRAM
+                f"{command[0]}: {reason}; install it, or see PATH\n", COMMAND_NOT_FOUND
             ) from None
         return code if code >= 0 else SIGNALLED - code
 

@@ -31,7 +31,7 @@ from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.service import this_host
 from kvraft.layers.fleet.process.unit_directory import (
     PLAN,
-    REFUSAL,
+    REJECTION,
     RELATIONS,
     STATUS,
     UNIT,
@@ -64,8 +64,8 @@ class ProcessBackend:
         self._host = this_host(machine_id, self._directory)
         self._present = tuple(map(Glob, present))
         self._environ = {name: os.environ[name] for name in _INHERITED if name in os.environ}
-        self._attended: set[str] = set()  # units that have had a runner since this backend began
-        self._has_renewed = False
+        self._supervised: set[str] = set()  # units that have had a runner since this backend began
+        self._plans_refreshed = False
 
     async def units(self) -> dict[str, str]:
         return await _in_thread(self._units)
@@ -123,7 +123,7 @@ class ProcessBackend:
         return UnitDirectory(self._directory, name)
 
     def _units(self) -> dict[str, str]:
-        self._renew_plans()
+        self._refresh_plans()
         found = {}
         for name in self._names():
             unit = self._unit(name)
@@ -159,18 +159,18 @@ class ProcessBackend:
     def _ensure_runner(self, unit: UnitDirectory) -> bool:
         """Give a unit another runner if its own was killed; False if the agent has to decide."""
         if unit.has_runner():
-            self._attended.add(unit.name)
+            self._supervised.add(unit.name)
             return True
-        return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._attended)
+        return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._supervised)
 
     def _load(self, name: str, file: UnitFile) -> None:
         """Also load what can never run, as systemd does; the unit's journal tells why."""
         unit = self._unit(name)
         lines = list(directives.without_effect(file))
         with unit.locked(create=True):
-            refusal = self._plan(unit, file)
+            rejection = self._plan(unit, file)
             if unit.read(UNIT) != file.text:
-                _warn(unit, [refusal] if refusal else lines)
+                _warn(unit, [rejection] if rejection else lines)
             unit.write(UNIT, file.text)
 
     def _plan(self, unit: UnitDirectory, file: UnitFile) -> str:
@@ -178,7 +178,7 @@ class ProcessBackend:
         try:
             plan = service.translate(unit.name, file, self._host, self._environ, self._is_present)
         except BackendError as error:
-            unit.write(REFUSAL, str(error))
+            unit.write(REJECTION, str(error))
             unit.write(RELATIONS, "")
             unit.write(PLAN, "")
             return str(error)
@@ -188,25 +188,25 @@ class ProcessBackend:
         return ""
 
     def _is_present(self, name: str) -> bool:
-        return any(glob.fits(name) for glob in self._present)
+        return any(glob.matches(name) for glob in self._present)
 
     def _start(self, name: str) -> None:
-        self._renew_plans()
+        self._refresh_plans()
         jobs.start(self._directory, name)
-        self._attended.add(name)
+        self._supervised.add(name)
 
-    def _renew_plans(self) -> None:
+    def _refresh_plans(self) -> None:
         """Make plans of other releases anew: they may ignore what this one obeys or refuses."""
-        if self._has_renewed:
+        if self._plans_refreshed:
             return
         for unit in map(self._unit, self._names()):
             with contextlib.suppress(FileNotFoundError, unit_file.UnitFileError):
                 text = unit.read(UNIT)
                 if text is not None and not unit.is_planned():
                     with unit.locked():
-                        if refusal := self._plan(unit, unit_file.parse(text)):
-                            _warn(unit, [refusal])
-        self._has_renewed = True
+                        if rejection := self._plan(unit, unit_file.parse(text)):
+                            _warn(unit, [rejection])
+        self._plans_refreshed = True
 
     def _states(self, names: Iterable[str]) -> dict[str, RunState]:
         return {name: self._state(name) for name in names}
@@ -226,11 +226,11 @@ class ProcessBackend:
         text = unit.read(UNIT)
         if text is None:
             return f"Unit {name} could not be found.\n", status_text.NOT_FOUND_CODE
-        refusal = unit.refusal()
-        description = "" if refusal else unit.plan().description
+        rejection = unit.rejection()
+        description = "" if rejection else unit.plan().description
         title = f"{name} - {description}" if description else name
         path = f"{unit.path}/{UNIT}"
-        about, code = status_text.describe(title, path, unit.status(), time.time(), refusal)
+        about, code = status_text.describe(title, path, unit.status(), time.time(), rejection)
         write = status_text.formatter("short", status_text.Source(self._host.name, name))
         reader = JournalReader(unit.journal)
         last = "".join(f"{write(entry)}\n" for entry in reader.last(STATUS_LINES))
@@ -261,6 +261,6 @@ def _warn(unit: UnitDirectory, lines: list[str]) -> None:
     """Say in the journal what will not be obeyed."""
     if lines:
         journal = Journal(unit.journal)
-        told = [line.encode("utf-8", "replace") for line in lines]
-        journal.write(time.time(), SYSTEMD, os.getpid(), told)
+        encoded = [line.encode("utf-8", "replace") for line in lines]
+        journal.write(time.time(), SYSTEMD, os.getpid(), encoded)
         journal.close()

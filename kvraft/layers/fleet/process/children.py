@@ -14,19 +14,19 @@ from collections.abc import Collection, Iterator, Mapping
 
 from kvraft.layers.fleet.process import command_line, execution, processes
 from kvraft.layers.fleet.process.exit_status import Exit
-from kvraft.layers.fleet.process.journal import Outputs
+from kvraft.layers.fleet.process.journal import OutputPipes
 from kvraft.layers.fleet.process.plan import Command, Plan
-from kvraft.layers.fleet.process.processes import Leftovers
+from kvraft.layers.fleet.process.processes import OrphanedProcesses
 
 
 class Children:
     """The processes below a runner; `mark` is what a later runner knows them by."""
 
-    def __init__(self, plan: Plan, outputs: Outputs, mark: str, poll: select.poll) -> None:
+    def __init__(self, plan: Plan, outputs: OutputPipes, mark: str, poll: select.poll) -> None:
         self._plan = plan
         self._outputs = outputs
         self._mark = mark
-        self._leftovers = Leftovers(mark, poll)
+        self._orphans = OrphanedProcesses(mark, poll)
         self._started: dict[int, Command] = {}
         self._has_any = False
 
@@ -36,7 +36,7 @@ class Children:
         """Start a command, with these variables on top. Raises OSError if a file is missing.
 
         `private` is the name of the run's own directories. Returns the process id, and the pipe to
-        read complaints from: see `execution.become`.
+        read complaints from: see `execution.exec_program`.
         """
         plan = self._plan
         environ = command_line.unset_variables({**self._environ(), **variables}, plan.unset)
@@ -52,21 +52,23 @@ class Children:
             execution.private_tmp_paths(plan, private),
         )
         output, writing = os.pipe()
-        errors, complaining = os.pipe()
+        errors, exec_errors_writer = os.pipe()
         try:
             if self._all_end_with_unit():
                 # A process that can also read from the pipe can write while there is no runner.
                 both = os.open(f"/proc/self/fd/{writing}", os.O_RDWR)
                 os.close(writing)
                 writing = both
-            pid = processes.fork(lambda: execution.become(program, plan, writing, complaining))
+            pid = processes.fork(
+                lambda: execution.exec_program(program, plan, writing, exec_errors_writer)
+            )
         except OSError:
             os.close(output)
             os.close(errors)
             raise
         finally:
             os.close(writing)
-            os.close(complaining)
+            os.close(exec_errors_writer)
         self._outputs.add(output, plan.author or os.path.basename(words[0]), pid)
         self._started[pid] = command
         self._has_any = True
@@ -77,20 +79,20 @@ class Children:
 
         Whether the main process is still among them.
         """
-        self._leftovers.find()
-        for pipe, pid in self._leftovers.outputs():
+        self._orphans.find()
+        for pipe, pid in self._orphans.outputs():
             with open(f"/proc/{pid}/comm", encoding="utf-8", errors="replace") as file:
                 self._outputs.add(pipe, self._plan.author or file.read().strip(), pid)
-        if main not in self._leftovers:
+        if main not in self._orphans:
             return False
         self._started[main] = command
         return True
 
-    def leftover_ended(self, descriptor: int) -> int | None:
+    def orphan_ended(self, descriptor: int) -> int | None:
         """The process of an earlier runner that has ended, if this descriptor tells of one."""
-        pid = self._leftovers.ended(descriptor)
+        pid = self._orphans.ended(descriptor)
         if pid is not None:
-            self._leftovers.find()  # what it has started has no parent now
+            self._orphans.find()  # what it has started has no parent now
             self._started.pop(pid, None)
         return pid
 
@@ -133,22 +135,22 @@ class Children:
                 processes.send(pid, plan.final_signal)
         else:
             processes.kill_all(os.getpid())
-            if self._leftovers:
+            if self._orphans:
                 processes.kill_marked(self._mark)
 
     def are_gone(self) -> bool:
         """The processes that the KillMode names have ended."""
         if self._plan.kill_mode == "process":
             return not self._started
-        return self._plan.kill_mode == "none" or not (self._has_any or self._leftovers)
+        return self._plan.kill_mode == "none" or not (self._has_any or self._orphans)
 
-    def may_be_killed(self) -> bool:
+    def skips_grace_period(self) -> bool:
         """The rest gets no time to end: `mixed` asks only those that were started here."""
         return self._plan.kill_mode == "mixed" and not self._started
 
     def _all(self) -> dict[int, None]:
         """Each once, and parents first."""
-        return dict.fromkeys((*self._leftovers, *processes.descendants(os.getpid())))
+        return dict.fromkeys((*self._orphans, *processes.descendants(os.getpid())))
 
     def _all_end_with_unit(self) -> bool:
         """All processes end with the unit."""

@@ -1,5 +1,9 @@
 """The tests of `ConditionX=` and `AssertX=`; `run` does them before each start."""
 
+# Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
+# `AS_FILES` in kvraft/_moved.py). Keep `unmet`, and let it use only these attributes of their
+# conditions: `test`, `value`, `negated` and `triggers`.
+
 from __future__ import annotations
 
 import glob
@@ -124,7 +128,7 @@ def _compares(text: str, number: int) -> bool:
     return bool(_OPERATORS[found[1] or ">="](number, size(found[2] + found[3])))
 
 
-def _processors(text: str) -> bool:
+def _cpus(text: str) -> bool:
     return _compares(text, len(os.sched_getaffinity(0)))
 
 
@@ -163,7 +167,7 @@ TESTS: Final[Mapping[str, ConditionTest]] = {
     "Environment": ConditionTest(_is_set, str),
     "User": ConditionTest(_is_user, str),
     "Group": ConditionTest(_is_group, str),
-    "CPUs": ConditionTest(_processors, _processors),
+    "CPUs": ConditionTest(_cpus, _cpus),
     "Memory": ConditionTest(_memory, _memory),
 }
 """By the name after `Condition` or `Assert`."""

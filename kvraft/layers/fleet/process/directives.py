@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 
 
-class Treatment(StrEnum):
+class Support(StrEnum):
     """What fleetd does with a directive."""
 
-    OBEYED = "obeyed"
+    SUPPORTED = "obeyed"
     IGNORED = "harmless to ignore"
-    REFUSED = "refused"
+    REJECTED = "refused"
 
 
 class Group(NamedTuple):
@@ -31,21 +31,21 @@ class Group(NamedTuple):
 
     section: str
     topic: str
-    treatment: Treatment
+    support: Support
     names: str  # `Name=a|b`: these values of a refused directive change nothing, and may stand
     advice: str = ""  # what to do instead, or what is different; without it nothing is
 
 
-_OBEYED, _IGNORED, _REFUSED = Treatment
+_SUPPORTED, _IGNORED, _REJECTED = Support
 _SYSTEMD: Final = "give the unit to machines with systemd, by MachineMetadata="
 
 GROUPS: Final = (
     # --- systemd.unit(5)
-    Group("Unit", "Description", _OBEYED, "Description"),
+    Group("Unit", "Description", _SUPPORTED, "Description"),
     Group(
         "Unit",
         "Dependencies",
-        _OBEYED,
+        _SUPPORTED,
         "Requires Requisite Wants BindsTo BindTo PartOf Conflicts Before After OnFailure "
         "OnSuccess PropagatesStopTo StopPropagatedFrom",
         "on units of the same machine",
@@ -53,7 +53,7 @@ GROUPS: Final = (
     Group(
         "Unit",
         "Conditions",
-        _OBEYED,
+        _SUPPORTED,
         "ConditionPathExists ConditionPathExistsGlob ConditionPathIsDirectory "
         "ConditionPathIsSymbolicLink ConditionPathIsMountPoint ConditionPathIsReadWrite "
         "ConditionDirectoryNotEmpty ConditionFileNotEmpty ConditionFileIsExecutable ConditionHost "
@@ -65,12 +65,15 @@ GROUPS: Final = (
         "AssertGroup AssertCPUs AssertMemory",
     ),
     Group(
-        "Unit", "Start limits", _OBEYED, "StartLimitIntervalSec StartLimitInterval StartLimitBurst"
+        "Unit",
+        "Start limits",
+        _SUPPORTED,
+        "StartLimitIntervalSec StartLimitInterval StartLimitBurst",
     ),
     Group(
         "Unit",
         "Other conditions",
-        _REFUSED,
+        _REJECTED,
         "ConditionPathIsEncrypted ConditionPathIsSocket ConditionNeedsUpdate ConditionFirstBoot "
         "ConditionFirmware ConditionVirtualization ConditionKernelVersion ConditionVersion "
         "ConditionKernelModuleLoaded ConditionCredential ConditionSecurity ConditionCapability "
@@ -86,7 +89,7 @@ GROUPS: Final = (
     Group(
         "Unit",
         "Starts and stops by other units or people",
-        _REFUSED,
+        _REJECTED,
         "Upholds StopWhenUnneeded RefuseManualStart RefuseManualStop "
         "OnSuccessJobMode=replace|fail OnFailureJobMode=replace|fail OnFailureIsolate",
         "let the fleet start and stop the unit",
@@ -94,21 +97,21 @@ GROUPS: Final = (
     Group(
         "Unit",
         "Directories of PrivateTmp= shared with another unit",
-        _REFUSED,
+        _REJECTED,
         "JoinsNamespaceOf",
         "use BindPaths=",
     ),
     Group(
         "Unit",
         "Time limits of jobs",
-        _REFUSED,
+        _REJECTED,
         "JobTimeoutSec=0|infinity JobRunningTimeoutSec=0|infinity",
         "use TimeoutStartSec=",
     ),
     Group(
         "Unit",
         "Actions on the machine",
-        _REFUSED,
+        _REJECTED,
         "JobTimeoutAction=none FailureAction=none SuccessAction=none StartLimitAction=none",
         _SYSTEMD,
     ),
@@ -126,7 +129,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Commands",
-        _OBEYED,
+        _SUPPORTED,
         "Type NotifyAccess ExecCondition ExecStartPre ExecStart ExecStartPost ExecStop "
         "ExecStopPost RemainAfterExit PermissionsStartOnly RootDirectoryStartOnly",
         "Type= may be simple, exec, notify, idle or oneshot",
@@ -134,7 +137,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Restarts and time limits",
-        _OBEYED,
+        _SUPPORTED,
         "Restart RestartSec RestartPreventExitStatus RestartForceExitStatus SuccessExitStatus "
         "TimeoutStartSec TimeoutStopSec TimeoutSec RuntimeMaxSec RuntimeRandomizedExtraSec "
         "StartLimitInterval StartLimitBurst",
@@ -142,7 +145,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "What needs systemd's sockets or bus",
-        _REFUSED,
+        _REJECTED,
         "Sockets OpenFile USBFunctionDescriptors USBFunctionStrings WatchdogSec=0|infinity "
         "ExitType=main RestartMode=normal",
         _SYSTEMD,
@@ -150,14 +153,14 @@ GROUPS: Final = (
     Group(
         "Service",
         "Other ends of a time limit",
-        _REFUSED,
+        _REJECTED,
         "TimeoutStartFailureMode=terminate TimeoutStopFailureMode=terminate",
         "use KillSignal=",
     ),
     Group(
         "Service",
         "Actions on the machine",
-        _REFUSED,
+        _REJECTED,
         "StartLimitAction=none FailureAction=none",
         _SYSTEMD,
     ),
@@ -173,14 +176,14 @@ GROUPS: Final = (
     Group(
         "Service",
         "Who a program is, and where it runs",
-        _OBEYED,
+        _SUPPORTED,
         "User Group SupplementaryGroups WorkingDirectory RootDirectory UMask NoNewPrivileges "
         "CapabilityBoundingSet AmbientCapabilities",
     ),
     Group(
         "Service",
         "Environment, input and output",
-        _OBEYED,
+        _SUPPORTED,
         "Environment EnvironmentFile PassEnvironment UnsetEnvironment ExecSearchPath "
         "StandardInput StandardOutput StandardError SyslogIdentifier SyslogLevelPrefix "
         "IgnoreSIGPIPE",
@@ -189,7 +192,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Directories",
-        _OBEYED,
+        _SUPPORTED,
         "RuntimeDirectory RuntimeDirectoryMode RuntimeDirectoryPreserve StateDirectory "
         "StateDirectoryMode CacheDirectory CacheDirectoryMode LogsDirectory LogsDirectoryMode "
         "ConfigurationDirectory ConfigurationDirectoryMode",
@@ -197,14 +200,14 @@ GROUPS: Final = (
     Group(
         "Service",
         "Limits of a process",
-        _OBEYED,
+        _SUPPORTED,
         "LimitCPU LimitFSIZE LimitDATA LimitSTACK LimitCORE LimitRSS LimitNOFILE LimitAS "
         "LimitNPROC LimitMEMLOCK LimitSIGPENDING LimitMSGQUEUE LimitNICE LimitRTPRIO LimitRTTIME",
     ),
     Group(
         "Service",
         "Users and rights that systemd makes",
-        _REFUSED,
+        _REJECTED,
         "DynamicUser PAMName SecureBits SELinuxContext AppArmorProfile "
         "SmackProcessLabel KeyringMode=inherit Personality",
         "create a user, and name it in User=",
@@ -212,7 +215,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Parts of the disk that a program does not see, or cannot change",
-        _OBEYED,
+        _SUPPORTED,
         "MountAPIVFS BindPaths BindReadOnlyPaths TemporaryFileSystem ReadOnlyPaths "
         "ReadOnlyDirectories InaccessiblePaths InaccessibleDirectories PrivateTmp PrivateDevices "
         "PrivateMounts ProtectSystem ProtectHome ProtectKernelTunables ProtectKernelModules "
@@ -222,7 +225,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Other views of the disk",
-        _REFUSED,
+        _REJECTED,
         "RootImage RootImageOptions RootEphemeral RootHash RootHashSignature RootVerity "
         "RootImagePolicy MountImagePolicy ExtensionImagePolicy MountImages ExtensionImages "
         "ExtensionDirectories NoExecPaths MountFlags=shared ProtectProc=default ProcSubset=all "
@@ -232,7 +235,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Other views of the machine",
-        _REFUSED,
+        _REJECTED,
         "PrivateNetwork NetworkNamespacePath PrivateIPC IPCNamespacePath PrivateUsers PrivatePIDs "
         "PrivateBPF UserNamespacePath ProtectHostname RestrictNamespaces RestrictAddressFamilies "
         "RestrictRealtime RestrictSUIDSGID LockPersonality MemoryDenyWriteExecute "
@@ -242,7 +245,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "Credentials and terminals",
-        _REFUSED,
+        _REJECTED,
         "LoadCredential LoadCredentialEncrypted SetCredential SetCredentialEncrypted "
         "ImportCredential StandardInputText StandardInputData",
         "use EnvironmentFile= or StandardInput=file:",
@@ -270,7 +273,7 @@ GROUPS: Final = (
     Group(
         "Service",
         "How processes are ended",
-        _OBEYED,
+        _SUPPORTED,
         "KillMode KillSignal SendSIGHUP SendSIGKILL FinalKillSignal",
     ),
     Group(
@@ -299,15 +302,15 @@ GROUPS: Final = (
     Group(
         "Service",
         "Filters of control groups",
-        _REFUSED,
+        _REJECTED,
         "DeviceAllow DevicePolicy=auto IPAddressAllow IPAddressDeny IPIngressFilterPath "
         "IPEgressFilterPath BPFProgram SocketBindAllow SocketBindDeny RestrictNetworkInterfaces "
         "NFTSet",
         "filter on the machine, or in a container",
     ),
     # --- systemd.unit(5), [Install]
-    Group("Install", "Units that pull this one in", _OBEYED, "WantedBy RequiredBy"),
-    Group("Install", "Units that keep this one up", _REFUSED, "UpheldBy", "use Restart="),
+    Group("Install", "Units that pull this one in", _SUPPORTED, "WantedBy RequiredBy"),
+    Group("Install", "Units that keep this one up", _REJECTED, "UpheldBy", "use Restart="),
     Group("Install", "What systemctl enable needs", _IGNORED, "Alias Also DefaultInstance"),
 )
 
@@ -331,12 +334,12 @@ _KNOWN: Final = dict(_by_name())
 SECTIONS: Final = tuple(dict.fromkeys(group.section for group in GROUPS))
 
 
-def names(treatment: Treatment, section: str) -> set[str]:
+def names(support: Support, section: str) -> set[str]:
     """The directives of a section that are treated so."""
     return {
         name
         for (place, name), known in _KNOWN.items()
-        if place == section and known.group.treatment is treatment
+        if place == section and known.group.support is support
     }
 
 
@@ -345,11 +348,11 @@ def is_known(option: Option) -> bool:
     return option[:2] in _KNOWN
 
 
-def refusals(file: UnitFile) -> Iterator[str]:
+def rejections(file: UnitFile) -> Iterator[str]:
     """Directives of a unit that are not possible here, each with advice."""
     for option in _current(file):
         known = _KNOWN.get(option[:2])
-        if known is None or known.group.treatment is not _REFUSED:
+        if known is None or known.group.support is not _REJECTED:
             continue
         if option.value.lower() not in known.harmless:
             yield (
@@ -368,7 +371,7 @@ def without_effect(file: UnitFile) -> Iterator[str]:
             yield f"Unknown section '{section}'. Ignoring."
         elif known is None:
             yield f"Unknown key name '{name}' in section '{section}', ignoring."
-        elif known.group.treatment is _IGNORED and known.group.advice:
+        elif known.group.support is _IGNORED and known.group.advice:
             yield f"{name}= in [{section}] has no effect without systemd: {known.group.advice}"
 
 

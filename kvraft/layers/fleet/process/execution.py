@@ -8,14 +8,18 @@ them.
 from __future__ import annotations
 
 import ctypes
+import grp
 import os
+import pwd
 import resource
+import shutil
 import signal
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, NoReturn
 
 from kvraft.layers.fleet.process.exit_status import CODES
 from kvraft.layers.fleet.process.plan import MAIN, PRIVATE_PATHS, Command, MountKind, Plan
+from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
 _HOMELESS: Final = ("", "/", "/nonexistent")
 _NO_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false", "/usr/bin/false")
@@ -29,7 +33,7 @@ class Identity(NamedTuple):
     groups: tuple[int, ...] | None = None
     variables: tuple[tuple[str, str], ...] = ()
 
-    def take(self) -> None:
+    def assume(self) -> None:
         """Become this user. Raises OSError."""
         if self.groups is not None and set(self.groups) != set(os.getgroups()):
             os.setgroups(self.groups)
@@ -43,8 +47,6 @@ def identity(plan: Plan) -> Identity:
     """The identity that a plan names; raises KeyError for an unknown user or group."""
     if not plan.user and not plan.group and not plan.groups:
         return Identity(os.getuid(), os.getgid())
-    import grp
-    import pwd
 
     def group(name: str) -> int:
         return int(name) if name.isdecimal() else grp.getgrnam(name).gr_gid
@@ -71,7 +73,6 @@ def identity(plan: Plan) -> Identity:
 # All that a program may change. What is ignored stays so in the program that is started: Python
 # ignores some, and nohup, for one, others.
 _RESTORED: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
-LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _PR_SET_KEEPCAPS: Final = 8
 _PR_CAPBSET_READ: Final = 23
 _PR_CAPBSET_DROP: Final = 24
@@ -100,10 +101,10 @@ class Program(NamedTuple):
     private: Mapping[str, str] = {}  # this run's directories, by the paths where programs see them
 
 
-def become(program: Program, plan: Plan, output: int, complaints: int) -> NoReturn:
+def exec_program(program: Program, plan: Plan, output: int, exec_errors: int) -> NoReturn:
     """Turn this process into the program, which writes to `output`.
 
-    `complaints` is a pipe that closes when the program is loaded, and else says why it is not.
+    `exec_errors` is a pipe that closes when the program is loaded, and else says why it is not.
     """
     execution = _Execution(program, plan)
     try:
@@ -111,7 +112,7 @@ def become(program: Program, plan: Plan, output: int, complaints: int) -> NoRetu
     except (OSError, KeyError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else str(error)
         step = f"Failed at step {execution.step} spawning {program.path}"
-        os.write(complaints, f"{plan.name}: {step}: {reason}\n".encode("utf-8", "replace"))
+        os.write(exec_errors, f"{plan.name}: {step}: {reason}\n".encode("utf-8", "replace"))
     finally:
         os._exit(CODES[execution.step])
 
@@ -130,8 +131,8 @@ class _Execution:
         _reset_signals(ignores_sigpipe=plan.ignores_sigpipe)
         os.umask(plan.umask)
         self.step = "USER"
-        who = identity(plan)
-        environ = {**dict(who.variables), **self._program.environ}
+        run_as = identity(plan)
+        environ = {**dict(run_as.variables), **self._program.environ}
         self._open_streams(output)
         self.step = "LIMITS"
         if not command.unbound:
@@ -140,7 +141,7 @@ class _Execution:
         if self._program.directive == MAIN or not plan.root_for_main:
             root = plan.root
         if not command.unbound:
-            self._view_disk(root)
+            self._set_up_mounts(root)
         self.step = "CHROOT"
         if root:
             os.chroot(root)
@@ -151,9 +152,9 @@ class _Execution:
         self.step = "GROUP" if plan.group or plan.groups else "USER"
         if not command.as_runner:
             _prctl(_PR_SET_KEEPCAPS, bool(plan.given))
-            who.take()
+            run_as.assume()
             self.step = "CAPABILITIES"
-            if plan.given and who.uid:
+            if plan.given and run_as.uid:
                 _keep_capabilities(plan.given)
         self.step = "NO_NEW_PRIVILEGES"
         if plan.no_new_privileges and not command.unbound:
@@ -171,7 +172,7 @@ class _Execution:
         self.step = "STDERR"
         os.dup2(1 if errors in ("inherit", output) else _opened(errors, journal), 2)
 
-    def _view_disk(self, root: str) -> None:
+    def _set_up_mounts(self, root: str) -> None:
         self.step = "NAMESPACE"
         plan = self._plan
         brings_kernel = bool(root) and plan.has_kernel_in_root
@@ -254,26 +255,19 @@ def _prctl(operation: int, value: int, more: int = 0) -> None:
         raise kernel_error()
 
 
-def kernel_error(what: str = "") -> OSError:
-    """The error of the last call of `LIBC`."""
-    number = ctypes.get_errno()
-    reason = os.strerror(number)
-    return OSError(number, f"{what}: {reason}" if what else reason)
-
-
 def make_directories(plan: Plan) -> None:
     """Make them for the unit's user. Raises OSError, or KeyError for an unknown user."""
     if not plan.folders:
         return
-    who = identity(plan)
-    for folder in plan.folders:
-        os.makedirs(folder.path, exist_ok=True)
+    run_as = identity(plan)
+    for managed in plan.folders:
+        os.makedirs(managed.path, exist_ok=True)
         # The unit's user may have put a link there, to get the directory of another user.
-        descriptor = os.open(folder.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        descriptor = os.open(managed.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
-            os.fchmod(descriptor, folder.mode)
-            if (who.uid, who.gid) != (os.getuid(), os.getgid()):
-                os.fchown(descriptor, who.uid, who.gid)
+            os.fchmod(descriptor, managed.mode)
+            if (run_as.uid, run_as.gid) != (os.getuid(), os.getgid()):
+                os.fchown(descriptor, run_as.uid, run_as.gid)
         finally:
             os.close(descriptor)
 
@@ -302,25 +296,19 @@ def private_tmp_paths(plan: Plan, name: str) -> dict[str, str]:
 def remove_private_tmp(name: str) -> None:
     """Called at the end of the run, or once a later runner finds that it has ended."""
     for path in PRIVATE_PATHS if name else ():
-        _remove(f"{path}/{name}")
+        shutil.rmtree(f"{path}/{name}", ignore_errors=True)
 
 
 def remove_directories(plan: Plan, *, restarts: bool) -> None:
     """Remove those that end with a run; what cannot be removed stays."""
-    for folder in plan.folders:
-        if folder.removed == "always" or (folder.removed == "stop" and not restarts):
-            _remove(folder.path)
+    for managed in plan.folders:
+        if managed.removed == "always" or (managed.removed == "stop" and not restarts):
+            shutil.rmtree(managed.path, ignore_errors=True)
 
 
 def directory_variables(plan: Plan) -> dict[str, str]:
     """Variables that tell the unit's programs where they are."""
     found: dict[str, Iterable[str]] = {}
-    for folder in plan.folders:
-        found[folder.variable] = (*found.get(folder.variable, ()), folder.path)
+    for managed in plan.folders:
+        found[managed.variable] = (*found.get(managed.variable, ()), managed.path)
     return {name: ":".join(paths) for name, paths in found.items()}
-
-
-def _remove(path: str) -> None:
-    import shutil  # few units need it, and each runner is a process of its own
-
-    shutil.rmtree(path, ignore_errors=True)

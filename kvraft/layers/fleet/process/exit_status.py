@@ -48,7 +48,7 @@ class Exit(NamedTuple):
     signal: int = 0
 
     @property
-    def way(self) -> str:
+    def code_name(self) -> str:
         """The value of `$EXIT_CODE`."""
         if self == UNSEEN:
             return ""
@@ -67,7 +67,7 @@ class Exit(NamedTuple):
         if self == UNSEEN:
             return "code=n/a, status=n/a"
         if self.signal:
-            return f"code={self.way}, status={self.signal}/{self.status}"
+            return f"code={self.code_name}, status={self.signal}/{self.status}"
         return f"code=exited, status={self.code}/{_NAMES.get(self.code, 'n/a')}"
 
 

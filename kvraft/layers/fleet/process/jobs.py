@@ -4,6 +4,10 @@ A job ends when each runner has its command: the runners wait for each other. Un
 this needs no unit files, as runners start units, too, by OnFailure=.
 """
 
+# Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
+# `AS_FILES` in kvraft/_moved.py). Keep the signature of `start`. They have the old
+# `kvraft.errors` loaded, so nothing that this module imports may need a newer name from there.
+
 from __future__ import annotations
 
 import contextlib
@@ -19,7 +23,7 @@ from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.unit_directory import (
-    REFUSAL,
+    REJECTION,
     START,
     STATUS,
     STOP,
@@ -173,7 +177,7 @@ def _reason(unit: UnitDirectory) -> str:
     """Why a unit that has no plan cannot start."""
     if not unit.is_loaded():
         return f"Unit {unit.name} not found."
-    return unit.read(REFUSAL) or f"Unit {unit.name} has no plan."
+    return unit.read(REJECTION) or f"Unit {unit.name} has no plan."
 
 
 def _is_left_running(unit: UnitDirectory, before: Status) -> bool:

@@ -51,13 +51,13 @@ class Journal:
         self._open()
 
     def write(self, time_s: float, author: str, pid: int, lines: list[bytes]) -> None:
-        head = f"{round(time_s * 1e6)} {'_'.join(author.split()) or '?'} {pid} ".encode(
+        prefix = f"{round(time_s * 1e6)} {'_'.join(author.split()) or '?'} {pid} ".encode(
             "utf-8", "replace"
         )
-        data = b"".join(head + line + b"\n" for line in lines)
+        data = b"".join(prefix + line + b"\n" for line in lines)
         if self._size and self._size + len(data) > MAX_JOURNAL_BYTES:
             try:
-                self._begin_anew()
+                self._rotate()
             except OSError:  # as below: a full disk costs lines, and not the unit
                 return
         with contextlib.suppress(OSError):
@@ -66,7 +66,7 @@ class Journal:
     def close(self) -> None:
         os.close(self._descriptor)
 
-    def _begin_anew(self) -> None:
+    def _rotate(self) -> None:
         full = self._descriptor
         with contextlib.suppress(FileNotFoundError):  # the last try got as far as this
             os.rename(self._path, self._path + OLDER)
@@ -79,13 +79,13 @@ class Journal:
         self._size = os.fstat(self._descriptor).st_size
 
 
-class Lines:
+class LineSplitter:
     """Cuts what arrives in pieces into lines."""
 
     def __init__(self) -> None:
         self._rest = b""
 
-    def take(self, data: bytes) -> list[bytes]:
+    def feed(self, data: bytes) -> list[bytes]:
         """The lines that are complete now; no data means the end, which completes the last one."""
         *lines, self._rest = (self._rest + data).split(b"\n")
         if self._rest and (not data or len(self._rest) >= MAX_LINE_BYTES):
@@ -163,10 +163,10 @@ def _entry(line: bytes) -> JournalEntry | None:
 class _Source(NamedTuple):
     author: str
     pid: int
-    lines: Lines
+    lines: LineSplitter
 
 
-class Outputs:
+class OutputPipes:
     """The pipes of all programs, as part of a loop that polls."""
 
     def __init__(self, journal: Journal, poll: select.poll, *, has_levels: bool = True) -> None:
@@ -178,7 +178,7 @@ class Outputs:
     def add(self, pipe: int, author: str, pid: int) -> None:
         """Read from a pipe until all that write to it have closed it."""
         os.set_blocking(pipe, False)
-        self._sources[pipe] = _Source(author, pid, Lines())
+        self._sources[pipe] = _Source(author, pid, LineSplitter())
         self._poll.register(pipe, select.POLLIN)
 
     def read(self, pipe: int) -> bool:
@@ -212,7 +212,7 @@ class Outputs:
         """Write lines to the journal as journald does: without blank ones, and without levels."""
         lines = (
             _LEVEL.sub(b"", part.rstrip()) if self._has_levels else part.rstrip()
-            for line in source.lines.take(data)
+            for line in source.lines.feed(data)
             for part in line.split(b"\0")
         )
         if found := [line for line in lines if line]:

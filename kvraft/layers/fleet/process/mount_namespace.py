@@ -4,6 +4,10 @@ Everything that is read-only there is so by the flags of its mount. So a path th
 what is around it becomes a mount first; then each mount gets what the nearest listed path says.
 """
 
+# Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
+# `AS_FILES` in kvraft/_moved.py). Keep `unshare_mounts`, `apply` and `mount_kernel`, and the
+# fields of `Mount`; compare its `kind` by value.
+
 from __future__ import annotations
 
 import contextlib
@@ -14,8 +18,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kvraft.layers.fleet.process.execution import LIBC, kernel_error
 from kvraft.layers.fleet.process.plan import Mount, MountKind
+from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
 _NEW_MOUNTS: Final = 0x20000  # CLONE_NEWNS
 _READ_ONLY, _NO_SUID, _NO_DEVICES, _NO_PROGRAMS, _REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
@@ -29,7 +33,7 @@ _FLAGS: Final = {
     "relatime": 1 << 21,
 }
 _DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty")
-_DEVICE_FOLDERS: Final = ("pts", "shm", "mqueue", "hugepages")
+_DEVICE_DIRECTORIES: Final = ("pts", "shm", "mqueue", "hugepages")
 _DEVICE_LINKS: Final = {
     "fd": "/proc/self/fd",
     "stdin": "/proc/self/fd/0",
@@ -112,7 +116,7 @@ def _make_target(path: str, source: str) -> None:
 
 def _make_devices(path: str) -> None:
     """Make a /dev with harmless devices only, taken from the real one."""
-    names = [name for name in (*_DEVICES, *_DEVICE_FOLDERS) if os.path.exists(f"{path}/{name}")]
+    names = [name for name in (*_DEVICES, *_DEVICE_DIRECTORIES) if os.path.exists(f"{path}/{name}")]
     before = {name: os.open(f"{path}/{name}", os.O_PATH) for name in names}
     _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_PROGRAMS, "mode=755")
     for name, descriptor in before.items():

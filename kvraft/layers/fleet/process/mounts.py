@@ -49,8 +49,8 @@ def mounts(values: Values, plan: Plan) -> tuple[Mount, ...]:
         return ()
     if plan.root:
         raise BackendError("RootDirectory= cannot be combined here with other views of the disk")
-    for folder in plan.folders:
-        found.setdefault(folder.path, Mount(MountKind.WRITABLE, folder.path))
+    for managed in plan.folders:
+        found.setdefault(managed.path, Mount(MountKind.WRITABLE, managed.path))
     return tuple(found[path] for path in sorted(found))
 
 

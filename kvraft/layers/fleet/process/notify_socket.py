@@ -4,6 +4,10 @@ It has no path on the disk, so that programs with another root reach it, too. Th
 sender, and a unit says which senders count.
 """
 
+# Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
+# `AS_FILES` in kvraft/_moved.py). Keep `NotifySocket(poll)` with `address`, `descriptor` and
+# `messages`.
+
 from __future__ import annotations
 
 import os

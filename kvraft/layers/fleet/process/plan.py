@@ -55,7 +55,7 @@ class Exits(NamedTuple):
         return number in self.signals if number else code in self.codes
 
 
-class Folder(NamedTuple):
+class ManagedDirectory(NamedTuple):
     """A directory that a unit gets before it starts, such as RuntimeDirectory=."""
 
     path: str
@@ -140,7 +140,7 @@ class Plan(NamedTuple):
     passed: tuple[str, ...] = ()  # variables of the runner that programs get, too
     unset: tuple[str, ...] = ()
     directory: str = ""  # "~" for that of the user; one after a "-" may be missing
-    folders: tuple[Folder, ...] = ()
+    folders: tuple[ManagedDirectory, ...] = ()
     streams: tuple[str, str, str] = ("null", "journal", "inherit")
     author: str = ""  # in the journal; by default the program's name
     has_levels: bool = True  # lines may begin with their importance, which is not kept
@@ -197,7 +197,7 @@ def from_json(text: str) -> Plan:
     found = Plan(**_known(fields, Plan._fields))
     return found._replace(
         conditions=tuple(Condition(*each) for each in found.conditions),
-        folders=tuple(Folder(*each) for each in found.folders),
+        folders=tuple(ManagedDirectory(*each) for each in found.folders),
         mounts=tuple(Mount(*each) for each in found.mounts),
         limits={name: (soft, hard) for name, (soft, hard) in found.limits.items()},
         clean=_exits(found.clean),

@@ -6,6 +6,7 @@ escape. Those that an earlier runner has left bear a mark in their environment.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import select
 import signal
@@ -26,7 +27,7 @@ from kvraft.lib.program.process_tree import (
 
 KILL_S: Final = 30.0  # until what was killed is gone: milliseconds, longer on a machine that swaps
 
-# Runners that were started before an upgrade load newer modules, which use these names from here.
+# Re-exported: the other modules of this package handle processes through this one alone.
 __all__ = ["adopt_orphans", "descendants", "fork", "kill_all", "send"]
 
 MARK: Final = "KVRAFT_UNIT"
@@ -34,6 +35,7 @@ MARK: Final = "KVRAFT_UNIT"
 has it, too: what it forks keeps the runner's environment until the program begins."""
 TRIGGER: Final = "MONITOR_"
 """Begins the variables that tell a unit about the one whose end has started it."""
+LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _KILL_STEP_S: Final = 0.005
 
 
@@ -87,7 +89,7 @@ def _with_environment(is_meant: Callable[[bytes], bool]) -> Iterator[int]:
 _OUTPUTS: Final = (1, 2)  # the descriptors of stdout and stderr
 
 
-class Leftovers:
+class OrphanedProcesses:
     """Those of one unit, as part of a loop that polls; none until `find` is called."""
 
     def __init__(self, mark: str, poll: select.poll) -> None:
@@ -135,3 +137,10 @@ class Leftovers:
                         seen.add(pipe)
                 except OSError:  # it has ended, or closed it
                     continue
+
+
+def kernel_error(what: str = "") -> OSError:
+    """The error of the last call of `LIBC`."""
+    number = ctypes.get_errno()
+    reason = os.strerror(number)
+    return OSError(number, f"{what}: {reason}" if what else reason)

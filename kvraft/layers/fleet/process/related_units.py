@@ -19,7 +19,7 @@ from kvraft.layers.fleet.process.plan import Plan
 from kvraft.layers.fleet.process.unit_directory import LEFT, UnitDirectory
 
 _ACTIVE: Final = ("active", "activating")
-_NO_START: Final = (Result.DEPENDENCY, Result.ASSERT)
+_START_PREVENTED: Final = (Result.DEPENDENCY, Result.ASSERT)
 
 
 class RelatedUnits:
@@ -57,7 +57,9 @@ class RelatedUnits:
         earlier = self._dependencies.earlier[self._plan.name]
         for name in self._dependencies.needed[self._plan.name]:
             status = self._own.other(name).status()
-            if name in earlier and (status.state is State.FAILED or status.result in _NO_START):
+            if name in earlier and (
+                status.state is State.FAILED or status.result in _START_PREVENTED
+            ):
                 return True
         for name in self._plan.relations.requisite:
             if self._own.other(name).is_loaded() and ACTIVE[self._state(name)] not in _ACTIVE:
@@ -74,7 +76,7 @@ class RelatedUnits:
                 return False
         return True
 
-    def tell_bound(self) -> None:
+    def notify_bound(self) -> None:
         """Tell the units that are bound to this one that it has ended, though it starts again."""
         for name, relations in unit_directory.relations(self._own.directory).items():
             if self._plan.name in relations.binds_to:

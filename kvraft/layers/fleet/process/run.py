@@ -12,13 +12,13 @@ import select
 import signal
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.errors import KvraftError
-from kvraft.layers.fleet.process import execution, lifecycle, processes
+from kvraft.layers.fleet.process import conditions, execution, jobs, lifecycle, processes
 from kvraft.layers.fleet.process.children import Children
 from kvraft.layers.fleet.process.exit_status import UNSEEN, Exit
-from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, Outputs
+from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, OutputPipes
 from kvraft.layers.fleet.process.lifecycle import (
     ACTIVE,
     AT_REST,
@@ -29,7 +29,8 @@ from kvraft.layers.fleet.process.lifecycle import (
     Result,
     State,
 )
-from kvraft.layers.fleet.process.plan import MAIN, Command, Condition, Plan
+from kvraft.layers.fleet.process.notify_socket import NotifySocket
+from kvraft.layers.fleet.process.plan import MAIN, Command, Plan
 from kvraft.layers.fleet.process.processes import KILL_S
 from kvraft.layers.fleet.process.related_units import RelatedUnits
 from kvraft.layers.fleet.process.unit_directory import (
@@ -42,9 +43,6 @@ from kvraft.layers.fleet.process.unit_directory import (
     UnitDirectory,
     start_id,
 )
-
-if TYPE_CHECKING:
-    from kvraft.layers.fleet.process.notify_socket import NotifySocket
 
 POLL_S: Final = 0.1  # how late a unit notices that the one it waits for has started
 _CONDITION: Final = "ExecCondition"
@@ -64,18 +62,18 @@ class Run:
         self._poll.register(commands, select.POLLIN)
         self._poll.register(signals, select.POLLIN)
         self._journal = Journal(unit.journal)
-        self._outputs = Outputs(self._journal, self._poll, has_levels=plan.has_levels)
+        self._outputs = OutputPipes(self._journal, self._poll, has_levels=plan.has_levels)
         self._children = Children(plan, self._outputs, unit.path, self._poll)
         self._related = RelatedUnits(unit, plan, self._poll)
         self._status = Status(boot_id=start_id(), runner=os.getpid(), since=time.time())
         self._saved = Status()
         self._queue: list[tuple[str, Command]] = []  # still to be run in this state
         self._control = 0  # the process that this state waits for
-        self._notices: NotifySocket | None = None
+        self._notify_socket: NotifySocket | None = None
         self._loading = -1  # a pipe that tells whether the main program could be loaded
         self._begun = False  # nothing has prevented the run
         self._started = False  # the unit has been active
-        self._has_given_up = False
+        self._hit_start_limit = False
         self._deadline_s: float | None = None
         self._again = False  # another run is to follow
         self._on_enter: dict[State, Callable[[], Event | None]] = {
@@ -122,7 +120,7 @@ class Run:
                 self._control = main.pid
                 self._queue = [(MAIN, command) for command in commands[at + 1 :]]
             if not self._children.find(main.pid, commands[at]):
-                self._leftover_ended(main.pid)
+                self._orphan_ended(main.pid)
         self._related.read_relations()
         if not self._related.watch_bound():
             self._request_stop()
@@ -130,7 +128,7 @@ class Run:
     def run(self) -> None:
         """Work until the unit is at rest."""
         while self._status.state not in AT_REST:
-            self._turn()
+            self._poll_once()
             self._save()
 
     def finish(self) -> bool:
@@ -149,13 +147,11 @@ class Run:
             names = plan.relations.on_success
         if not names or not self._begun:
             return
-        from kvraft.layers.fleet.process import jobs  # most units never need it
-
         how = status.main.exit if status.main is not None else None
         variables = {
             f"{processes.TRIGGER}UNIT": plan.name,
             f"{processes.TRIGGER}SERVICE_RESULT": str(status.result),
-            f"{processes.TRIGGER}EXIT_CODE": how.way if how else "",
+            f"{processes.TRIGGER}EXIT_CODE": how.code_name if how else "",
             f"{processes.TRIGGER}EXIT_STATUS": how.status if how else "",
         }
         for name in names:
@@ -166,7 +162,7 @@ class Run:
 
     # --- what happens
 
-    def _turn(self) -> None:
+    def _poll_once(self) -> None:
         timeout_ms = None
         if self._deadline_s is not None:
             timeout_ms = max(0.0, (self._deadline_s - time.monotonic()) * 1000)
@@ -177,12 +173,12 @@ class Run:
                 self._read_signals()
             elif descriptor == self._loading:
                 self._check_loaded()
-            elif self._notices is not None and descriptor == self._notices.descriptor:
-                self._read_notices(self._notices)
+            elif self._notify_socket is not None and descriptor == self._notify_socket.descriptor:
+                self._read_notifications(self._notify_socket)
             elif (name := self._related.ended(descriptor)) is not None:
                 self._related_ended(name)
-            elif (pid := self._children.leftover_ended(descriptor)) is not None:
-                self._leftover_ended(pid)
+            elif (pid := self._children.orphan_ended(descriptor)) is not None:
+                self._orphan_ended(pid)
             else:
                 self._outputs.read(descriptor)
         if self._deadline_s is not None and time.monotonic() >= self._deadline_s:
@@ -305,7 +301,7 @@ class Run:
         elif self._status.state is State.STOP_POST and not self._control:
             self._handle(Event.DONE)
 
-    def _leftover_ended(self, pid: int) -> None:
+    def _orphan_ended(self, pid: int) -> None:
         """A process of an earlier runner has ended, and it is not known how."""
         main = self._status.main
         if main is not None and main.pid == pid and main.exit is None:
@@ -336,21 +332,21 @@ class Run:
         if self._loading < 0:
             return
         with contextlib.suppress(BlockingIOError):
-            complaints = os.read(self._loading, READ_BYTES).decode(errors="replace")
+            exec_errors = os.read(self._loading, READ_BYTES).decode(errors="replace")
             self._poll.unregister(self._loading)
             os.close(self._loading)
             self._loading = -1
-            if complaints:  # the process is about to end
-                self._log(complaints.rstrip())
+            if exec_errors:  # the process is about to end
+                self._log(exec_errors.rstrip())
             else:
                 self._control = 0
                 self._handle(Event.DONE)
 
-    def _read_notices(self, notices: NotifySocket) -> None:
+    def _read_notifications(self, notify_socket: NotifySocket) -> None:
         """A program reports its state; only READY=1 counts."""
         main = self._status.main
         senders = self._children.notifiers(main.pid if main is not None else 0)
-        if "READY=1" in list(notices.messages(senders)) and self._status.state is State.START:
+        if "READY=1" in list(notify_socket.messages(senders)) and self._status.state is State.START:
             self._control = 0
             self._handle(Event.DONE)
 
@@ -379,10 +375,10 @@ class Run:
         if self._starts_too_often():
             self._log(f"{plan.name}: Start request repeated too quickly.")
             self._fail(Result.START_LIMIT)
-            self._has_given_up = True
+            self._hit_start_limit = True
             return True
         self._status = self._status._replace(result=Result.SUCCESS)
-        if (unmet := _unmet(plan)) is not None:
+        if (unmet := conditions.unmet(plan.conditions)) is not None:
             if unmet.asserts:
                 self._log(f"Assertion failed for {self._title()}: {unmet}.")
             else:
@@ -410,10 +406,8 @@ class Run:
         return self._run(_CONDITION)
 
     def _start(self) -> Event | None:
-        if self._plan.heard and self._notices is None:
-            from kvraft.layers.fleet.process.notify_socket import NotifySocket  # few units need it
-
-            self._notices = NotifySocket(self._poll)
+        if self._plan.heard and self._notify_socket is None:
+            self._notify_socket = NotifySocket(self._poll)
         event = self._run(MAIN)
         if self._plan.oneshot or self._plan.heard or self._loading >= 0:
             return event
@@ -446,7 +440,7 @@ class Run:
         """An event if all processes have ended that had to."""
         if self._children.are_gone():
             return Event.EMPTY
-        if self._status.state is State.STOP_SIGTERM and self._children.may_be_killed():
+        if self._status.state is State.STOP_SIGTERM and self._children.skips_grace_period():
             return Event.TIMEOUT
         return None
 
@@ -460,7 +454,7 @@ class Run:
             force = False
         elif main is not None and plan.always_again.has(main.code, main.signal):
             force = True
-        final = status.asked or self._has_given_up
+        final = status.asked or self._hit_start_limit
         state = lifecycle.end_state(status.result, Restart(plan.restart), final=final, force=force)
         if self._begun:
             execution.remove_directories(plan, restarts=state is State.AUTO_RESTART)
@@ -484,7 +478,7 @@ class Run:
         self._started = False
         self._status = self._status._replace(restarts=restarts)
         self._log(f"{self._plan.name}: Scheduled restart job, restart counter is at {restarts}.")
-        self._related.tell_bound()
+        self._related.notify_bound()
         return None
 
     def _starts_too_often(self) -> bool:
@@ -509,7 +503,7 @@ class Run:
         directive, command = self._queue.pop(0)
         self._deadline_s = self._deadline_of(self._status.state)
         try:
-            pid, complaints = self._children.start(
+            pid, exec_errors = self._children.start(
                 directive, command, self._variables(directive), self._status.private
             )
         except (OSError, KeyError) as error:
@@ -517,11 +511,11 @@ class Run:
             self._fail(Result.RESOURCES)
             return Event.BROKEN
         if directive == MAIN and self._plan.awaits_exec:
-            os.set_blocking(complaints, False)
-            self._loading = complaints
-            self._poll.register(complaints, select.POLLIN)
+            os.set_blocking(exec_errors, False)
+            self._loading = exec_errors
+            self._poll.register(exec_errors, select.POLLIN)
         else:
-            self._outputs.add(complaints, SYSTEMD, pid)
+            self._outputs.add(exec_errors, SYSTEMD, pid)
         started = Process(directive, " ".join(command.words), pid)
         if directive == MAIN:
             self._status = self._status._replace(main=started)
@@ -533,15 +527,15 @@ class Run:
     def _variables(self, directive: str) -> dict[str, str]:
         """The variables that tell a command of the run so far."""
         found = execution.directory_variables(self._plan)
-        if self._notices is not None:
-            found["NOTIFY_SOCKET"] = self._notices.address
+        if self._notify_socket is not None:
+            found["NOTIFY_SOCKET"] = self._notify_socket.address
         main = self._status.main
         if main is not None and main.exit is None:
             found["MAINPID"] = str(main.pid)
         if directive in _AFTER_MAIN:
             found["SERVICE_RESULT"] = str(self._status.result)
             if main is not None and main.exit is not None and main.exit != UNSEEN:
-                found |= {"EXIT_CODE": main.exit.way, "EXIT_STATUS": main.exit.status}
+                found |= {"EXIT_CODE": main.exit.code_name, "EXIT_STATUS": main.exit.status}
         return found
 
     # --- what is known
@@ -575,14 +569,6 @@ def _line_of(process: Process, commands: Sequence[Command]) -> int:
 def _may_fail(plan: Plan, main: Process) -> bool:
     commands = plan.commands.get(MAIN, ())
     return commands[_line_of(main, commands)].may_fail
-
-
-def _unmet(plan: Plan) -> Condition | None:
-    if not plan.conditions:
-        return None
-    from kvraft.layers.fleet.process import conditions  # few units have any
-
-    return conditions.unmet(plan.conditions)
 
 
 def _result(how: Exit) -> Result:

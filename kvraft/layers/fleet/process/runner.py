@@ -25,7 +25,7 @@ from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 FOUND: Final = "found"
 
 
-def look_after(unit: UnitDirectory, commands: int, ready: int, *, found: bool) -> None:
+def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) -> None:
     """Do one run after the other, as long as another one is wanted.
 
     `found` if the program of the first one runs already.
@@ -69,7 +69,7 @@ def main() -> None:
     os.close(waiting)
     os.umask(UMASK)
     os.chdir("/")
-    look_after(unit, commands, ready, found=found == [FOUND])
+    supervise(unit, commands, ready, found=found == [FOUND])
 
 
 def _catch_signals() -> int:

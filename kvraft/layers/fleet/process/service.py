@@ -20,7 +20,15 @@ from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import command_line, directives, exit_status, mounts
 from kvraft.layers.fleet.process.conditions import ARCHITECTURES, TESTS, absolute
 from kvraft.layers.fleet.process.lifecycle import Restart
-from kvraft.layers.fleet.process.plan import FORMAT, MAIN, UMASK, Condition, Folder, Plan, Relations
+from kvraft.layers.fleet.process.plan import (
+    FORMAT,
+    MAIN,
+    UMASK,
+    Condition,
+    ManagedDirectory,
+    Plan,
+    Relations,
+)
 from kvraft.layers.fleet.process.unit_directory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unit_file import UnitFile
@@ -55,9 +63,9 @@ def this_host(machine_id: str, units: str) -> Host:
     uid, gid = os.getuid(), os.getgid()
     try:
         entry = pwd.getpwuid(uid)
-        user, folder, shell = entry.pw_name, entry.pw_dir, entry.pw_shell
+        user, home, shell = entry.pw_name, entry.pw_dir, entry.pw_shell
     except KeyError:
-        user, folder, shell = str(uid), os.environ.get("HOME", "/"), "/bin/sh"
+        user, home, shell = str(uid), os.environ.get("HOME", "/"), "/bin/sh"
     try:
         group = grp.getgrgid(gid).gr_name
     except KeyError:
@@ -73,19 +81,19 @@ def this_host(machine_id: str, units: str) -> Host:
         uid,
         group,
         gid,
-        folder,
+        home,
         shell,
         units=units,
     )
     if uid == 0:
         return found
-    state = os.environ.get("XDG_STATE_HOME", f"{folder}/.local/state")
+    state = os.environ.get("XDG_STATE_HOME", f"{home}/.local/state")
     return found._replace(
         runtime=os.environ.get("XDG_RUNTIME_DIR", "/run"),
         state=state,
-        cache=os.environ.get("XDG_CACHE_HOME", f"{folder}/.cache"),
+        cache=os.environ.get("XDG_CACHE_HOME", f"{home}/.cache"),
         logs=f"{state}/log",
-        configuration=os.environ.get("XDG_CONFIG_HOME", f"{folder}/.config"),
+        configuration=os.environ.get("XDG_CONFIG_HOME", f"{home}/.config"),
     )
 
 
@@ -110,7 +118,7 @@ COMMANDS: Final = (
 )
 _TYPES: Final = ("simple", "exec", "idle", "oneshot", "notify")
 _KILL_MODES: Final = ("control-group", "mixed", "process", "none")
-_FOLDERS: Final[Mapping[str, Callable[[Host], str]]] = {
+_DIRECTORY_ROOTS: Final[Mapping[str, Callable[[Host], str]]] = {
     "Runtime": lambda host: host.runtime,
     "State": lambda host: host.state,
     "Cache": lambda host: host.cache,
@@ -143,7 +151,7 @@ def translate(
         raise BackendError(f"{name}: only services can be run without systemd")
     if own.is_template:
         raise BackendError(f"{name} is a template: only its instances can run, as {own.prefix}@1")
-    if reasons := list(directives.refusals(file)):
+    if reasons := list(directives.rejections(file)):
         raise BackendError("; ".join(reasons))
     values = Values(file, specifiers(own, host))
     plan = Plan(
@@ -153,9 +161,9 @@ def translate(
         conditions=tuple(_conditions(file, values)),
     )
     plan = _with_commands(plan, values)
-    plan = _with_times(plan, values)
+    plan = _with_timeouts(plan, values)
     plan = _with_exit(plan, values)
-    plan = _with_surroundings(plan, values, host, environ)
+    plan = _with_environment(plan, values, host, environ)
     plan = _with_rights(plan, values)
     plan = plan._replace(mounts=mounts.mounts(values, plan), own_mounts=values.yes("PrivateMounts"))
     return plan._replace(relations=_relations(values, is_present))
@@ -190,7 +198,7 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
     )
 
 
-def _with_times(plan: Plan, values: Values) -> Plan:
+def _with_timeouts(plan: Plan, values: Values) -> Plan:
     limit_s = values.seconds("TimeoutSec", TIMEOUT_S)
     start_limit_s = None if plan.oneshot and not values.last_raw("TimeoutSec") else limit_s
     interval = "StartLimitIntervalSec"
@@ -224,7 +232,7 @@ def _with_exit(plan: Plan, values: Values) -> Plan:
     )
 
 
-def _with_surroundings(plan: Plan, values: Values, host: Host, environ: Mapping[str, str]) -> Plan:
+def _with_environment(plan: Plan, values: Values, host: Host, environ: Mapping[str, str]) -> Plan:
     if values.last_raw("User"):  # who has a home of its own
         environ = {name: value for name, value in environ.items() if name != "HOME"}
     if search := values.text("ExecSearchPath"):
@@ -238,7 +246,7 @@ def _with_surroundings(plan: Plan, values: Values, host: Host, environ: Mapping[
         passed=values.words("PassEnvironment"),
         unset=values.words("UnsetEnvironment"),
         directory=_directory(values),
-        folders=tuple(_folders(values, host)),
+        folders=tuple(_directories(values, host)),
         streams=(
             source,
             _stream(values, "StandardOutput", "journal"),
@@ -268,8 +276,8 @@ def _stream(values: Values, name: str, default: str) -> str:
     return _OUTPUTS[value]
 
 
-def _folders(values: Values, host: Host) -> Iterator[Folder]:
-    for kind, root in _FOLDERS.items():
+def _directories(values: Values, host: Host) -> Iterator[ManagedDirectory]:
+    for kind, root in _DIRECTORY_ROOTS.items():
         directive = f"{kind}Directory"
         mode = values.mode(f"{directive}Mode", 0o755)
         removed = "no"
@@ -282,7 +290,9 @@ def _folders(values: Values, host: Host) -> Iterator[Folder]:
         for word in values.words(directive):
             if word.startswith("/") or ".." in word.split("/") or ":" in word:
                 raise BackendError(f"{directive}={word}: no path below {root(host)}")
-            yield Folder(f"{root(host)}/{word}", f"{kind.upper()}_DIRECTORY", mode, removed)
+            yield ManagedDirectory(
+                f"{root(host)}/{word}", f"{kind.upper()}_DIRECTORY", mode, removed
+            )
 
 
 def _with_rights(plan: Plan, values: Values) -> Plan:

@@ -42,11 +42,11 @@ def shown_state(state: State) -> str:
 
 
 def describe(
-    title: str, path: str, status: Status, now_s: float, refusal: str = ""
+    title: str, path: str, status: Status, now_s: float, rejection: str = ""
 ) -> tuple[str, int]:
     """The lines about a unit, and the exit code of `systemctl status`."""
     active = ACTIVE[status.state]
-    loaded = f"bad-setting (Reason: {refusal})" if refusal else f"loaded ({path})"
+    loaded = f"bad-setting (Reason: {rejection})" if rejection else f"loaded ({path})"
     rows = [("Loaded", loaded), ("Active", _active_text(status, now_s))]
     started = [*status.processes, *([status.main] if status.main else [])]
     rows += [

@@ -87,14 +87,14 @@ LEFT: Final = "left"  # the unit named after it has ended, and is about to start
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"
 RELATIONS: Final = "relations.json"
-REFUSAL: Final = "refusal"
+REJECTION: Final = "refusal"
 STATUS: Final = "status.json"
 _FILE_MODE: Final = 0o644
 _DIRECTORY_MODE: Final = 0o755
 _PIPE_MODE: Final = 0o600  # who can write to it can stop the unit
 _NEW: Final = ".new"
 _FILES: Final = frozenset(
-    f"{UNIT} {PLAN} {RELATIONS} {REFUSAL} {STATUS} control journal journal.1 errors".split()
+    f"{UNIT} {PLAN} {RELATIONS} {REJECTION} {STATUS} control journal journal.1 errors".split()
 )
 _START_TIME: Final = 19  # of the fields after the name in /proc/PID/stat
 
@@ -210,15 +210,15 @@ class UnitDirectory:
         except (FileNotFoundError, NotADirectoryError):
             return False
 
-    def refusal(self) -> str:
+    def rejection(self) -> str:
         """Why it can never run here; empty if it can."""
-        return "" if self.can_run() else self.read(REFUSAL) or "it has no plan"
+        return "" if self.can_run() else self.read(REJECTION) or "it has no plan"
 
     def is_planned(self) -> bool:
         """Whether this release has translated the unit file, or refused it."""
         if self.can_run():
             return self.plan().format == plan.FORMAT
-        return self.read(REFUSAL) is not None
+        return self.read(REJECTION) is not None
 
     def plan(self) -> Plan:
         """Raises FileNotFoundError if there is none."""

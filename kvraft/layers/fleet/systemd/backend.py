@@ -30,7 +30,7 @@ _FILE_MODE: Final = 0o644
 _log = logger("fleet")
 
 
-class UnitFolder:
+class UnitFileDirectory:
     """Unit files by name."""
 
     def __init__(self, directory: str) -> None:
@@ -91,7 +91,7 @@ class SystemdBackend:
     """The units of one machine. See `backend.UnitBackend`; needs dbus-fast, else ImportError."""
 
     def __init__(self, directory: str, user: bool = False) -> None:
-        self._folder = UnitFolder(directory)
+        self._files = UnitFileDirectory(directory)
         self._manager = Manager(user)
         self._user = user
         self._changing = asyncio.Lock()  # held while the loaded units change
@@ -100,7 +100,7 @@ class SystemdBackend:
 
     async def units(self) -> dict[str, str]:
         """See `UnitBackend.units`. A file of which systemd knows nothing is not loaded."""
-        hashes = self._folder.hashes()
+        hashes = self._files.hashes()
         states = await self.states(hashes)
         return {
             name: hashes[name]
@@ -111,11 +111,11 @@ class SystemdBackend:
     async def load(self, name: str, file: UnitFile) -> None:
         if not _can_run(name):
             raise BackendError(f"{name} cannot be loaded: no unit that runs has such a name")
-        paths = [self._folder.path(name)]
+        paths = [self._files.path(name)]
         async with self._changing:
             self._stopping.discard(name)
             try:
-                self._folder.write(name, file)
+                self._files.write(name, file)
                 await self._manager.call("LinkUnitFiles", "asbb", paths, True, True)
                 if any(option.section == "Install" for option in file.options):
                     await self._manager.call("EnableUnitFiles", "asbb", paths, True, True)
@@ -127,7 +127,7 @@ class SystemdBackend:
     async def unload(self, name: str) -> None:
         """See `UnitBackend.unload`. What is in no file here is the machine's own."""
         async with self._changing:
-            if not self._folder.has(name):
+            if not self._files.has(name):
                 return
             await self.stop(name)
             self._stopping.add(name)
@@ -145,8 +145,8 @@ class SystemdBackend:
 
     async def states(self, names: Iterable[str]) -> dict[str, RunState]:
         wanted = dict.fromkeys(names, NOT_FOUND)
-        asked = [name for name in wanted if _can_run(name)]  # one other, and none is answered
-        [units] = await self._manager.call("ListUnitsByNames", "as", asked)
+        valid = [name for name in wanted if _can_run(name)]  # one other, and none is answered
+        [units] = await self._manager.call("ListUnitsByNames", "as", valid)
         return wanted | {unit[0]: RunState(*unit[2:5]) for unit in units}
 
     async def unchanged_for_s(self, name: str) -> float:
@@ -198,7 +198,7 @@ class SystemdBackend:
             await self._if_known("DisableUnitFiles", "asb", [name], True)
             await self._if_known("ResetFailedUnit", "s", name)
         finally:
-            self._folder.remove(name)
+            self._files.remove(name)
 
     async def _if_known(self, method: str, signature: str, *values: object) -> None:
         try:
@@ -228,10 +228,10 @@ async def unit_status(name: str, user: bool) -> tuple[str, int]:
 
 async def unchanged_since_s(name: str, user: bool) -> float:
     """The time of a unit's last change, by `time.monotonic`; 0 if there was none."""
-    said, _ = await _systemctl(user, "show", f"--property={_SINCE}", "--", name)
-    since_us = said.strip().removeprefix(f"{_SINCE}=")
+    text, _ = await _systemctl(user, "show", f"--property={_SINCE}", "--", name)
+    since_us = text.strip().removeprefix(f"{_SINCE}=")
     if not since_us.isdecimal():
-        raise BackendError(f"systemctl does not say since when {name} is so: {said.strip()}")
+        raise BackendError(f"systemctl does not say since when {name} is so: {text.strip()}")
     return int(since_us) / 1_000_000
 
 
@@ -241,11 +241,11 @@ async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
     async with _running("systemctl", *scope, *words) as process:
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
-                said, _ = await process.communicate()
+                text, _ = await process.communicate()
         except TimeoutError:
             reason = f"systemctl {words[0]} {words[-1]} has not ended in {STATUS_TIMEOUT_S:.0f} s"
             raise BackendError(reason) from None
-    return said.decode(errors="replace"), process.returncode or 0
+    return text.decode(errors="replace"), process.returncode or 0
 
 
 async def unit_journal(

@@ -73,9 +73,9 @@ class Manager:
         except (OSError, EOFError) as error:
             raise SystemdError(f"the connection to systemd broke during {method}") from error
         if reply.message_type is self._fast.MessageType.ERROR:
-            raise _refusal(reply.error_name, reply.body)
-        answer: list[Any] = reply.body
-        return answer
+            raise _call_error(reply.error_name, reply.body)
+        body: list[Any] = reply.body
+        return body
 
     async def close(self) -> None:
         """End the connection; a later call makes another one."""
@@ -117,7 +117,7 @@ def bus_address(user: bool, environ: Mapping[str, str]) -> str:
     raise SystemdError("there is no bus of this user: set DBUS_SESSION_BUS_ADDRESS")
 
 
-def _refusal(code: str, body: list[Any]) -> SystemdError:
+def _call_error(code: str, body: list[Any]) -> SystemdError:
     reason = str(body[0]) if body else code
     if code in _NOT_PERMITTED:
         reason += " Run as root, or with systemd-user for the units of this user."

@@ -68,9 +68,9 @@ class World:
 
     async def submit(self, **more):
         """Submit `a.service`."""
-        return await self.ask("PUT", UNIT, json={"options": OPTIONS, **more})
+        return await self.send("PUT", UNIT, json={"options": OPTIONS, **more})
 
-    async def ask(self, method, path, **arguments):
+    async def send(self, method, path, **arguments):
         """Status and text of an answer."""
         async with self.client.request(method, path, **arguments) as response:
             return response.status, await response.text()
@@ -88,12 +88,12 @@ async def world():
 
 async def test_a_submitted_unit_is_found_at_once(world):
     assert await world.submit(desiredState="launched") == (201, "")
-    found = json.loads((await world.ask("GET", UNIT))[1])
+    found = json.loads((await world.send("GET", UNIT))[1])
     assert (found["name"], found["desiredState"]) == ("a.service", "launched")
-    assert await world.ask("PUT", UNIT, json={"desiredState": "loaded"}) == (204, "")
-    assert json.loads((await world.ask("GET", UNIT))[1])["desiredState"] == "loaded"
-    assert await world.ask("DELETE", UNIT) == (204, "")
-    assert await world.ask("GET", "/fleet/v1/units") == (200, "{}")
+    assert await world.send("PUT", UNIT, json={"desiredState": "loaded"}) == (204, "")
+    assert json.loads((await world.send("GET", UNIT))[1])["desiredState"] == "loaded"
+    assert await world.send("DELETE", UNIT) == (204, "")
+    assert await world.send("GET", "/fleet/v1/units") == (200, "{}")
 
 
 async def test_answers_look_like_those_of_fleetd(world):
@@ -105,8 +105,8 @@ async def test_answers_look_like_those_of_fleetd(world):
         assert response.headers["Content-Length"] == "0"
         assert "Content-Type" not in response.headers
     refused = '{"error":{"code":404,"message":""}}'
-    assert await world.ask("GET", "/else") == (404, refused)
-    assert await world.ask("POST", "/metrics") == (404, refused)
+    assert await world.send("GET", "/else") == (404, refused)
+    assert await world.send("POST", "/metrics") == (404, refused)
 
 
 async def test_metadata_is_changed_in_the_order_given(world):
@@ -116,13 +116,13 @@ async def test_metadata_is_changed_in_the_order_given(world):
         {"op": "remove", "path": path},
         {"op": "add", "path": path, "value": {"value": "worker"}},
     ]
-    assert await world.ask("PATCH", "/fleet/v1/machines", json=changes) == (204, "")
-    found = json.loads((await world.ask("GET", "/v1-alpha/machines"))[1])
+    assert await world.send("PATCH", "/fleet/v1/machines", json=changes) == (204, "")
+    found = json.loads((await world.send("GET", "/v1-alpha/machines"))[1])
     assert found["machines"] == [{"id": MACHINE, "metadata": {"role": "worker"}}]
 
 
 async def test_without_its_store_it_serves_its_own_machine_only(monkeypatch):
-    monkeypatch.setattr(api, "REACH_S", 0.01)
+    monkeypatch.setattr(api, "SYNC_TIMEOUT_S", 0.01)
     world = World()  # whose `live` does not run
     async with world.client:
         async with world.client.get("/fleet/v1/machines") as response:
@@ -130,8 +130,8 @@ async def test_without_its_store_it_serves_its_own_machine_only(monkeypatch):
             assert "Server" not in response.headers
             message = "fleet server unable to communicate with etcd"
             assert (await response.json())["error"] == {"code": 503, "message": message}
-        assert (await world.ask("GET", f"{OURS}/status"))[0] == 200
-        assert "fleet_store_connected 0.0" in (await world.ask("GET", "/metrics"))[1]
+        assert (await world.send("GET", f"{OURS}/status"))[0] == 200
+        assert "fleet_store_connected 0.0" in (await world.send("GET", "/metrics"))[1]
 
 
 @pytest.mark.parametrize(
@@ -145,22 +145,22 @@ async def test_a_change_that_fails_says_whether_it_may_have_happened(
     world, fault, message, monkeypatch
 ):
     monkeypatch.setattr("kvraft.testing.fakekeys.CALLER_TIMEOUT_S", 0.0)
-    await world.live.reached(0)
+    await world.live.wait_for_index(0)
     world.store.faults = {len(world.store.calls) + 1: fault}  # after a read
     status, text = await world.submit()
     assert (status, json.loads(text)["error"]["message"]) == (503, message)
 
 
 async def test_a_change_is_made_to_its_end_for_a_client_that_leaves(world):
-    await world.live.reached(0)
+    await world.live.wait_for_index(0)
     asking = asyncio.create_task(world.submit(desiredState="launched"))
     while KEYS.content(NOTHING.hash) not in world.store.nodes:
-        await world.live.changed()
+        await world.live.wait_for_change()
     asking.cancel()
     while "a.service" not in (units := world.live.fleet().units) or (
         units["a.service"].desired != "launched"
     ):
-        await world.live.changed()
+        await world.live.wait_for_change()
 
 
 async def test_a_change_is_not_begun_for_a_client_that_has_gone(world):
@@ -169,7 +169,7 @@ async def test_a_change_is_not_begun_for_a_client_that_has_gone(world):
     with socket.create_connection((server.host, server.port)) as impatient:
         impatient.sendall(b"DELETE /fleet/v1/units/a.service HTTP/1.1\r\nHost: localhost\r\n\r\n")
     # Only now does the server get to run, as after a long stop. It takes clients in their order.
-    await world.ask("PUT", "/fleet/v1/units/b.service", json={"options": OPTIONS})
+    await world.send("PUT", "/fleet/v1/units/b.service", json={"options": OPTIONS})
     assert "a.service" in world.live.fleet().units
     assert not [call for call in world.store.calls if call.startswith("delete")]
 
@@ -178,20 +178,20 @@ async def test_a_change_is_not_begun_for_a_client_that_has_gone(world):
 async def test_a_name_that_no_unit_can_have(world, page):
     for name in ("..%2fx", "%2e%2e", "a%00.service", "x"):
         path = URL(f"/kvraft/v1/units/{name}/{page}", encoded=True)
-        status, text = await world.ask("GET", path)
+        status, text = await world.send("GET", path)
         assert (status, "unit" in json.loads(text)["error"]["message"]) == (400, True)
 
 
 async def test_a_unit_that_another_client_destroys_first(world):
     await world.submit()
     world.store.nodes.clear()  # which `live` does not hear of
-    found = await world.ask("DELETE", UNIT)
+    found = await world.send("DELETE", UNIT)
     assert found == (404, '{"error":{"code":404,"message":"unit does not exist"}}')
 
 
 async def test_a_body_has_a_bound(world):
     body = io.BytesIO(b" " * (MAX_BODY_BYTES + 1))
-    status, text = await world.ask("PUT", UNIT, data=body)
+    status, text = await world.send("PUT", UNIT, data=body)
     assert status == 413
     assert json.loads(text)["error"]["message"] == "the body has more than 1048576 bytes"
 
@@ -201,9 +201,9 @@ async def test_a_body_has_a_bound(world):
 
 async def test_the_whole_fleet_at_once(world):
     empty = (200, '{"leader":"","machines":[],"states":[],"units":[]}')
-    assert await world.ask("GET", "/kvraft/v1/fleet") == empty
+    assert await world.send("GET", "/kvraft/v1/fleet") == empty
     await world.submit()
-    found = json.loads((await world.ask("GET", "/kvraft/v1/fleet"))[1])
+    found = json.loads((await world.send("GET", "/kvraft/v1/fleet"))[1])
     assert [unit["name"] for unit in found["units"]] == ["a.service"]
 
 
@@ -228,7 +228,7 @@ async def test_status_with_the_exit_status_of_systemctl(world):
     ],
 )
 async def test_a_journal(world, query, status, text):
-    found = await world.ask("GET", f"{OURS}/journal{query}")
+    found = await world.send("GET", f"{OURS}/journal{query}")
     assert found[0] == status
     assert text in found[1]
 
@@ -238,7 +238,7 @@ async def test_a_client_that_stops_following_a_journal_makes_place_for_the_next(
     response = await world.client.get(FOLLOW)
     assert await response.content.readline() == b"short 0\n"
     await world.backend.followed.wait()
-    assert (await world.ask("GET", FOLLOW))[0] == 429
+    assert (await world.send("GET", FOLLOW))[0] == 429
     response.close()
     await world.backend.left.wait()
     response = await world.client.get(FOLLOW)
@@ -255,16 +255,16 @@ async def test_followers_do_not_hold_up_the_end(world):
 
 async def test_the_last_lines_of_a_unit_that_failed(world):
     path = f"{OURS}/tail"
-    assert (await world.ask("GET", path))[0] == 404
+    assert (await world.send("GET", path))[0] == 404
     await world.store.set(KEYS.tail("a.service"), "out of memory\n")
-    assert await world.ask("GET", path) == (200, "out of memory\n")
+    assert await world.send("GET", path) == (200, "out of memory\n")
 
 
 async def test_metrics(world):
     await world.submit(desiredState="loaded")
     world.metrics.passes = 2
     world.metrics.done["schedule"] = 1
-    status, text = await world.ask("GET", "/metrics")
+    status, text = await world.send("GET", "/metrics")
     assert status == 200
     for line in (
         "fleet_engine_leader_start_time 0.0",

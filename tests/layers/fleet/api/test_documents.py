@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.api.documents import PageError, cut, read_token, write_token
+from kvraft.layers.fleet.api.documents import PageError, paginate, read_token, write_token
 
 
 def test_a_token_holds_limit_and_page():
@@ -37,11 +37,11 @@ def test_bad_tokens(tokens, reason):
 def test_all_entries_are_on_one_page_each(count, sizes):
     pages, token = [], ""
     while not pages or token:
-        page, token = cut(range(count), read_token([token], 10), 10)
+        page, token = paginate(range(count), read_token([token], 10), 10)
         pages.append(list(page))
     assert [len(page) for page in pages] == sizes
     assert sum(pages, []) == list(range(count))
 
 
 def test_a_page_that_no_token_can_name_is_the_last():
-    assert cut(range(0x10000), 0xFFFF, 1) == (range(0xFFFE, 0xFFFF), "")
+    assert paginate(range(0x10000), 0xFFFF, 1) == (range(0xFFFE, 0xFFFF), "")

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 
 from kvraft.layers.fleet.api.resources import (
     ApiRequest,
+    ApiResponse,
     Destroy,
-    Reply,
+    SetDesiredState,
     SetMetadata,
     Submit,
-    Want,
-    answer,
+    handle,
 )
 from kvraft.layers.fleet.model import DesiredState, Fleet, Machine
 from kvraft.layers.fleet.unit_file import parse
@@ -41,7 +41,7 @@ SLEEPER_OPTIONS = (
 )
 
 
-def ask(line, body="", fleet=FLEET, limit=100, content_types=("application/json",)):
+def send(line, body="", fleet=FLEET, limit=100, content_types=("application/json",)):
     """Ask as `GET /state?unitName=a`, below `/fleet/v1` unless the path has a root."""
     method, _, target = line.partition(" ")
     path, _, query = target.partition("?")
@@ -50,17 +50,17 @@ def ask(line, body="", fleet=FLEET, limit=100, content_types=("application/json"
     pairs = [pair.partition("=") for pair in query.split("&") if pair]
     values = {name: [value for key, _, value in pairs if key == name] for name, _, _ in pairs}
     request = ApiRequest(method, path.replace("//", "/", 1), values, content_types, body.encode())
-    return answer(fleet, request, limit)
+    return handle(fleet, request, limit)
 
 
-def refused(status, message):
+def rejection(status, message):
     text = json.dumps({"error": {"code": status, "message": message}}, separators=(",", ":"))
-    return Reply(status, text)
+    return ApiResponse(status, text)
 
 
 @pytest.mark.parametrize("root", ["/fleet/v1", "/v1-alpha"])
 def test_machines(root):
-    assert ask(f"GET {root}/machines") == Reply(
+    assert send(f"GET {root}/machines") == ApiResponse(
         200,
         f'{{"machines":[{{"id":"{ONE}","primaryIP":"192.168.0.10"}},'
         f'{{"id":"{TWO}","metadata":{{"role":"worker"}},"primaryIP":"192.168.0.11"}}]}}',
@@ -68,7 +68,7 @@ def test_machines(root):
 
 
 def test_a_unit():
-    assert ask("GET /units/web.service") == Reply(
+    assert send("GET /units/web.service") == ApiResponse(
         200,
         f'{{"currentState":"launched","desiredState":"launched","machineID":"{TWO}",'
         f'"name":"web.service","options":{SLEEPER_OPTIONS}}}',
@@ -76,18 +76,18 @@ def test_a_unit():
 
 
 def test_a_global_unit_has_neither_machine_nor_state():
-    found = json.loads(ask("GET /units/all.service").body)
+    found = json.loads(send("GET /units/all.service").body)
     assert list(found) == ["desiredState", "name", "options"]
 
 
 def test_units_are_listed_by_name():
-    units = json.loads(ask("GET /units").body)["units"]
+    units = json.loads(send("GET /units").body)["units"]
     names = [unit["name"] for unit in units]
     assert names == ["all.service", "idle.service", "tt@.service", "web.service"]
 
 
 def test_a_state():
-    assert ask("GET /state/web.service") == Reply(
+    assert send("GET /state/web.service") == ApiResponse(
         200,
         f'{{"hash":"{SLEEPER.hash}","machineID":"{TWO}","name":"web.service",'
         '"systemdActiveState":"active","systemdLoadState":"loaded","systemdSubState":"running"}',
@@ -105,19 +105,19 @@ def test_a_state():
     ],
 )
 def test_states_by_unit_and_machine(query, found):
-    states = json.loads(ask(f"GET /state{query}").body)["states"]
+    states = json.loads(send(f"GET /state{query}").body)["states"]
     assert [f"{state['name'][:3]} {state['machineID'][:4]}" for state in states] == found
 
 
 @pytest.mark.parametrize("path", ["/units", "/state", "/machines", "/state?machineID=nosuch"])
 def test_an_empty_list_is_an_empty_object(path):
-    assert ask(f"GET {path}", fleet=Fleet()) == Reply(200, "{}")
+    assert send(f"GET {path}", fleet=Fleet()) == ApiResponse(200, "{}")
 
 
 def test_a_full_page_leads_to_the_next():
-    page = json.loads(ask("GET /units", limit=3).body)
+    page = json.loads(send("GET /units", limit=3).body)
     assert len(page["units"]) == 3
-    page = json.loads(ask(f"GET /units?nextPageToken={page['nextPageToken']}", limit=3).body)
+    page = json.loads(send(f"GET /units?nextPageToken={page['nextPageToken']}", limit=3).body)
     assert [unit["name"] for unit in page["units"]] == ["web.service"]
     assert "nextPageToken" not in page
 
@@ -145,7 +145,7 @@ def test_a_full_page_leads_to_the_next():
     ],
 )
 def test_refusals(line, status, message):
-    assert ask(line) == refused(status, message)
+    assert send(line) == rejection(status, message)
 
 
 # --- PUT ----------------------------------------------------------------------------------------
@@ -176,15 +176,25 @@ def test_refusals(line, status, message):
             "web.service",
             f'{{"desiredState":"loaded","options":{SLEEPER_OPTIONS}}}',
             204,
-            Want("web.service", DesiredState.LOADED),
+            SetDesiredState("web.service", DesiredState.LOADED),
         ),
-        ("web.service", '{"desiredState":"loaded"}', 204, Want("web.service", DesiredState.LOADED)),
-        ("web.service", '{"DesiredState":"loaded"}', 204, Want("web.service", DesiredState.LOADED)),
+        (
+            "web.service",
+            '{"desiredState":"loaded"}',
+            204,
+            SetDesiredState("web.service", DesiredState.LOADED),
+        ),
+        (
+            "web.service",
+            '{"DesiredState":"loaded"}',
+            204,
+            SetDesiredState("web.service", DesiredState.LOADED),
+        ),
         (
             "tt@.service",
             '{"desiredState":"inactive"}',
             204,
-            Want("tt@.service", DesiredState.INACTIVE),
+            SetDesiredState("tt@.service", DesiredState.INACTIVE),
         ),
         (
             "t2@.service",
@@ -195,7 +205,7 @@ def test_refusals(line, status, message):
     ],
 )
 def test_units_are_submitted_replaced_and_started(name, body, status, change):
-    assert ask(f"PUT /units/{name}", body) == Reply(status, "", (change,))
+    assert send(f"PUT /units/{name}", body) == ApiResponse(status, "", (change,))
 
 
 def options(*lines):
@@ -245,7 +255,7 @@ def options(*lines):
     ],
 )
 def test_units_that_are_refused(name, body, status, message):
-    assert ask(f"PUT /units/{name}", body) == refused(status, message)
+    assert send(f"PUT /units/{name}", body) == rejection(status, message)
 
 
 @pytest.mark.parametrize(
@@ -267,13 +277,13 @@ def test_units_that_are_refused(name, body, status, message):
     ],
 )
 def test_bodies_that_cannot_be_read(body, reason):
-    found = ask("PUT /units/api2.service", body)
-    assert found == refused(400, f"unable to decode body: {reason}")
+    found = send("PUT /units/api2.service", body)
+    assert found == rejection(400, f"unable to decode body: {reason}")
 
 
 def test_a_lone_surrogate_is_replaced():
     body = options("Service|ExecStart|/bin/echo \ud800")
-    (change,) = ask("PUT /units/new.service", body).changes
+    (change,) = send("PUT /units/new.service", body).changes
     assert change.file.values("Service", "ExecStart") == ["/bin/echo \ufffd"]
 
 
@@ -286,12 +296,12 @@ def test_a_lone_surrogate_is_replaced():
     ],
 )
 def test_only_json_is_read(content_types, message):
-    found = ask("PUT /units/api2.service", "{}", content_types=content_types)
-    assert found == refused(415, message)
+    found = send("PUT /units/api2.service", "{}", content_types=content_types)
+    assert found == rejection(415, message)
 
 
 def test_a_character_set_is_welcome():
-    found = ask(
+    found = send(
         "PUT /units/web.service",
         '{"desiredState":"loaded"}',
         content_types=["application/JSON; charset=utf-8"],
@@ -303,14 +313,14 @@ def test_a_character_set_is_welcome():
 
 
 def test_a_unit_is_destroyed():
-    assert ask("DELETE /units/web.service") == Reply(204, "", (Destroy("web.service"),))
+    assert send("DELETE /units/web.service") == ApiResponse(204, "", (Destroy("web.service"),))
 
 
 def test_a_unit_with_an_unknown_wanted_state_can_be_seen_and_mended():
     fleet = a_fleet(a_unit("odd.service", desired=None))
-    assert "desiredState" not in json.loads(ask("GET /units/odd.service", fleet=fleet).body)
-    found = ask("PUT /units/odd.service", '{"desiredState":"loaded"}', fleet=fleet)
-    assert found.changes == (Want("odd.service", DesiredState.LOADED),)
+    assert "desiredState" not in json.loads(send("GET /units/odd.service", fleet=fleet).body)
+    found = send("PUT /units/odd.service", '{"desiredState":"loaded"}', fleet=fleet)
+    assert found.changes == (SetDesiredState("odd.service", DesiredState.LOADED),)
 
 
 def test_metadata_is_changed():
@@ -319,7 +329,7 @@ def test_metadata_is_changed():
         '{"op":"replace","path":"/away/metadata/a.b-c_D","value":{"value":"x"}},'
         f'{{"op":"remove","path":"/{TWO}/metadata/role"}}]'
     )
-    assert ask("PATCH /machines", body, content_types=["text/plain"]) == Reply(
+    assert send("PATCH /machines", body, content_types=["text/plain"]) == ApiResponse(
         204,
         "",
         (
@@ -347,11 +357,11 @@ def test_metadata_is_changed():
 )
 def test_one_bad_operation_spoils_all(operation, message):
     body = f'[{{"op":"remove","path":"/a/metadata/b"}},{operation}]'
-    assert ask("PATCH /machines", body) == refused(400, message)
+    assert send("PATCH /machines", body) == rejection(400, message)
 
 
 def test_the_discovery_document_is_that_of_fleetd_1_0_0_to_the_byte():
-    document = ask("GET /discovery").body
+    document = send("GET /discovery").body
     digest = hashlib.md5(document.encode(), usedforsecurity=False).hexdigest()
     assert digest == "a1cf38cd57f39ef78909990abaf0bd13"
 
@@ -375,8 +385,8 @@ DOCUMENTS = st.recursive(
     st.sampled_from(["PUT /units/web.service", "PUT /units/x.service", "PATCH /machines"]),
 )
 def test_any_document_is_answered_and_refused_ones_change_nothing(document, line):
-    reply = ask(line, json.dumps(document))
-    assert reply.status in (201, 204, 400, 409)
-    if reply.status >= 400:
-        assert reply.changes == ()
-        assert json.loads(reply.body)["error"]["code"] == reply.status
+    api_response = send(line, json.dumps(document))
+    assert api_response.status in (201, 204, 400, 409)
+    if api_response.status >= 400:
+        assert api_response.changes == ()
+        assert json.loads(api_response.body)["error"]["code"] == api_response.status

@@ -32,7 +32,7 @@ async def served(listen, environ=None):
         await runner.cleanup()
 
 
-async def ask(path):
+async def send(path):
     async with (
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(path)) as session,
         session.get("http://fleet/") as response,
@@ -46,10 +46,10 @@ async def test_a_socket_left_by_a_killed_daemon_is_replaced_and_one_in_use_is_no
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(path)
     async with served(f"unix://{path}"):
-        assert await ask(path) == "hello"
+        assert await send(path) == "hello"
         with pytest.raises(CannotListen, match="fleet.sock: another process serves there"):
             await serve(an_application(), f"unix://{path}", {})
-        assert await ask(path) == "hello"
+        assert await send(path) == "hello"
 
 
 def test_a_file_that_is_in_the_way_stays(tmp_path):
@@ -102,17 +102,17 @@ async def test_on_a_socket_that_systemd_has_opened_also_after_a_reload(tmp_path,
     with socket.socket(socket.AF_UNIX) as opened:
         opened.bind(path)
         opened.listen()
-        monkeypatch.setattr(sockets, "FIRST_PASSED", opened.fileno())
+        monkeypatch.setattr(sockets, "LISTEN_FDS_START", opened.fileno())
         for _ in range(2):
             async with served("", environ):
-                assert await ask(path) == "hello"
+                assert await send(path) == "hello"
 
 
 @pytest.mark.parametrize(
     "environ", [{}, {"LISTEN_FDS": "1", "LISTEN_PID": "1"}, {"LISTEN_PID": str(os.getpid())}]
 )
 def test_sockets_for_others_are_left_alone(environ):
-    assert sockets.passed_sockets(environ) == []
+    assert sockets.inherited_sockets(environ) == []
 
 
 @pytest.mark.parametrize(
@@ -141,4 +141,4 @@ def test_addresses_that_are_none(listen, reason):
     ],
 )
 def test_advertised_addresses(listen, url):
-    assert sockets.advertised(listen, "10.0.0.1", {}) == url
+    assert sockets.advertised_url(listen, "10.0.0.1", {}) == url

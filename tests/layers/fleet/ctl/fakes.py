@@ -97,10 +97,10 @@ class FakeFleet:
     def tail(self, name):
         return self.tails.get(name)
 
-    def status_here(self, name):
+    def local_status(self, name):
         return self.statuses.get(name)
 
-    def journal_here(self, name, query, write):
+    def local_journal(self, name, query, write):
         write(f"{name} {' '.join(query.values())}\n".encode())
 
     def close(self):
@@ -169,7 +169,7 @@ def fleetctl(fleet, *words, environ=None, terminal=False):
 
 
 @contextmanager
-def answering(path, reply):
+def serving_once(path, reply):
     """A server at a path that answers one request; the future has the request."""
     with (
         socket.create_server(path, family=socket.AF_UNIX) as listening,

@@ -7,7 +7,8 @@ from contextlib import closing
 import pytest
 
 from kvraft.layers.fleet.ctl.api_driver import ApiDriver
-from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, connect
+from kvraft.layers.fleet.ctl.connect import connect
+from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd
 from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, OLD_FLAGS
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import parse
@@ -15,7 +16,7 @@ from kvraft.lib.cli.errors import TransportError
 from kvraft.lib.cli.flags import parse as parse_flags
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
-from tests.layers.fleet.ctl.fakes import answering, run
+from tests.layers.fleet.ctl.fakes import run, serving_once
 from tests.support.scripted import Stub, answer
 
 UNIT = {
@@ -128,7 +129,7 @@ def test_a_socket_of_another_user():
 
 def test_a_fleetd_that_hangs_up(tmp_path):
     endpoint = f"unix://{tmp_path}/fleet.sock"
-    with answering(f"{tmp_path}/fleet.sock", b""):
+    with serving_once(f"{tmp_path}/fleet.sock", b""):
         ran = run(f"--endpoint={endpoint}", "list-units")
     said = f"no answer from the kvraft-fleetd at {endpoint}: EOF\n"
     assert ran.err == "Error retrieving list of units from repository: " + said

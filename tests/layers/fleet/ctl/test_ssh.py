@@ -5,12 +5,12 @@ import shlex
 import pytest
 
 from kvraft.layers.fleet.ctl import ssh
-from kvraft.layers.fleet.ctl.ssh import Access, Unreachable
+from kvraft.layers.fleet.ctl.ssh import SshError, SshOptions
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import a_fleet, a_unit
 
-ACCESS = Access(known_hosts="/home/me/.fleetctl/known_hosts")
+ACCESS = SshOptions(known_hosts="/home/me/.fleetctl/known_hosts")
 STRICT = [
     *("-o", "ConnectTimeout=10", "-o", "StrictHostKeyChecking=ask"),
     *("-o", 'UserKnownHostsFile="/home/me/.fleetctl/known_hosts"'),
@@ -36,7 +36,7 @@ def test_a_command_on_a_host():
 
 
 def test_a_shell_where_host_keys_do_not_matter():
-    made = ssh.command(Access(username="me", strict=False, timeout_s=0.2), "10.0.0.2")
+    made = ssh.command(SshOptions(username="me", strict=False, timeout_s=0.2), "10.0.0.2")
     settings = ["ConnectTimeout=1", "StrictHostKeyChecking=no", 'UserKnownHostsFile="/dev/null"']
     options = [word for each in (*settings, "LogLevel=ERROR") for word in ("-o", each)]
     assert made == ["ssh", "-l", "me", "-p", "22", *options, "--", "10.0.0.2"]
@@ -74,7 +74,7 @@ def test_hosts_of_tunnels(tunnel, host, port):
 
 @pytest.mark.parametrize("tunnel", [":22", "gate:ssh", "gate:"])
 def test_a_tunnel_to_nowhere(tunnel):
-    with pytest.raises(Unreachable, match="give HOST or HOST:PORT"):
+    with pytest.raises(SshError, match="give HOST or HOST:PORT"):
         ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
 
 
@@ -103,6 +103,6 @@ def test_a_tunnel_to_nowhere(tunnel):
 def test_machines_that_words_mean(look, word, found):
     try:
         answer = look(FLEET, word).id
-    except Unreachable as error:
+    except SshError as error:
         answer = str(error)
     assert answer == found

@@ -34,7 +34,7 @@ def test_one_unit_however_it_was_saved(data):
     ],
 )
 def test_bad_files_are_refused_with_the_line(data, reason, place):
-    with pytest.raises(submission.BadSource, match=reason) as refused:
+    with pytest.raises(submission.UnitSourceError, match=reason) as refused:
         submission.parse_content(data, "web.service")
     assert refused.value.place == place
 
@@ -46,9 +46,9 @@ def test_files_of_arguments(tmp_path):
     assert submission.template_path("web@.service") == submission.template_path("web.service") == ""
     assert submission.read_unit_file(f"{tmp_path}/web.service") is None
     assert submission.read_unit_file(f"{tmp_path}/none/web.service") is None
-    with pytest.raises(submission.BadSource, match="is a directory"):
+    with pytest.raises(submission.UnitSourceError, match="is a directory"):
         submission.read_unit_file(str(tmp_path))
     big = tmp_path / "big.service"
     big.write_bytes(b"#" * (submission.MAX_BYTES + 1))
-    with pytest.raises(submission.BadSource, match="larger than"):
+    with pytest.raises(submission.UnitSourceError, match="larger than"):
         submission.read_unit_file(str(big))

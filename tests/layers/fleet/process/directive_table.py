@@ -22,7 +22,7 @@ def table():
 def _row(group):
     names = ", ".join(f"`{word.partition('=')[0]}`" for word in group.names.split())
     note = f": {group.advice}" if group.advice else ""
-    return f"| {group.topic} | {group.treatment}{note} | {names} |\n"
+    return f"| {group.topic} | {group.support}{note} | {names} |\n"
 
 
 def main():

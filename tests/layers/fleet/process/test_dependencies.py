@@ -9,7 +9,14 @@ from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import State
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.unit_directory import STATUS, Status, start_id
-from tests.layers.fleet.process.units import at_rest, backend_in, logged, reached, service, unit_in
+from tests.layers.fleet.process.units import (
+    at_rest,
+    backend_in,
+    logged,
+    service,
+    unit_in,
+    wait_for_state,
+)
 
 SLEEP = "ExecStart=/bin/sleep 1000"
 LEADER, FOLLOWER = "web@1.service", "announce@1.service"
@@ -26,7 +33,7 @@ async def test_a_bound_unit_starts_after_the_other_and_ends_with_it(backend, tmp
     states = await backend.states([LEADER, FOLLOWER])
     assert [state.sub for state in states.values()] == ["start-pre", "dead"]
     go_on.write_text("true")
-    await reached(backend, FOLLOWER, "running")
+    await wait_for_state(backend, FOLLOWER, "running")
     assert (await backend.states([LEADER]))[LEADER].sub == "running"
 
     os.kill(unit_in(tmp_path, LEADER).status().main.pid, 9)
@@ -40,7 +47,7 @@ async def test_a_unit_that_requires_another_ends_when_that_is_stopped(backend, t
     await backend.load(LEADER, service(SLEEP))
     await backend.load(FOLLOWER, service(SLEEP, unit=f"Requires={LEADER}"))
     await backend.start(FOLLOWER)
-    await reached(backend, FOLLOWER, "running")
+    await wait_for_state(backend, FOLLOWER, "running")
     await backend.stop(LEADER)
     assert await at_rest(unit_in(tmp_path, FOLLOWER)) == "dead"
 
@@ -74,8 +81,8 @@ async def test_two_units_that_come_after_each_other_start(backend):
     await backend.load(LEADER, service(SLEEP, unit=f"After={FOLLOWER}\nWants={FOLLOWER}"))
     await backend.load(FOLLOWER, service(SLEEP, unit=f"After={LEADER}"))
     await backend.start(LEADER)
-    await reached(backend, LEADER, "running")
-    await reached(backend, FOLLOWER, "running")
+    await wait_for_state(backend, LEADER, "running")
+    await wait_for_state(backend, FOLLOWER, "running")
 
 
 @pytest.mark.asyncio
@@ -86,7 +93,7 @@ async def test_other_services_have_to_be_named(tmp_path):
             await backend.start("a.service")
         await backend.load("a.service", service(SLEEP, unit="Requires=etcd2.service"))
         await backend.start("a.service")
-        await reached(backend, "a.service", "running")
+        await wait_for_state(backend, "a.service", "running")
 
 
 def test_dependencies_are_seen_from_both_sides():

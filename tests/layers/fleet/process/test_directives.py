@@ -11,9 +11,9 @@ from kvraft.layers.fleet.process.conditions import TESTS
 from kvraft.layers.fleet.process.directives import (
     GROUPS,
     SECTIONS,
-    Treatment,
+    Support,
     names,
-    refusals,
+    rejections,
     without_effect,
 )
 from kvraft.layers.fleet.process.service import Host, translate
@@ -45,7 +45,7 @@ def test_all_obeyed_directives_are_read(monkeypatch):
 
     monkeypatch.setattr(Values, "raw", note)
     translate("a.service", service("ExecStart=/bin/true"), Host(), {})
-    obeyed = {name for section in SECTIONS for name in names(Treatment.OBEYED, section)}
+    obeyed = {name for section in SECTIONS for name in names(Support.SUPPORTED, section)}
     conditions = {f"{prefix}{test}" for prefix in ("Condition", "Assert") for test in TESTS}
     assert obeyed == (asked | conditions) - {"BusName"}
     assert "BusName" in asked, "it stands for a Type="
@@ -56,8 +56,8 @@ def test_refusals_name_the_directive_and_give_advice():
         for word in group.names.split():
             name, _, harmless = word.partition("=")
             unit = parse(f"[{group.section}]\n{name}=/x\n[Service]\nExecStart=/bin/true\n")
-            if group.treatment is not Treatment.REFUSED:
-                assert list(refusals(unit)) == []
+            if group.support is not Support.REJECTED:
+                assert list(rejections(unit)) == []
                 continue
             assert group.advice
             with pytest.raises(BackendError) as caught:
@@ -66,7 +66,7 @@ def test_refusals_name_the_directive_and_give_advice():
             assert str(caught.value).endswith(group.advice)
             for value in ("no", "", *harmless.split("|")):
                 text = f"[{group.section}]\n{name}=/x\n{name}={value}\n"
-                assert list(refusals(parse(text))) == [], text
+                assert list(rejections(parse(text))) == [], text
 
 
 def test_directives_without_effect_are_listed_once():
@@ -94,7 +94,7 @@ def test_no_directive_of_systemd_is_missing():
         if line.startswith("["):
             section = line.strip("[]")
         elif section in SECTIONS and name:
-            if not any(name in names(treatment, section) for treatment in Treatment):
+            if not any(name in names(support, section) for support in Support):
                 missing.append(f"[{section}] {name}")
     assert missing == []
 

@@ -17,7 +17,7 @@ def test_ends_as_text():
         Exit(signal=37): ("code=killed, status=37/RTMIN+3", "killed", "RTMIN+3"),
         UNSEEN: ("code=n/a, status=n/a", "", ""),
     }
-    assert {how: (str(how), how.way, how.status) for how in shown} == shown
+    assert {how: (str(how), how.code_name, how.status) for how in shown} == shown
 
 
 def test_signals_by_name_and_number():

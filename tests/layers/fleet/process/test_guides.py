@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.layers.fleet.unit_file import parse
-from tests.layers.fleet.process.units import at_rest, logged, said, unit_in
+from tests.layers.fleet.process.units import at_rest, logged, unit_in, wait_for_line
 
 # One process for each container, whose number stands in a file of its name.
 DOCKER = """#!/bin/sh
@@ -65,9 +65,9 @@ async def test_a_web_server_and_its_sidekick(backend, tmp_path, programs):
     await backend.load(sidekick, unit(SIDEKICK, programs))
     await backend.start(web)
     await backend.start(sidekick)
-    await said(backend, web, "apache1 runs")
+    await wait_for_line(backend, web, "apache1 runs")
     machine = '{ "machine": "0682a8f2b6f04ae5a1bbdc6ce4a49a65" }'
-    await said(backend, sidekick, f"set /services/website/apache@1 {machine} --ttl 60")
+    await wait_for_line(backend, sidekick, f"set /services/website/apache@1 {machine} --ttl 60")
     text, code = await backend.status(web)
     assert text.startswith("● apache@1.service - My Apache Frontend\n")
     assert "(code=exited, status=1/FAILURE)" in text

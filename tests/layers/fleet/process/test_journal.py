@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvraft.layers.fleet.process import journal
-from kvraft.layers.fleet.process.journal import Journal, JournalReader, Lines
+from kvraft.layers.fleet.process.journal import Journal, JournalReader, LineSplitter
 
 
 @pytest.fixture
@@ -75,13 +75,13 @@ def test_damaged_lines_are_left_out(path):
 
 def test_pieces_become_lines(monkeypatch):
     monkeypatch.setattr(journal, "MAX_LINE_BYTES", 4)
-    lines = Lines()
-    assert lines.take(b"on") == []
-    assert lines.take(b"e\ntw") == [b"one"]
-    assert lines.take(b"o\n\nlonger") == [b"two", b"", b"long", b"er"]
-    assert lines.take(b"end") == []
-    assert lines.take(b"") == [b"end"]
-    assert lines.take(b"") == []
+    lines = LineSplitter()
+    assert lines.feed(b"on") == []
+    assert lines.feed(b"e\ntw") == [b"one"]
+    assert lines.feed(b"o\n\nlonger") == [b"two", b"", b"long", b"er"]
+    assert lines.feed(b"end") == []
+    assert lines.feed(b"") == [b"end"]
+    assert lines.feed(b"") == []
 
 
 def test_a_full_disk_costs_lines_and_nothing_else(path, monkeypatch):

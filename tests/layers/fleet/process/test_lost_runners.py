@@ -15,10 +15,10 @@ from tests.layers.fleet.process.units import (
     backend_in,
     is_alive,
     logged,
-    reached,
-    said,
     service,
     unit_in,
+    wait_for_line,
+    wait_for_state,
 )
 
 pytestmark = pytest.mark.asyncio
@@ -32,7 +32,7 @@ async def start(backend, *lines, unit=""):
     """Run it, and have the backend see that."""
     await backend.load(NAME, service(*lines, unit=unit))
     await backend.start(NAME)
-    await reached(backend, NAME, "running", "exited")
+    await wait_for_state(backend, NAME, "running", "exited")
 
 
 def kill_runner(directory):
@@ -53,12 +53,12 @@ def kill_all(directory):
 async def test_a_unit_is_found_again_with_its_output_and_ends_in_order(backend, tmp_path):
     os.mkfifo(tmp_path / "in")
     await start(backend, LOOP.replace("@D", str(tmp_path)), "ExecStop=/bin/echo stopping")
-    await said(backend, NAME, "begun")
+    await wait_for_line(backend, NAME, "begun")
     main = kill_runner(tmp_path)
     (tmp_path / "in").write_text("while nobody looked\n")
-    assert await reached(backend, NAME, "running", "failed") == "running"
+    assert await wait_for_state(backend, NAME, "running", "failed") == "running"
     (tmp_path / "in").write_text("later\n")
-    await said(backend, NAME, "later")
+    await wait_for_line(backend, NAME, "later")
     assert unit_in(tmp_path, NAME).status().main.pid == main
     assert is_alive(main)
     await backend.stop(NAME)
@@ -76,11 +76,13 @@ async def test_a_unit_is_found_again_with_its_output_and_ends_in_order(backend, 
 async def test_an_unseen_end_is_a_failure(backend, tmp_path, restarted):
     await start(backend, SLEEP, f"Restart={'on-failure' if restarted else 'no'}")
     main = kill_runner(tmp_path)
-    await reached(backend, NAME, "running")
+    await wait_for_state(backend, NAME, "running")
     os.kill(main, signal.SIGTERM)
     if restarted:
-        await said(backend, NAME, f"{NAME}: Scheduled restart job, restart counter is at 1.")
-        await reached(backend, NAME, "running")
+        await wait_for_line(
+            backend, NAME, f"{NAME}: Scheduled restart job, restart counter is at 1."
+        )
+        await wait_for_state(backend, NAME, "running")
     else:
         assert await at_rest(unit_in(tmp_path, NAME)) == "failed"
         assert f"{NAME}: Failed with result 'lost'." in await logged(backend, NAME)
@@ -89,9 +91,9 @@ async def test_an_unseen_end_is_a_failure(backend, tmp_path, restarted):
 async def test_a_unit_that_ended_with_its_runner_starts_again_but_not_for_ever(backend, tmp_path):
     await start(backend, SLEEP, "StartLimitBurst=2", "StartLimitInterval=1h")
     kill_all(tmp_path)
-    assert await reached(backend, NAME, "running", "failed") == "running"
+    assert await wait_for_state(backend, NAME, "running", "failed") == "running"
     kill_all(tmp_path)
-    assert await reached(backend, NAME, "running", "failed") == "failed"
+    assert await wait_for_state(backend, NAME, "running", "failed") == "failed"
     assert f"{NAME}: Start request repeated too quickly." in await logged(backend, NAME)
 
 
@@ -117,9 +119,9 @@ async def test_a_unit_that_ended_with_fleetd_has_to_be_loaded_again(tmp_path):
 async def test_a_unit_that_was_being_stopped_stays_so(backend, tmp_path):
     await start(backend, SLEEP, "ExecStop=/bin/sleep 1000")
     await backend.stop(NAME)
-    await reached(backend, NAME, "stop")
+    await wait_for_state(backend, NAME, "stop")
     main = kill_runner(tmp_path)
-    assert await reached(backend, NAME, "dead", "running") == "dead"
+    assert await wait_for_state(backend, NAME, "dead", "running") == "dead"
     assert not is_alive(main)
 
 
@@ -137,7 +139,7 @@ async def test_nothing_stays_of_a_unit_that_was_forgotten(backend, tmp_path):
 async def test_a_unit_that_is_active_without_a_process_is_found_again(backend, tmp_path):
     await start(backend, "Type=oneshot", "RemainAfterExit=yes", "ExecStart=/bin/true")
     kill_runner(tmp_path)
-    assert await reached(backend, NAME, "exited", "failed") == "exited"
+    assert await wait_for_state(backend, NAME, "exited", "failed") == "exited"
     assert unit_in(tmp_path, NAME).has_runner()
 
 
@@ -148,7 +150,7 @@ async def test_a_job_goes_on_with_its_next_command(backend, tmp_path):
     await backend.load(NAME, service(*commands))
     await backend.start(NAME)
     kill_runner(tmp_path)
-    await reached(backend, NAME, "start")
+    await wait_for_state(backend, NAME, "start")
     go_on.write_text("true")
     await at_rest(unit_in(tmp_path, NAME))
     assert (await logged(backend, NAME)).count("second") == 1
@@ -179,7 +181,7 @@ async def test_after_all_processes_of_a_machine_died_its_units_start_again(tmp_p
             assert kill_marked(unit_in(tmp_path, name).path)
         async with backend_in(tmp_path) as second:
             await Agent("m1", second).reconcile(fleet(moved="m2"))
-            assert await reached(second, "a.service", "running")
+            assert await wait_for_state(second, "a.service", "running")
             assert unit_in(tmp_path, "a.service").status().main not in mains
             assert not unit_in(tmp_path, "moved.service").is_loaded()
             assert not unit_in(tmp_path, "moved.service").has_runner()

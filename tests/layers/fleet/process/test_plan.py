@@ -10,7 +10,7 @@ from kvraft.layers.fleet.process.plan import (
     Command,
     Condition,
     Exits,
-    Folder,
+    ManagedDirectory,
     Plan,
     Relations,
     from_json,
@@ -21,7 +21,7 @@ PLAN = Plan("a.service", commands={MAIN: (COMMAND,)}, relations=Relations(after=
 FULL = PLAN._replace(
     conditions=(Condition("PathExists", "/a", negated=True),),
     clean=Exits((1,), (2,)),
-    folders=(Folder("/run/a", "RUNTIME_DIRECTORY"),),
+    folders=(ManagedDirectory("/run/a", "RUNTIME_DIRECTORY"),),
     limits={"NOFILE": (1, 2)},
     environ={"A": "1"},
 )

@@ -1,8 +1,13 @@
 """Real processes: the order in which they run, their ends, and the journal."""
 
+import ast
 import asyncio
+import inspect
 import os
+import sys
 from contextlib import aclosing
+from importlib import import_module
+from subprocess import PIPE
 
 import pytest
 
@@ -10,10 +15,10 @@ from tests.layers.fleet.process.units import (
     at_rest,
     is_alive,
     logged,
-    reached,
-    said,
     service,
     unit_in,
+    wait_for_line,
+    wait_for_state,
 )
 
 pytestmark = pytest.mark.asyncio
@@ -36,9 +41,9 @@ async def test_commands_run_in_order(backend, tmp_path):
         "ExecStopPost=/bin/echo stopped",
     )
     await started(backend, unit)
-    await reached(backend, NAME, "running")
+    await wait_for_state(backend, NAME, "running")
     main = unit_in(tmp_path, NAME).status().main
-    await said(backend, NAME, "main")
+    await wait_for_line(backend, NAME, "main")
     await backend.stop(NAME)
     assert await at_rest(unit_in(tmp_path, NAME)) == "dead"
     told = await logged(backend, NAME)
@@ -129,7 +134,7 @@ async def test_no_process_of_a_unit_escapes(backend, tmp_path):
 
 async def test_a_unit_may_stay_active_without_a_process(backend, tmp_path):
     await started(backend, service("Type=oneshot", "RemainAfterExit=yes", "ExecStart=/bin/true"))
-    await reached(backend, NAME, "exited")
+    await wait_for_state(backend, NAME, "exited")
     await backend.stop(NAME)
     assert await at_rest(unit_in(tmp_path, NAME)) == "dead"
 
@@ -142,11 +147,29 @@ async def test_a_start_while_a_unit_ends_follows_the_end(backend, tmp_path):
         backend, service("ExecStart=/bin/sleep 1000", f"ExecStop=/bin/sh -c '. \"{go_on}\"'")
     )
     await backend.stop(NAME)
-    await reached(backend, NAME, "stop")
+    await wait_for_state(backend, NAME, "stop")
     await backend.unload(NAME)
     assert await backend.units() == {}
     await started(backend, service("ExecStart=/bin/sh -c 'echo second; sleep 1000'"))
     assert (await backend.states([NAME]))[NAME].active == "deactivating"
     await asyncio.to_thread(go_on.write_text, "true")
-    await reached(backend, NAME, "running")
-    await said(backend, NAME, "second")
+    await wait_for_state(backend, NAME, "running")
+    await wait_for_line(backend, NAME, "second")
+
+
+async def test_a_runner_imports_nothing_after_its_start():
+    """An upgrade may have replaced the files by then."""
+    code = "import sys, kvraft.layers.fleet.process.runner; print(*sys.modules)"
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=PIPE)
+    loaded = (await process.communicate())[0].decode().split()
+    assert "kvraft.layers.fleet.process.jobs" in loaded
+    for name in (name for name in loaded if name.startswith("kvraft.")):
+        tree = ast.parse(inspect.getsource(import_module(name)))
+        functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
+        imports = [
+            ast.unparse(node)
+            for function in functions
+            for node in ast.walk(function)
+            if isinstance(node, ast.Import | ast.ImportFrom)
+        ]
+        assert not imports or name == "kvraft._moved", name

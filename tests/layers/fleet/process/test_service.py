@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.plan import Exits, Folder
+from kvraft.layers.fleet.process.plan import Exits, ManagedDirectory
 from kvraft.layers.fleet.process.service import Host, specifiers, translate
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import service
@@ -49,7 +49,7 @@ VALUES = [
     ("CapabilityBoundingSet=", "capabilities", ()),
     ("CapabilityBoundingSet=~", "capabilities", None),
     ("StandardOutput=syslog+console", "streams", ("null", "journal", "inherit")),
-    ("StateDirectory=%p/%i", "folders", (Folder("/var/lib/a/1", "STATE_DIRECTORY"),)),
+    ("StateDirectory=%p/%i", "folders", (ManagedDirectory("/var/lib/a/1", "STATE_DIRECTORY"),)),
     ("""Environment="A=x y" B=%i\nEnvironment=C=3""", "environ", "PATH=/bin A=x y B=1 C=3"),
     ("Environment=A=1\nEnvironment=\nEnvironment=B=2", "environ", "PATH=/bin B=2"),
     ("EnvironmentFile=-/etc/%p", "environ_files", ("-/etc/a",)),
@@ -80,7 +80,7 @@ def test_a_directive_counts_in_its_own_section_only():
     assert translated("After=b.service", unit="User=nobody") == translated()
 
 
-REFUSED = [
+REJECTED = [
     ("a.timer", ["ExecStart=/bin/true"], "only services"),
     ("a@.service", ["ExecStart=/bin/true"], "template"),
     ("a.service", ["Type=simple"], "no ExecStart="),
@@ -105,7 +105,7 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("name", "lines", "reason"), REFUSED)
+@pytest.mark.parametrize(("name", "lines", "reason"), REJECTED)
 def test_what_cannot_be_done_is_refused(name, lines, reason):
     with pytest.raises(BackendError, match=reason):
         translate(name, service(*lines), HOST, {})

@@ -25,7 +25,7 @@ from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import PAUSE_S, backend_in, unit_in
 
 _FILE = Path(__file__).with_name("unitcases.txt")
-_FILES = {
+FILES = {
     "1.env": 'OPTS=-Dname="a b"\nPEM="one\ntwo"\n',
     "2.env": "GONE=1\nKEPT=kept\n",
     "who": "echo $(id -u) $(umask) $(ulimit -n) $(pwd)\ngrep -E 'CapBnd|NoNew' /proc/self/status\n",
@@ -55,32 +55,32 @@ class Case(NamedTuple):
     units: dict[str, Unit]
 
 
-def cases(folder):
+def cases(directory):
     """All of them; what their programs need is put into the folder."""
-    folder.chmod(0o755)
-    for name, text in _FILES.items():
-        (folder / name).write_text(text)
-    if not (folder / "open").exists():
-        (folder / "open").mkdir()
-        _make_root(folder / "root")
+    directory.chmod(0o755)
+    for name, text in FILES.items():
+        (directory / name).write_text(text)
+    if not (directory / "open").exists():
+        (directory / "open").mkdir()
+        _make_root(directory / "root")
     text = (
         _FILE.read_text()
-        .replace("@D", str(folder))
-        .replace("@U", folder.name)
+        .replace("@D", str(directory))
+        .replace("@U", directory.name)
         # not the environment's, which may lie in /tmp: machines have one of their own
         .replace("@P", os.path.realpath(sys.executable))
     )
     return [_case(part) for part in text.split("\n== ")[1:]]
 
 
-def _make_root(folder):
+def _make_root(directory):
     """A disk with nothing but a shell."""
     shell = shutil.which("sh") or "/bin/sh"
     found = subprocess.run(["ldd", shell], capture_output=True, text=True, check=True).stdout
-    (folder / "etc").mkdir(parents=True)
-    shutil.copy(shell, folder / "sh")
+    (directory / "etc").mkdir(parents=True)
+    shutil.copy(shell, directory / "sh")
     for library in re.findall(r"(/\S+) \(", found):
-        place = folder / library.lstrip("/")
+        place = directory / library.lstrip("/")
         place.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(library, place)
 
@@ -105,7 +105,7 @@ def _unit(text):
 
 
 @pytest.fixture
-def folder():
+def directory():
     """One that all users can reach."""
     with tempfile.TemporaryDirectory(prefix="kvraft-") as path:
         yield Path(path)
@@ -128,7 +128,7 @@ def differences(of, found):
     )
 
 
-async def on_processes(case, backend, folder):
+async def on_processes(case, backend, directory):
     """Do what a case does, as `systemctl` would."""
     for name, unit in case.units.items():
         await backend.load(name, parse(unit.text))
@@ -136,7 +136,7 @@ async def on_processes(case, backend, folder):
         for name in names:
             if action != "wait":
                 await getattr(backend, action)(name)
-        for unit in (unit_in(folder, name) for name in names):
+        for unit in (unit_in(directory, name) for name in names):
             while unit.status().state in UNSETTLED:  # noqa: ASYNC110
                 await asyncio.sleep(PAUSE_S)
 
@@ -172,10 +172,10 @@ def may_change_rights():
 
 @pytest.mark.skipif(not may_change_rights(), reason="this user may not change what programs may do")
 @pytest.mark.asyncio
-async def test_units_without_systemd(folder):
-    given = cases(folder)
-    async with backend_in(folder) as backend:
-        await asyncio.gather(*(on_processes(case, backend, folder) for case in given))
+async def test_units_without_systemd(directory):
+    given = cases(directory)
+    async with backend_in(directory) as backend:
+        await asyncio.gather(*(on_processes(case, backend, directory) for case in given))
         deadline_s = time.monotonic() + SETTLE_S
         while (found := await left_on_processes(wanted(given), backend)) != wanted(given):
             if time.monotonic() > deadline_s:
@@ -185,11 +185,11 @@ async def test_units_without_systemd(folder):
 
 
 @pytest.mark.skipif(bool(machines.missing()), reason=machines.missing())
-def test_the_same_units_on_systemd(folder):
+def test_the_same_units_on_systemd(directory):
     """What a case expects is what systemd does."""
-    given = cases(folder)
+    given = cases(directory)
     units = {name: unit.text for case in given for name, unit in case.units.items()}
-    with machines.Machine(folder, "d4" * 16, units) as machine:
+    with machines.Machine(directory, "d4" * 16, units) as machine:
         machine.systemctl("enable", "wanted.service")
         machine.systemctl("daemon-reload")
         for action, *names in (step for case in given for step in case.steps):

@@ -73,8 +73,8 @@ def test_a_forgotten_unit_is_not_loaded_and_leaves_nothing(unit):
         pass
 
 
-def files_below(folder):
-    return sorted(path for path in folder.rglob("*") if path.is_file())
+def files_below(directory):
+    return sorted(path for path in directory.rglob("*") if path.is_file())
 
 
 @pytest.mark.asyncio

@@ -24,7 +24,7 @@ def unit_in(directory, name):
     return UnitDirectory(str(directory / "units"), name)
 
 
-async def reached(backend, name, *states):
+async def wait_for_state(backend, name, *states):
     """Wait until a unit is in one of these states, named as systemd does."""
     while (state := (await backend.states([name]))[name].sub) not in states:  # noqa: ASYNC110
         await asyncio.sleep(PAUSE_S)
@@ -67,7 +67,7 @@ async def logged(backend, name):
     return [line async for line in backend.journal(name, 1000, output="cat")]
 
 
-async def said(backend, name, text):
+async def wait_for_line(backend, name, text):
     """Wait until a unit has put out this line."""
     async with aclosing(backend.journal(name, 1000, follow=True, output="cat")) as lines:
         async for line in lines:

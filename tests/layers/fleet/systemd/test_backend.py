@@ -197,10 +197,10 @@ async def test_what_systemctl_and_journalctl_print(machine):
         async with aclosing(follow) as lines:
             while await anext(lines) != "World":
                 pass
-        said, status = await backend.status("talk.service")
-        assert (said.partition("\n")[0], status) == ("● talk.service - Sleeper", 0)
-        said, status = await backend.status("none.service")
-        assert (said, status) == ("Unit none.service could not be found.\n", 4)
+        text, status = await backend.status("talk.service")
+        assert (text.partition("\n")[0], status) == ("● talk.service - Sleeper", 0)
+        text, status = await backend.status("none.service")
+        assert (text, status) == ("Unit none.service could not be found.\n", 4)
 
 
 @pytest.mark.slow

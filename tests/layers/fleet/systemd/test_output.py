@@ -27,9 +27,9 @@ async def read(*, user=False, follow=False):
 
 async def test_the_status_comes_with_the_exit_status(programs):
     programs("systemctl", 'echo "$@"; echo 中 >&2; exit 3')
-    asked = "status --no-pager -l -- a.service\n中\n"
-    assert await backend.unit_status("a.service", False) == (asked, 3)
-    assert await backend.unit_status("a.service", True) == (f"--user {asked}", 3)
+    valid = "status --no-pager -l -- a.service\n中\n"
+    assert await backend.unit_status("a.service", False) == (valid, 3)
+    assert await backend.unit_status("a.service", True) == (f"--user {valid}", 3)
 
 
 async def test_since_when_a_unit_is_what_it_is(programs):

@@ -114,8 +114,8 @@ def web(fleet):
     template = str(fleet.machines[IDS[0]].folder / "web@.service")
     names = [f"web@{number}.service" for number in (1, 2, 3)]
     fleet.ctl("submit", template)
-    said = fleet.ctl("start", *names)
-    assert all(f"Unit {name} launched on " in said for name in names)
+    text = fleet.ctl("start", *names)
+    assert all(f"Unit {name} launched on " in text for name in names)
     wait_until("all are active", lambda: fleet.places().keys() >= set(names), WAIT_S)
     return names
 

@@ -17,7 +17,7 @@ MAKERS: Final = {"bash": scripts.bash, "zsh": scripts.zsh, "fish": scripts.fish}
 
 
 def version(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
-    context.say(f"fleetctl version {VERSION}")
+    context.echo(f"fleetctl version {VERSION}")
     return SUCCESS
 
 

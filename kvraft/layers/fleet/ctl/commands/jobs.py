@@ -12,15 +12,15 @@ from kvraft.layers.fleet import names, requirements
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.ctl.polling import (
     NOT_DONE,
-    Polling,
+    Poller,
     ProgressLine,
     ProgressReports,
-    changing,
-    copies,
-    is_everywhere,
+    is_in_state_everywhere,
+    placed_copies,
     read_fleet,
-    the_unit,
-    unit_in,
+    reporting_change_errors,
+    require_unit,
+    single_unit,
     wait_failed,
     wait_for_state,
 )
@@ -57,7 +57,7 @@ def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
-    name = the_unit(arguments)
+    name = single_unit(arguments)
     try:
         lines = context.driver.tail(name)
     except DriverError as error:
@@ -65,7 +65,7 @@ def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     if lines is None:
         text = "it has not failed within the hour, or its fleetd has no --log-tail"
         raise Failure(f"No lines are kept of {name}: {text}\n", NOT_DONE)
-    context.say(lines.removesuffix("\n"))
+    context.echo(lines.removesuffix("\n"))
     return SUCCESS
 
 
@@ -80,10 +80,10 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         name = names.complete(argument)
         if (file := _file(context, argument, replace=True)) is None:
             continue
-        with changing(name):
+        with reporting_change_errors(name):
             context.driver.create(name, file, DesiredState.LAUNCHED)
         wait_until_steady(context, flags, name, flags.seconds("wait"))
-        context.say(f"{name} is active with the new content")
+        context.echo(f"{name} is active with the new content")
     return SUCCESS
 
 
@@ -101,9 +101,9 @@ def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: floa
     wait_for_state(context, name, "active", timeout_s)
     processes = _processes(context, flags, name)
     progress = ProgressLine(context)
-    for fleet in Polling(context, STEADY_S).fleets("units", "states", only=[name]):
+    for fleet in Poller(context, STEADY_S).fleets("units", "states", only=[name]):
         progress.show("")
-        if not is_everywhere(fleet, unit_in(fleet, name), "active"):
+        if not is_in_state_everywhere(fleet, require_unit(fleet, name), "active"):
             raise wait_failed(context, name, "active no more")
         progress.show(f"{name} is active; for {STEADY_S:g} s it has to stay so")
     progress.show("")
@@ -119,7 +119,7 @@ def _processes(context: Context, flags: Flags, name: str) -> dict[str, str]:
     fleet = read_fleet(context)
     reader = OutputReader(context, flags)
     found = {}
-    for copy in copies(fleet, unit_in(fleet, name)):
+    for copy in placed_copies(fleet, require_unit(fleet, name)):
         if process := _MAIN_PID.search(reader.fleetd_status(fleet, copy)):
             found[copy.target] = process[1]
     return found
@@ -130,7 +130,7 @@ def _processes(context: Context, flags: Flags, name: str) -> dict[str, str]:
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Start a unit, and end with its exit status."""
-    name = the_unit(arguments)
+    name = single_unit(arguments)
     fleet = read_fleet(context, "units", only=[name])
     before = fleet.units.get(name)
     if before is not None and before.desired is not DesiredState.INACTIVE:
@@ -138,9 +138,9 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             f"{name} is {before.desired} already: fleetctl destroy {name}\n", BAD_ARGUMENTS
         )
     file = _file(context, arguments[0], replace=False)
-    if requirements.read(file or unit_in(fleet, name).file).is_global:
+    if requirements.read(file or require_unit(fleet, name).file).is_global:
         raise Failure(f"{name} would run on every machine: leave out Global\n", BAD_ARGUMENTS)
-    with changing(name):
+    with reporting_change_errors(name):
         if file is None:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
@@ -148,13 +148,13 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
         _wait_until_ended(context, name, flags.seconds("timeout"))
         fleet = read_fleet(context)
-        unit = unit_in(fleet, name)
+        unit = require_unit(fleet, name)
         reader = OutputReader(context, flags)
         code = _exit_status(fleet, name, reader.status_text(fleet, unit))
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
-            with changing(name):
+            with reporting_change_errors(name):
                 context.driver.destroy(name)
     return code
 
@@ -164,11 +164,11 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
     progress, reports = ProgressLine(context), ProgressReports(context)
     launched_s = None
     has_run = False
-    for fleet in Polling(context, timeout_s).fleets("units", "states", "machines", only=[name]):
-        unit = unit_in(fleet, name)
-        if fleet.reached(unit) is not DesiredState.LAUNCHED:
+    for fleet in Poller(context, timeout_s).fleets("units", "states", "machines", only=[name]):
+        unit = require_unit(fleet, name)
+        if fleet.current_state(unit) is not DesiredState.LAUNCHED:
             progress.show("")
-            reports.tell(fleet, [name])
+            reports.report(fleet, [name])
             continue
         now_s = context.now_s()
         launched_s = now_s if launched_s is None else launched_s

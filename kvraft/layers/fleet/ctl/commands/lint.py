@@ -44,7 +44,7 @@ def lint(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     for path in arguments:
         for line, text in _findings(path):
             clean = False
-            context.say(f"{path}:{line}: {text}" if line != WHOLE_FILE else f"{path}: {text}")
+            context.echo(f"{path}:{line}: {text}" if line != WHOLE_FILE else f"{path}: {text}")
     return SUCCESS if clean else BAD_ARGUMENTS
 
 
@@ -61,12 +61,12 @@ def _findings(path: str) -> list[Finding]:
         if text is None:
             return [Finding(WHOLE_FILE, "there is no such file")]
         found = findings(name, text, text_of)
-    except submission.BadSource as error:
+    except submission.UnitSourceError as error:
         return [Finding(WHOLE_FILE, str(error))]
-    return sorted([*found, *_ask_systemd(os.path.abspath(path))])
+    return sorted([*found, *_verify_with_systemd(os.path.abspath(path))])
 
 
-def _ask_systemd(path: str) -> list[Finding]:
+def _verify_with_systemd(path: str) -> list[Finding]:
     """The findings of systemd, if it is here."""
     command = ["systemd-analyze", "--man=no", "verify", path]
     try:
@@ -95,13 +95,13 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
         requirements.check(file)
     except requirements.RequirementsError as error:
         found.append(Finding(_section(text), str(error)))
-    for option, complaint in _complaints(file):
-        found.append(Finding(_line(text, option), complaint))
+    for option, problem in _suspicious_options(file):
+        found.append(Finding(_line(text, option), problem))
     found += _partner(name, file, other)
     return sorted(found)
 
 
-def _complaints(file: UnitFile) -> Iterator[tuple[str, str]]:
+def _suspicious_options(file: UnitFile) -> Iterator[tuple[str, str]]:
     """Options of [X-Fleet] that have no effect, or another one than it seems."""
     for option in requirements.unknown_options(file):
         yield option, f"{option}: fleet knows no such option in [{SECTION}]"
@@ -200,11 +200,11 @@ def _line_of(text: str, pattern: str) -> int:
     return text.count("\n", 0, found.end()) + 1 if found else WHOLE_FILE
 
 
-def from_systemd(path: str, said: Sequence[str]) -> list[Finding]:
+def from_systemd(path: str, lines: Sequence[str]) -> list[Finding]:
     """The lines of `systemd-analyze verify` about the file itself.
 
     The others are about this machine, where the unit may never run: a program that is not
     installed, a unit that is not there.
     """
     begins = re.compile(re.escape(path) + r":(\d+): (.+)")
-    return [Finding(int(match[1]), match[2]) for line in said if (match := begins.match(line))]
+    return [Finding(int(match[1]), match[2]) for line in lines if (match := begins.match(line))]

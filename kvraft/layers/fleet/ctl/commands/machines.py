@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl import ssh as ssh_commands
 from kvraft.layers.fleet.ctl.columns import label_of
-from kvraft.layers.fleet.ctl.polling import copies, read_fleet, unit_in
+from kvraft.layers.fleet.ctl.polling import placed_copies, read_fleet, require_unit
 from kvraft.layers.fleet.ctl.unit_output import OutputReader
 from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 MAX_WAITING_LINES: Final = 1000  # a slow terminal slows the readers down, and fills no memory
-FOR_PROGRAMS: Final = ("json", "export")  # formats of journals, whose entries name their machine
+MACHINE_READABLE: Final = (
+    "json",
+    "export",
+)  # formats of journals, whose entries name their machine
 
 Reader = Callable[["Write"], int]
 """Hands over bytes as they come, and returns an exit status. May raise Failure."""
@@ -37,7 +40,7 @@ def ssh(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     words = list(arguments)
     try:
         if not (by_machine or by_unit or words):
-            raise ssh_commands.Unreachable("one machine or unit must be provided")
+            raise ssh_commands.SshError("one machine or unit must be provided")
         fleet = read_fleet(context, "units", "machines")
         if by_machine:
             machine = ssh_commands.machine_by_id(fleet, by_machine)
@@ -45,7 +48,7 @@ def ssh(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             machine = ssh_commands.machine_of_unit(fleet, by_unit)
         else:
             machine = ssh_commands.machine_or_unit(fleet, words.pop(0))
-    except ssh_commands.Unreachable as error:
+    except ssh_commands.SshError as error:
         raise Failure(f"Unable to proceed: {error}\n", BAD_ARGUMENTS) from None
     if words[:1] == ["--"]:
         del words[0]
@@ -63,9 +66,9 @@ def status(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         codes: list[int] = []
         for copy in found:
             if number or codes:
-                context.say("")
+                context.echo("")
             if len(found) > 1:
-                context.say(f"{name} on {label_of(copy.target, fleet.machines)}:")
+                context.echo(f"{name} on {label_of(copy.target, fleet.machines)}:")
             codes.append(reader.status(fleet, copy))
         if code := next(filter(None, codes), SUCCESS):
             return code
@@ -92,7 +95,7 @@ def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         with closing(context.for_thread()) as own:
             return OutputReader(own, flags).journal(fleet, copy, query, sudo=sudo, write=write)
 
-    marks = not query["output"].startswith(FOR_PROGRAMS)
+    marks = not query["output"].startswith(MACHINE_READABLE)
     readers = [
         (f"{copy.target[:SHORT_ID]} | " if marks else "", partial(read, copy)) for copy in found
     ]
@@ -101,14 +104,14 @@ def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
     """The copies of a unit, or that which `--machine` asks for. Raises Failure if there is none."""
-    found = copies(fleet, unit_in(fleet, name))
+    found = placed_copies(fleet, require_unit(fleet, name))
     if not found:
         raise Failure(nowhere.format(name) + "\n", BAD_ARGUMENTS)
     if not (word := flags.text("machine")):
         return found
     try:
         machine = ssh_commands.machine_by_id(fleet, word).id
-    except ssh_commands.Unreachable as error:
+    except ssh_commands.SshError as error:
         raise Failure(f"{word}: {error}\n", BAD_ARGUMENTS) from None
     chosen = [copy for copy in found if copy.target == machine]
     if not chosen:
@@ -147,21 +150,21 @@ def _print_merged(context: Context, readers: Sequence[tuple[str, Reader]], *, at
     codes = []
     for group in groups:
         found: Queue[str | int] = Queue(MAX_WAITING_LINES)
-        for head, reader in group:
+        for prefix, reader in group:
             # Ctrl-C ends the process, whatever these threads are doing.
-            Thread(target=_read_lines, args=(context, head, reader, found), daemon=True).start()
+            Thread(target=_read_lines, args=(context, prefix, reader, found), daemon=True).start()
         running = len(group)
         while running:
             line = found.get()
             if isinstance(line, str):
-                context.say(line)
+                context.echo(line)
             else:
                 codes.append(line)
                 running -= 1
     return next(filter(None, codes), SUCCESS)
 
 
-def _read_lines(context: Context, head: str, reader: Reader, found: Queue[str | int]) -> None:
+def _read_lines(context: Context, prefix: str, reader: Reader, found: Queue[str | int]) -> None:
     """Put each whole line into the queue, and the exit status after the last."""
     rest = b""
 
@@ -169,7 +172,7 @@ def _read_lines(context: Context, head: str, reader: Reader, found: Queue[str | 
         nonlocal rest
         *lines, rest = (rest + data).split(b"\n")
         for line in lines:
-            found.put(head + line.decode("utf-8", "replace"))
+            found.put(prefix + line.decode("utf-8", "replace"))
 
     code = BAD_ARGUMENTS
     try:
@@ -177,7 +180,7 @@ def _read_lines(context: Context, head: str, reader: Reader, found: Queue[str | 
         if rest:
             take(b"\n")
     except Failure as failure:
-        context.warn(head + failure.text.rstrip("\n"))
+        context.warn(prefix + failure.text.rstrip("\n"))
         code = failure.code
     finally:
         found.put(code)

@@ -14,12 +14,12 @@ from kvraft.layers.fleet.ctl.columns import label_of
 from kvraft.layers.fleet.ctl.commands.jobs import wait_until_steady
 from kvraft.layers.fleet.ctl.polling import (
     NOT_DONE,
-    Polling,
+    Poller,
     ProgressLine,
-    changing,
     read_fleet,
-    the_unit,
-    unit_in,
+    reporting_change_errors,
+    require_unit,
+    single_unit,
 )
 from kvraft.layers.fleet.model import SHORT_ID, WEIGHTED, DesiredState, Fleet, Machine, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 
 def why(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     fleet = read_fleet(context)
-    unit = unit_in(fleet, the_unit(arguments))
+    unit = require_unit(fleet, single_unit(arguments))
     for line in reasons(fleet, unit):
-        context.say(line)
+        context.echo(line)
     if unit.needs.avoids:
         _warn_of_leader(context, fleet, "heeds Avoid")
     return SUCCESS if unit.target or unit.needs.is_global else NOT_DONE
@@ -69,7 +69,7 @@ def reasons(fleet: Fleet, unit: Unit) -> list[str]:
 def _warn_of_leader(context: Context, fleet: Fleet, what: str) -> None:
     """Warn if the engine that leads is not ours, as only ours can do some things."""
     leader = fleet.machines.get(fleet.leader)
-    if leader and not leader.is_ours:
+    if leader and not leader.is_kvraft:
         context.warn(f"{leader.id[:SHORT_ID]} leads: only kvraft-fleetd {what}")
 
 
@@ -82,23 +82,23 @@ def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     fleet = read_fleet(context)
     try:
         machine = ssh.machine_by_id(fleet, arguments[0])
-    except ssh.Unreachable as error:
+    except ssh.SshError as error:
         raise Failure(f"{arguments[0]}: {error}\n", BAD_ARGUMENTS) from None
     undo = flags.boolean("undo")
-    with changing(f"the metadata of {machine.id[:SHORT_ID]}"):
+    with reporting_change_errors(f"the metadata of {machine.id[:SHORT_ID]}"):
         context.driver.set_metadata(machine.id, constraints.DRAIN, None if undo else "true")
     if undo:
-        context.say(f"{machine.id[:SHORT_ID]} takes units again")
+        context.echo(f"{machine.id[:SHORT_ID]} takes units again")
         return SUCCESS
     _warn_of_leader(context, fleet, "moves units away")
-    return _wait_until_empty(context, machine, Polling(context, flags.seconds("timeout")))
+    return _wait_until_empty(context, machine, Poller(context, flags.seconds("timeout")))
 
 
-def _wait_until_empty(context: Context, machine: Machine, polling: Polling) -> int:
+def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int:
     """Each unit that leaves gives the next one as much time."""
     progress = ProgressLine(context)
     left: set[str] = set()
-    for fleet in polling.fleets():
+    for fleet in poller.fleets():
         progress.show("")
         here = {unit.name for unit in fleet.units.values() if unit.target == machine.id}
         for name in sorted(left - here):
@@ -106,12 +106,12 @@ def _wait_until_empty(context: Context, machine: Machine, polling: Polling) -> i
             if unit and not unit.target and unit.desired is not DesiredState.INACTIVE:
                 continue  # it is on the way to its next machine
             left.remove(name)
-            polling.extend()
+            poller.extend()
             if unit and unit.target:
-                context.say(f"{name} is on {label_of(unit.target, fleet.machines)}")
+                context.echo(f"{name} is on {label_of(unit.target, fleet.machines)}")
         left |= here
         if not left:
-            context.say(f"{machine.id[:SHORT_ID]} is empty; drain --undo lets it take units again")
+            context.echo(f"{machine.id[:SHORT_ID]} is empty; drain --undo lets it take units again")
             return SUCCESS
         progress.show(f"{machine.id[:SHORT_ID]} still has {', '.join(sorted(left))}")
     progress.show("")
@@ -138,14 +138,14 @@ def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
     weighted = leader is not None and leader.capabilities.get(WEIGHTED, False)
     moves = scheduler.rebalance(fleet, flags.number("max"), weighted=weighted)
     if not moves:
-        context.say("nothing to move")
+        context.echo("nothing to move")
     for move in moves:
         where = f"{move.source[:SHORT_ID]} to {move.target[:SHORT_ID]}"
         state = fleet.states.get((move.unit, move.source))
         if state is None or state.active != "active":
-            context.say(f"{move.unit} stays: it does not run, and would be started again")
+            context.echo(f"{move.unit} stays: it does not run, and would be started again")
             continue
-        context.say(f"{move.unit} from {where}")
+        context.echo(f"{move.unit} from {where}")
         if not flags.boolean("dry-run"):
             _move(context, flags, move.unit)
     return SUCCESS
@@ -155,12 +155,12 @@ def _move(context: Context, flags: Flags, name: str) -> None:
     """Unload a unit and start it again: any engine gives it to the machine with the fewest."""
     timeout_s = flags.seconds("wait")
     try:
-        with changing(name):
+        with reporting_change_errors(name):
             context.driver.set_desired_state(name, DesiredState.INACTIVE)
-        for fleet in Polling(context, timeout_s).fleets("units", only=[name]):
-            if not unit_in(fleet, name).target:
+        for fleet in Poller(context, timeout_s).fleets("units", only=[name]):
+            if not require_unit(fleet, name).target:
                 break
     finally:  # also after Ctrl-C
-        with changing(name):
+        with reporting_change_errors(name):
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
     wait_until_steady(context, flags, name, timeout_s)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.ctl.polling import wait, warn_of_unplaceable
-from kvraft.layers.fleet.ctl.submission import SubmissionRefused, new_files
+from kvraft.layers.fleet.ctl.submission import SubmissionRejected, new_files
 from kvraft.layers.fleet.model import DesiredState, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
@@ -41,12 +41,12 @@ _UNLOAD: Final = _Verb("unload", "unloading", (DesiredState.INACTIVE,))
 # --- towards running --------------------------------------------------------------------
 
 
-def _bring_up(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+def _activate(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     if not arguments:
         return _nothing_given(context)
     try:
         created = _create(verb, context, flags, arguments)
-    except (SubmissionRefused, names.UnitNameError, DriverError) as error:
+    except (SubmissionRejected, names.UnitNameError, DriverError) as error:
         raise _failed(_SUBMIT, error) from None
     if created:
         wait(context, created, _SUBMIT.goals, flags.number("block-attempts"))
@@ -57,9 +57,9 @@ def _bring_up(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[s
     return SUCCESS
 
 
-submit = partial(_bring_up, _SUBMIT)
-load = partial(_bring_up, _LOAD)
-start = partial(_bring_up, _START)
+submit = partial(_activate, _SUBMIT)
+load = partial(_activate, _LOAD)
+start = partial(_activate, _START)
 
 
 def _create(
@@ -78,7 +78,7 @@ def _create(
 # --- and back ---------------------------------------------------------------------------
 
 
-def _bring_down(
+def _deactivate(
     verb: _Verb, done: str, context: Context, flags: Flags, arguments: Sequence[str]
 ) -> int:
     if not arguments:
@@ -91,8 +91,8 @@ def _bring_down(
     return SUCCESS
 
 
-stop = partial(_bring_down, _STOP, "stopped")
-unload = partial(_bring_down, _UNLOAD, "unloaded")
+stop = partial(_deactivate, _STOP, "stopped")
+unload = partial(_deactivate, _UNLOAD, "unloaded")
 
 
 def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -110,10 +110,10 @@ def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             context.warn(f"Unit({unit.name}) already loaded, starting.")
         try:
             if unit.desired is not DesiredState.LOADED:
-                _want(verb, context, unit, DesiredState.LOADED)
+                _set_desired_state(verb, context, unit, DesiredState.LOADED)
                 wait(context, [unit.name], _STOP.goals, attempts)
         finally:  # also after Ctrl-C: the unit must not stay stopped
-            _want(verb, context, unit, DesiredState.LAUNCHED)
+            _set_desired_state(verb, context, unit, DesiredState.LAUNCHED)
         wait(context, [unit.name], _START.goals, attempts)
         if unit.desired is not DesiredState.LOADED:
             context.warn(f"Unit({unit.name}) was restarted.")
@@ -130,7 +130,7 @@ def destroy(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         for name in _completed(arguments):
             if name in known:
                 context.driver.destroy(name)
-                context.say(f"Destroyed {name}")
+                context.echo(f"Destroyed {name}")
     except DriverError as error:
         raise _failed(verb, error) from None
     if not known:
@@ -188,11 +188,11 @@ def _check_active(verb: _Verb, units: Sequence[Unit]) -> None:
 def _move(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) -> list[str]:
     """Bring units where the verb wants them, and wait; returns the names of the local ones."""
     for unit in units:
-        _want(verb, context, unit, verb.goals[0])
+        _set_desired_state(verb, context, unit, verb.goals[0])
         if unit.needs.is_global:
-            context.say(f"Triggered global unit {unit.name} {verb.name}")
+            context.echo(f"Triggered global unit {unit.name} {verb.name}")
         elif flags.boolean("no-block"):
-            context.say(f"Triggered unit {unit.name} {verb.name}")
+            context.echo(f"Triggered unit {unit.name} {verb.name}")
     if verb in (_LOAD, _START):
         if everywhere := [unit.name for unit in units if unit.needs.is_global]:
             warn_of_unplaceable(context, everywhere)
@@ -202,7 +202,7 @@ def _move(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) ->
     return local
 
 
-def _want(verb: _Verb, context: Context, unit: Unit, desired: DesiredState) -> None:
+def _set_desired_state(verb: _Verb, context: Context, unit: Unit, desired: DesiredState) -> None:
     try:
         context.driver.set_desired_state(unit.name, desired)
     except DriverError as error:

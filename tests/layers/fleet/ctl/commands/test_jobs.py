@@ -98,7 +98,7 @@ def test_a_version_that_is_started_again_and_again(fleet, files, monkeypatch):
     def status(_name):
         return UnitStatus(f"Main PID: {int(fleet.now_s)} (new)\n", 0)
 
-    monkeypatch.setattr(fleet, "status_here", status)
+    monkeypatch.setattr(fleet, "local_status", status)
     assert fleetctl(fleet, "roll", "web.service") == (
         *(1, ""),
         "web.service has died and was started again within 5 s\n",

@@ -13,7 +13,7 @@ import pytest
 
 from kvraft.layers.fleet.ctl.driver import UnitStatus
 from kvraft.layers.fleet.model import DesiredState, Machine
-from tests.layers.fleet.ctl.fakes import FakeFleet, answering, fleetctl
+from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl, serving_once
 from tests.support.scripted import answer
 
 HERE, THERE = "0682a8f2b6f04ae5", "90c1e40ca1e749ab"
@@ -79,7 +79,7 @@ def test_the_fleetd_of_the_machine_tells(fleet, tmp_path, capfd):
     there = fleet.machines[THERE]
     fleet.machines[THERE] = replace(there, api_url=f"unix://{tmp_path}/fleet.sock")
     told = "far@1.service - fine\n"
-    with answering(f"{tmp_path}/fleet.sock", answer(200, told, X_Exit_Status=3)) as asked:
+    with serving_once(f"{tmp_path}/fleet.sock", answer(200, told, X_Exit_Status=3)) as asked:
         assert run(fleet, "status", "far@1") == (3, told, "")
         assert asked.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
 

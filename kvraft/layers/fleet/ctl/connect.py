@@ -1,0 +1,126 @@
+"""Creates the driver that the global options select. Each driver is imported only when needed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from kvraft.layers.fleet.ctl.driver import Driver
+from kvraft.layers.fleet.ctl.table import DEFAULT_ENDPOINT
+from kvraft.lib.cli.errors import BAD_ARGUMENTS, ConfigError, Failure
+from kvraft.lib.cli.url import Url, UrlError, parse_url
+from kvraft.lib.quoting import quote
+
+if TYPE_CHECKING:
+    import ssl
+
+    from kvraft.layers.fleet.ctl.tunnel import Tunnel
+    from kvraft.lib.cli.flags import Flags
+    from kvraft.lib.cli.tls import TlsFiles
+
+STORE_PORTS: Final = (2379, 4001)  # endpoints with these ports are those of the store
+STORE_ENDPOINT: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
+SOCKET_HOST: Final = "domain-sock"  # what URLs call a socket in the file system
+
+
+def connect(options: Flags, warn: Callable[[str], None]) -> Driver:
+    """The fleet that the options name; nothing is asked of it yet. Raises Failure.
+
+    `warn` prints what people should know about the fleet.
+    """
+    endpoint = options.text("endpoint")
+    try:
+        kind = options.text("driver") or _kind_of(endpoint)
+        if kind.lower() == "api":
+            return _api(options, endpoint)
+        if kind.lower() == "etcd":
+            return _store(
+                options, STORE_ENDPOINT if endpoint == DEFAULT_ENDPOINT else endpoint, warn
+            )
+        raise UrlError(f"unrecognized driver {quote(kind)}")
+    except (ConfigError, ValueError, OSError) as error:
+        text = error.message if isinstance(error, ConfigError) else str(error)
+        raise Failure(f"Unable to initialize client: {text}\n", BAD_ARGUMENTS) from None
+
+
+def _kind_of(endpoint: str) -> str:
+    return "etcd" if parse_url(endpoint.partition(",")[0]).address[1] in STORE_PORTS else "API"
+
+
+def _api(options: Flags, endpoint: str) -> Driver:
+    from kvraft.layers.fleet.ctl.api_driver import ApiDriver
+    from kvraft.lib.cli.http import Transport, unix_socket
+
+    url = parse_url(endpoint.partition(",")[0])
+    timeout_s = options.seconds("request-timeout")
+    if url.scheme in ("unix", "file"):
+        if url.host:
+            raise UrlError(f'unable to connect to host {quote(url.host)} with scheme "unix"')
+        dial = unix_socket(url.path)
+        url = Url("http", SOCKET_HOST)
+    elif url.scheme in ("http", "https"):
+        dial = None
+    else:
+        raise UrlError("URL scheme undefined")
+    if tunnel := _tunnel(options, endpoint):
+        dial = unix_socket(tunnel.address)
+    transport = Transport(lambda: _tls(options), timeout_s, dial)
+    return ApiDriver(transport, url, endpoint, timeout_s, tunnel)
+
+
+def _store(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Driver:
+    from kvraft.client.client import Client
+    from kvraft.layers.fleet.ctl.store_driver import StoreDriver
+    from kvraft.layers.fleet.records import Keys
+
+    files = tls_files(options)
+    if tunnel := _tunnel(options, endpoints, tcp=True):
+        endpoints = f"{parse_url(endpoints.partition(',')[0]).scheme}://{tunnel.address}"
+    client = Client(
+        endpoints,
+        timeout_s=options.seconds("request-timeout"),
+        ca_file=files.ca or None,
+        cert_file=files.cert or None,
+        key_file=files.key or None,
+    )
+    return StoreDriver(client, Keys(options.text("etcd-key-prefix")), warn, tunnel)
+
+
+def _tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel | None:
+    """The tunnel to the first endpoint if --tunnel is given. Raises Failure."""
+    if not options.text("tunnel"):
+        return None
+    from kvraft.layers.fleet.ctl.ssh import SshError
+    from kvraft.layers.fleet.ctl.tunnel import Tunnel, read_ssh_options
+
+    url = parse_url(endpoints.partition(",")[0])
+    host, port = url.address
+    target = url.path if url.scheme == "unix" else f"{f'[{host}]' if ':' in host else host}:{port}"
+    try:
+        return Tunnel(read_ssh_options(options), target, tcp=tcp)
+    except SshError as error:
+        text = f"Unable to initialize client: failed initializing SSH client: {error}\n"
+        raise Failure(text, BAD_ARGUMENTS) from None
+
+
+def _tls(options: Flags) -> ssl.SSLContext:
+    from kvraft.lib.cli.tls import make_context
+
+    return make_context(tls_files(options))
+
+
+def tls_files(options: Flags) -> TlsFiles:
+    from kvraft.lib.cli.tls import TlsFiles
+
+    names = ("ca", "cert", "key")
+    return TlsFiles(
+        *(options.text(f"{name}-file") or options.text(f"etcd-{name}file") for name in names)
+    )
+
+
+def fleetd_at(options: Flags, url: str) -> Driver | None:
+    """Another fleetd than the one that the options name, None if that is no address."""
+    try:
+        return _api(options, url)
+    except UrlError:
+        return None

@@ -1,0 +1,145 @@
+"""Units started by the process backend of an earlier release survive an in-place upgrade.
+
+Their runners are Python processes that keep the old modules loaded, have no import hook for moved
+modules, and import some modules only when a unit first needs them.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster import released
+from tests.layers.fleet.process.test_unit_cases import FILES, may_change_rights
+from tests.layers.fleet.process.units import (
+    MACHINE,
+    at_rest,
+    backend_in,
+    logged,
+    service,
+    unit_in,
+    wait_for_line,
+    wait_for_state,
+)
+
+COMMIT: Final = "59d648a2"
+SLEEP: Final = "ExecStart=/bin/sleep 1000"
+# Stands in for the old fleetd: starts the unit that each line of input names.
+OLD_FLEETD: Final = """
+import asyncio, sys
+from kvraft.fleet.process.backend import ProcessBackend
+from kvraft.fleet.unitfile import parse
+
+backend = ProcessBackend(sys.argv[1], sys.argv[2])
+for name, text in zip(sys.argv[3::2], sys.argv[4::2]):
+    asyncio.run(backend.load(name, parse(text)))
+for line in sys.stdin:
+    asyncio.run(backend.start(line.strip()))
+    print("started", flush=True)
+"""
+
+pytestmark = [
+    pytest.mark.released,
+    pytest.mark.skipif(bool(released.missing(COMMIT)), reason=released.missing(COMMIT)),
+]
+
+
+def upgrade(site: Path) -> None:
+    """Replace the installed files by a build of this tree, as pip does."""
+    for package in released.PACKAGES:
+        shutil.rmtree(site / package)
+    command = (sys.executable, "setup.py", "build", "--build-lib", str(site))
+    environ = {**os.environ, "KVRAFT_COMPILED": ""}
+    subprocess.run(command, cwd=released.ROOT, env=environ, check=True, capture_output=True)
+
+
+@pytest.mark.asyncio
+async def test_units_survive_an_upgrade(tmp_path: Path) -> None:
+    site, gate, flag = tmp_path / "site", tmp_path / "gate", tmp_path / "flag"
+    released.unpack(site, COMMIT)
+    (tmp_path / "ready.py").write_text(FILES["ready.py"])
+    # A runner waits for `gate.service` before it tests conditions, so it has not loaded them yet.
+    after = "After=gate.service"
+    wait = f"/bin/sh -c 'until test -e {gate}; do sleep 0.02; done'"
+    units = {
+        "gate": service("Type=oneshot", f"ExecStart={wait}"),
+        "failing": service(
+            f"ExecStart={wait}",
+            "ExecStopPost=/bin/false",
+            unit="OnFailure=missing.service handler.service",
+        ),
+        "conditional": service(
+            f"ExecStart=/bin/touch {flag}",
+            "Restart=always",
+            unit=f"{after}\nConditionPathExists=!{flag}",
+        ),
+        "notifying": service(
+            "Type=notify", f"ExecStart={sys.executable} {tmp_path}/ready.py", unit=after
+        ),
+        "isolated": service(
+            f"ExecStart=/bin/sh -c 'test -w {site} || echo read-only'",
+            f"ReadOnlyPaths={site}",
+            unit=after,
+        ),
+        "steady": service(SLEEP),
+        "late": service(SLEEP),
+        "handler": service("ExecStart=/bin/sh -c 'echo $$MONITOR_UNIT has failed'"),
+    }
+    texts = [word for name, file in units.items() for word in (f"{name}.service", file.text)]
+    command = (sys.executable, "-P", "-c", OLD_FLEETD, str(tmp_path / "units"), MACHINE, *texts)
+    environ = {**os.environ, "PYTHONPATH": str(site)}
+    pipe = subprocess.PIPE
+
+    async with backend_in(tmp_path) as backend:
+        with subprocess.Popen(  # noqa: ASYNC220 - nothing else runs on this loop
+            command, stdin=pipe, stdout=pipe, text=True, env=environ, cwd=tmp_path
+        ) as old:
+
+            def start_with_old_fleetd(name: str) -> None:
+                assert old.stdin is not None
+                assert old.stdout is not None
+                print(f"{name}.service", file=old.stdin, flush=True)
+                assert old.stdout.readline() == "started\n"
+
+            for name in list(units)[:-2]:
+                start_with_old_fleetd(name)
+            upgrade(site)
+            start_with_old_fleetd("late")  # runs `python -m` with the runner's old path
+        steady = unit_in(tmp_path, "steady.service")
+        before = steady.status()
+        gate.touch()
+
+        assert await at_rest(unit_in(tmp_path, "failing.service")) == "failed"
+        failure = (
+            "failing.service: Failed to start missing.service: Unit missing.service not found."
+        )
+        assert failure in await logged(backend, "failing.service")
+        await wait_for_line(backend, "handler.service", "failing.service has failed")
+
+        assert await at_rest(unit_in(tmp_path, "conditional.service")) == "dead"
+        status = unit_in(tmp_path, "conditional.service").status()
+        assert (status.restarts, status.result) == (1, "condition")
+
+        assert await wait_for_state(backend, "notifying.service", "running", "failed") == "running"
+        if may_change_rights():
+            assert await at_rest(unit_in(tmp_path, "isolated.service")) == "dead"
+            assert "read-only" in await logged(backend, "isolated.service")
+
+        assert await backend.units() == {f"{name}.service": units[name].hash for name in units}
+        for name in ("steady.service", "late.service"):
+            assert (await backend.status(name))[1] == 0
+        await backend.start("steady.service")
+        assert steady.status() == before, "the old runner and its process are adopted"
+        await backend.stop("steady.service")
+        assert await at_rest(steady) == "dead"
+        await backend.start("steady.service")
+        await wait_for_state(backend, "steady.service", "running")
+
+        for name in units:
+            assert not unit_in(tmp_path, f"{name}.service").read("errors"), name
