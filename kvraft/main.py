@@ -1,10 +1,10 @@
-"""The command `kvraft`: from its arguments to a running process, and to its exit code.
+"""The `kvraft` command: selects the subcommand, or runs a server (`server/lifecycle.py`).
 
-Exit codes are those of etcd 2.3: 2 for unreadable flags, 1 for settings or a data directory that
-cannot be used and for a failure while running; after SIGINT or SIGTERM the process ends by that
-signal, or as pid 1 with 0. `lifecycle.py` runs the server in between.
+Exit codes are those of etcd 2.3: 2 for invalid flags, 1 for unusable settings or data directories
+and for a failure at run time. After SIGINT or SIGTERM the process dies by that signal, or exits
+with 0 if it is pid 1.
 
-Loading modules takes most of a start, so each subcommand loads its own.
+Imports take most of the startup time, so each subcommand imports only its own modules.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import NoReturn
 from kvraft.lib.versions import version_text
 
 TOOLS = ("backup", "restore", "verify")
-"""Subcommands for operators, in `kvraft/tools`."""
+"""Subcommands for operators, in `kvraft/tools/admin`."""
 DEV = "dev"
 """The subcommand that runs a cluster in one process."""
 LAB = "lab"
@@ -27,9 +27,9 @@ _HINT = '"kvraft dev" starts a cluster to try things out, "kvraft --help" explai
 
 
 def main(argv: list[str] | None = None) -> None:
-    """Entry point of the command `kvraft`; ends the process."""
+    """Entry point of the `kvraft` command; exits the process."""
     words = _as_flags(sys.argv[1:] if argv is None else argv)
-    if words == ["--version"]:  # scripts ask for it again and again
+    if words == ["--version"]:  # a fast path: scripts call it often
         sys.stdout.write(version_text())
         sys.exit()
     if words and words[0] in TOOLS:
@@ -48,8 +48,8 @@ def main(argv: list[str] | None = None) -> None:
 
 
 def _serve(words: list[str]) -> NoReturn:
-    """Run a server, or check its settings; ends the process."""
-    gc.disable()  # loaded modules stay: a search for garbage in them takes a tenth of a start
+    """Run a server, or check its settings; exits the process."""
+    gc.disable()  # imported modules are no garbage: scanning them takes a tenth of the startup
     from kvraft.lib.program import logs, process
     from kvraft.server.bootstrap import settings as server_settings
 
@@ -85,7 +85,7 @@ def _serve(words: list[str]) -> NoReturn:
 
 
 def _suggestion(words: list[str]) -> str:
-    """The line with a command that exists; empty if nothing resembles the one typed."""
+    """A hint with the closest existing command; empty if none resembles the first word."""
     from difflib import get_close_matches
     from shlex import join
 
@@ -94,7 +94,7 @@ def _suggestion(words: list[str]) -> str:
 
 
 def _as_flags(words: list[str]) -> list[str]:
-    """The words, with `version`, `help` and `help COMMAND` as flags."""
+    """Translate `version`, `help` and `help COMMAND` into flags."""
     if words == ["version"]:
         return ["--version"]
     return [*words[1:], "--help"] if words[:1] == ["help"] else words

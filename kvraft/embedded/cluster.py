@@ -1,7 +1,7 @@
-"""Several members in one program.
+"""Several members in one process.
 
-They share its event loop, so the work of one member delays the others, and they are all lost with
-the machine.
+They share its event loop, so the work of one member delays the others, and they all fail with the
+machine.
 """
 
 from __future__ import annotations
@@ -39,24 +39,24 @@ _POLL_S = 0.001
 
 
 class Links:
-    """The links between the members of a cluster. A blocked link loses what it is sent."""
+    """The links between the members of a cluster. A blocked link drops all messages."""
 
     def __init__(self, network: MemoryNetwork | None, nodes: Sequence[Node]) -> None:
         self._network = network
         self._nodes = nodes
 
     def block(self, one: AnyNode, other: AnyNode, *, both: bool = True) -> None:
-        """Lose what `one` sends to `other`, and the other way round unless `both` is false."""
+        """Drop messages from `one` to `other`, and in reverse unless `both` is false."""
         for direction in self._directions(one, other, both):
             self._memory_network().block(*direction)
 
     def unblock(self, one: AnyNode, other: AnyNode, *, both: bool = True) -> None:
-        """Deliver it again; harmless if it is not blocked."""
+        """Deliver these messages again; harmless if the link is not blocked."""
         for direction in self._directions(one, other, both):
             self._memory_network().unblock(*direction)
 
     def partition(self, *groups: Iterable[AnyNode]) -> None:
-        """Let members reach only those of their own group; one without a group is alone."""
+        """Let members reach only their own group; a member without a group is isolated."""
         parts = [{self._id(node) for node in group} for group in groups]
         every = [self._id(node) for node in self._nodes]
         network = self._memory_network()
@@ -78,7 +78,7 @@ class Links:
         self._memory_network().heal()
 
     def are_connected(self, one: Node, other: Node) -> bool:
-        """Whether two running nodes hear each other."""
+        """Whether two running nodes reach each other in both directions."""
         network = self._network
         return network is None or all(
             network.reach(*direction) for direction in self._directions(one, other, True)
@@ -138,7 +138,7 @@ class Cluster:
         created with, members in memory or these peer URLs. For the rest see `Node`;
         `state_machine` makes one for each start of a member.
 
-        Raises ValueError for arguments that make no sense.
+        Raises ValueError for invalid arguments.
         """
         if size < 1:
             raise ValueError(f"size: a cluster has at least one member, not {size}")
@@ -164,7 +164,7 @@ class Cluster:
         )
         self._data_dir = data_dir
         self._sockets, self._peer_sockets = sockets, peer_sockets
-        # With sockets, the real addresses are known when they have been taken.
+        # With sockets, the real addresses are known only once they are bound.
         founders = {name: memory_peer_url(name) for name in names}
         self.nodes: list[Node] = [
             self._make_node(
@@ -279,7 +279,7 @@ class Cluster:
                 await asyncio.sleep(_POLL_S)
 
     def followed_leader(self) -> Node | None:
-        """The leader that a majority follows and hears now, if there is one."""
+        """The leader that a connected majority follows now, if there is one."""
         active = {
             node: node.running_member.status()
             for node in self.nodes
@@ -298,7 +298,7 @@ class Cluster:
         return None
 
     def is_removed(self, node: Node) -> bool:
-        """Whether it was removed for good, as far as it or any other member knows."""
+        """Whether the node was removed from the cluster, as far as any member knows."""
         return isinstance(node.failed, NodeRemoved) or any(
             other.running_member.replica.is_removed(int(node.id, 16))
             for other in self.nodes
@@ -354,7 +354,7 @@ class Cluster:
         return node
 
     async def remove(self, node: AnyNode) -> None:
-        """Remove a member for good, and stop it. Raises MembershipError."""
+        """Remove a member permanently, and stop it. Raises MembershipError."""
         removed = self._node(node)
         leader = await self.wait_leader()
         await leader.change_members(MemberChange(ChangeKind.REMOVE, int(removed.id, 16)))
@@ -365,7 +365,7 @@ class Cluster:
         return None if self._data_dir is None else os.path.join(self._data_dir, name)
 
     async def kill(self, node: AnyNode) -> None:
-        """End a member as if its process had been killed; its addresses are kept for it."""
+        """Stop a member as if its process had been killed; its addresses stay reserved."""
         await self._node(node).kill(keep_addresses=True)
 
     async def restart(self, node: AnyNode) -> None:

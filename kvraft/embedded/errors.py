@@ -1,11 +1,11 @@
-"""The errors of an embedded member itself, beside those of single operations.
+"""The errors of an embedded member itself, as opposed to those of single operations.
 
     ClientError
     +-- NodeStopped        the node is not running: nothing was done
-        +-- NodeFailed     nor will it go on: its disk or its state cannot be trusted any more
+        +-- NodeFailed     it stopped by itself: its disk or its state cannot be trusted
     KvraftError
     +-- StartFailed        the node could not be started; nothing is left behind
-    +-- NodeRemoved        never raised: why a node has ended that was removed from its cluster
+    +-- NodeRemoved        never raised: `Node.failed` of a node that was removed from its cluster
 
 Operations raise the errors of `kvraft.client.errors`, as those of a client do.
 """
@@ -17,7 +17,7 @@ from kvraft.errors import KvraftError
 
 
 class StartFailed(KvraftError):
-    """A node could not be started; the text says why and what to do."""
+    """A node could not be started; the message has the cause and the fix."""
 
 
 class NodeStopped(DidNotHappen):
@@ -25,8 +25,8 @@ class NodeStopped(DidNotHappen):
 
 
 class NodeFailed(NodeStopped):
-    """The node has ended by itself; `__cause__` is why."""
+    """The node has stopped by itself; `__cause__` is the reason."""
 
 
 class NodeRemoved(KvraftError):
-    """The member was removed from its cluster for good."""
+    """The member was permanently removed from its cluster."""

@@ -1,8 +1,8 @@
-"""Reads and changes the keys of a member in this process: no HTTP, no socket; the same answers.
+"""Reads and writes the keys of a member in this process, with the same results as over HTTP.
 
-Base of `Node`. `KeyMethods` checks the arguments of a change and makes a request of it; `_perform`
-has the code that serves HTTP carry it out. The program itself calls its members, so it needs no
-login, and permissions do not count here.
+The base class of `Node`. `KeyMethods` validates the arguments of a write and builds a request;
+`_perform` passes it to the handlers of the v2 API. The application calls its own member, so there
+is no authentication or authorization.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvraft.client import requests
+from kvraft.client.codec import KEYS
 from kvraft.client.errors import (
     ClientError,
     DidNotHappen,
@@ -37,23 +38,23 @@ if TYPE_CHECKING:
     from kvraft.server.member import Member
     from kvraft.server.running_member import RunningMember
 
-_PREFIX = len(requests.KEYS)
+_PREFIX = len(KEYS)
 
 
 class DirectKeys(KeyMethods):
-    """`get`, `watch` and, by way of `_perform`, all changes."""
+    """Implements `get`, `watch` and, through `_perform`, all writes."""
 
     def __init__(self) -> None:
-        self.watches: set[NodeWatch] = set()  # to be told when the node ends
+        self.watches: set[NodeWatch] = set()  # notified when the node stops
 
     @property
     @abstractmethod
     def running_member(self) -> RunningMember:
-        """All that exists from a start of the member to the next stop. Raises NodeStopped."""
+        """The member of the current start. Raises NodeStopped."""
 
     @abstractmethod
     def unavailable(self, outcome: Unavailable) -> ClientError:
-        """The error for a change that the cluster did not answer."""
+        """The error for a write that the cluster did not complete."""
 
     async def get(
         self,
@@ -63,10 +64,10 @@ class DirectKeys(KeyMethods):
         sorted: bool = False,  # noqa: A002
         quorum: bool = False,
     ) -> Result:
-        """Read a key, or a directory with its children (`recursive`: with all below it).
+        """Read a key, or a directory with its children (`recursive`: with all descendants).
 
-        Without `quorum` from what this member has; with it, everything that was written before is
-        in the answer. Raises KeyNotFound, NotADirectory, ReadFailed.
+        Without `quorum` this is a local read, which may be stale; with it, a linearizable read.
+        Raises KeyNotFound, NotADirectory, ReadFailed.
         """
         path = clean(requests.clean_key(key).encode("utf-8", "surrogateescape"))
         await self._wait_caught_up(ReadFailed)
@@ -89,11 +90,11 @@ class DirectKeys(KeyMethods):
         after_index: int | None = None,
         initial: bool = False,
     ) -> NodeWatch:
-        """Follow the changes of a key, or with `recursive` of everything below it.
+        """Watch the changes of a key, or with `recursive` of everything below it.
 
-        An asynchronous iterator of WatchEvent and Resync, and a context manager that ends it; see
-        `Client.watch`, which yields the same. Raises NodeStopped when the node is stopped; after
-        another start it goes on where it was.
+        Returns an asynchronous iterator of WatchEvent and Resync that is also a context manager,
+        like `Client.watch`. It raises NodeStopped while the node is stopped, and resumes at the
+        same index after a restart.
         """
         return NodeWatch(self, key, recursive=recursive, after_index=after_index, initial=initial)
 
@@ -110,11 +111,11 @@ class DirectKeys(KeyMethods):
             params = parse_params(query.encode("ascii"), request.body or b"", method.encode())
         except BadParameters as bad:
             raise _client_error(bad.code, bad.cause, 0) from None
-        reply = _Reply(running.member, self.unavailable)
+        pending = _WriteHandler(running.member, self.unavailable)
         keys = running.client_port.keys
         handler = {"PUT": keys.put, "POST": keys.post, "DELETE": keys.delete}[method]
-        handler(clean(path), params, reply)
-        return await reply.result
+        handler(clean(path), params, pending)
+        return await pending.result
 
     async def _wait_caught_up(self, kind: type[ClientError]) -> None:
         """Wait until this member has caught up after its start. Raises `kind` if it does not."""
@@ -149,8 +150,8 @@ class _StartupWaiter:
             self.done.set_exception(self._kind(text(cause)))
 
 
-class _Reply:
-    """Takes the outcome of one change; its names are those of `api.keys.Reply`."""
+class _WriteHandler:
+    """Turns the outcome of one write into a future; implements `api.keys.ResultHandler`."""
 
     __slots__ = ("_member", "_unavailable", "result")
     authorizer = None  # permissions do not count
@@ -193,7 +194,7 @@ class _Reply:
             self.result.set_exception(_client_error(code, cause, index))
 
     def on_read(self, *_result: object) -> None:
-        raise AssertionError("a change has no such answer")
+        raise AssertionError("a write has no such result")
 
     on_listing = on_watch = on_read
 
@@ -207,6 +208,6 @@ def _client_error(code: ErrorCode, cause: bytes, index: int) -> EtcdError:
 
 
 def set_result_if_pending(future: asyncio.Future[Any], outcome: object) -> None:
-    """Set the result, unless the caller has given up."""
+    """Set the result, unless the caller was cancelled."""
     if not future.done():
         future.set_result(outcome)

@@ -1,7 +1,9 @@
-"""The usual client, talking to nodes of the same program without any socket.
+"""A `Client` that connects to nodes of the same process without sockets.
 
-Each host name stands for a node; one that is not running refuses the connection, as a closed port
-does.
+Each host name identifies a node; a node that is not running refuses the connection, like a closed
+port. A connection is a pair of `PipeEnd` transports that behave like connected sockets: bytes
+arrive in order, in a later event loop iteration; a slow reader pauses the writer; closing flushes
+first, and aborting resets both ends.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ _NO_PROTOCOL: Final = asyncio.Protocol()
 
 
 class PipeEnd(asyncio.Transport):
-    """One end; `connect_protocols` makes pairs of them."""
+    """One end of an in-memory connection; `connect_protocols` creates pairs of them."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol) -> None:
         super().__init__()
@@ -36,7 +38,7 @@ class PipeEnd(asyncio.Transport):
         self._other: PipeEnd | None = None  # None: the connection is over
         self._inbox: list[bytes] = []  # what the other end has written
         self._inbox_bytes = 0
-        self._eof_pending = False  # it will write no more
+        self._eof_pending = False  # the other end will write no more
         self._eof_delivered = False
         self._reading = True
         self._scheduled = False
@@ -47,7 +49,7 @@ class PipeEnd(asyncio.Transport):
     # --- asyncio.Transport ----------------------------------------------------------------
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """There is no socket behind it, and nothing to tell."""
+        """There is no socket, so no information either."""
         return default
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -72,7 +74,7 @@ class PipeEnd(asyncio.Transport):
         return 0 if self._other is None else self._other._inbox_bytes
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send it; without effect once the connection is over."""
+        """Send the data; no effect once the connection is closed."""
         other = self._other
         if other is None or self._wrote_eof or self._closing or not data:
             return
@@ -99,7 +101,7 @@ class PipeEnd(asyncio.Transport):
             self._other._schedule()
 
     def close(self) -> None:
-        """Close once the other side has taken what was sent."""
+        """Close once the other end has read what was sent."""
         if self._closing:
             return
         self._closing = True
@@ -139,7 +141,7 @@ class PipeEnd(asyncio.Transport):
                 self.close()
 
     def _on_drained(self) -> None:
-        """The other side has nothing waiting any more."""
+        """The other end has read everything."""
         if self._closing:
             self._lose(None)
         elif self._paused_writing:
@@ -147,7 +149,7 @@ class PipeEnd(asyncio.Transport):
             self._protocol.resume_writing()
 
     def _lose(self, error: Exception | None) -> None:
-        """The connection is over for this end; the protocol is told in a later turn."""
+        """Close this end; the protocol is notified in a later event loop iteration."""
         if self._other is None:
             return
         self._other = None
@@ -172,7 +174,7 @@ def connect_protocols(
 
 
 Accept = Callable[[], asyncio.Protocol]
-"""Makes the server's side of a new connection. Raises NodeStopped."""
+"""Creates the server's side of a new connection. Raises NodeStopped."""
 
 
 class MemoryClient(Client):

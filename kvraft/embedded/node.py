@@ -1,6 +1,6 @@
-"""A member of a cluster inside a program, in the program's own event loop.
+"""A member of a cluster inside an application, on the application's own event loop.
 
-It sets no signal handlers, configures no logging and changes nothing else of the process.
+It sets no signal handlers, configures no logging and changes nothing else in the process.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class Node(DirectKeys):
         """`data_dir`: where the data is kept; None: in memory, for as long as this object lives.
 
         `client_url`: where HTTP clients are served; with port 0 a free one is taken, and
-        `client_url` tells it after the start. None: nowhere.
+        `client_url` has it after the start. None: nowhere.
         `peer_url`: where other members reach this one, in the same way. None: there are none, or
         they share a `network` in this process.
         `initial_cluster`: names and peer URLs of all members, for the first start of a node that
@@ -93,9 +93,9 @@ class Node(DirectKeys):
         `state_machine`: the program's own state, changed by `submit`; a function that makes one
         if the node is to be started more than once.
         `clock`: what TTLs follow; tests may set it forward (`kvraft.lib.clock.ShiftedClock`).
-        `ui`: whether browsers find a web page at `client_url`, "read" or "edit".
+        `ui`: whether browsers find the web UI at `client_url`, "read" or "edit".
 
-        Raises ValueError for arguments that make no sense.
+        Raises ValueError for invalid arguments.
         """
         super().__init__()
         settings = NodeSettings(
@@ -134,12 +134,12 @@ class Node(DirectKeys):
         await self.stop()
 
     async def start(self) -> None:
-        """Start. A node that is alone serves on return; for others see `wait_ready`.
+        """Start the node. A single node serves on return; for others see `wait_ready`.
 
-        May be called again after `stop` or `kill`, and if the node has ended by itself: it goes on
-        with the data that it has, at the addresses that it had. Raises StartFailed, also for a node
-        that was removed from its cluster, StorageError for data that cannot be used (`Locked` if
-        another process uses it), and RuntimeError if the node is running already.
+        May be called again after `stop`, `kill` or a failure: the node keeps its data and
+        addresses. Raises StartFailed, also for a node that was removed from its cluster,
+        StorageError for unusable data (`Locked` if another process uses it), and RuntimeError if
+        the node is running already.
         """
         await self.take_addresses()
         await self.begin()
@@ -164,7 +164,7 @@ class Node(DirectKeys):
             raise StartFailed(
                 f"node {self.name!r} was removed from its cluster for good: add a new one"
             )
-        if self._running_member is not None:  # it has ended by itself: give back what it had
+        if self._running_member is not None:  # it has failed: release its resources
             await self.kill()
         if self._sockets is None:
             self._starting = True
@@ -207,11 +207,11 @@ class Node(DirectKeys):
         self._running_member.campaign(first=first)
 
     async def stop(self) -> None:
-        """Let requests finish, hand over if this node leads, and stop; harmless if stopped."""
+        """Drain requests, transfer leadership if this node leads, and stop; harmless if stopped."""
         await self._stop(transfer=True, abort=False)
 
     async def stop_without_transfer(self) -> None:
-        """Stop without handing over: for clusters of which all members stop."""
+        """Stop without transferring leadership, for when all members of a cluster stop."""
         await self._stop(transfer=False, abort=False)
 
     async def kill(self, *, keep_addresses: bool = False) -> None:
@@ -221,7 +221,7 @@ class Node(DirectKeys):
         """
         await self._stop(transfer=False, abort=True)
         if keep_addresses and self._sockets is None:
-            # If another program has taken them, the next start says so.
+            # If another process has bound them, the next start reports that.
             with contextlib.suppress(StartFailed):
                 self._sockets = await self._starter.take_addresses(early=False)
 
@@ -236,11 +236,11 @@ class Node(DirectKeys):
                 await asyncio.sleep(_POLL_S)
 
     def pause(self) -> None:
-        """Stand still as a process does that got SIGSTOP; for tests."""
+        """Stall like a process after SIGSTOP; for tests."""
         self.running_member.pause()
 
     async def resume(self) -> None:
-        """Go on after `pause`, first of all with what has arrived meanwhile."""
+        """Continue after `pause`, starting with what has arrived meanwhile."""
         await self.running_member.resume()
 
     async def _stop(self, *, transfer: bool, abort: bool) -> None:
@@ -248,7 +248,7 @@ class Node(DirectKeys):
         if running is None:
             if self._stopping is not None:
                 await asyncio.shield(self._stopping)
-            if self._sockets is not None:  # taken, and not used
+            if self._sockets is not None:  # bound, but never used
                 self._sockets.close()
                 self._sockets = None
             return
@@ -268,7 +268,7 @@ class Node(DirectKeys):
             self._stopping = self._sockets = None
 
     def _fail(self, error: BaseException) -> None:
-        """End a member that cannot go on: it acknowledges nothing more, and waiting calls fail."""
+        """Abort a member that has failed: it acknowledges nothing more, and pending calls fail."""
         if self._failed is None:
             self._failed = error
         if self._running_member is not None:
@@ -302,7 +302,7 @@ class Node(DirectKeys):
         self._machine_used = True
         return cast("Machine", machine)
 
-    # --- what it is ---------------------------------------------------------------------
+    # --- status -------------------------------------------------------------------------
 
     @property
     def name(self) -> str:
@@ -316,12 +316,12 @@ class Node(DirectKeys):
 
     @property
     def paused(self) -> bool:
-        """Whether it stands still since `pause`."""
+        """Whether it has been paused and not resumed."""
         return self._running_member is not None and self._running_member.paused
 
     @property
     def failed(self) -> BaseException | None:
-        """Why it has ended by itself: a StorageError, or NodeRemoved; None if it has not."""
+        """Why it has stopped by itself: a StorageError, or NodeRemoved; None if it has not."""
         return self._failed
 
     @property
@@ -357,7 +357,7 @@ class Node(DirectKeys):
 
     @property
     def raft_index(self) -> int:
-        """The last entry of the log that its store shows."""
+        """The index of the last log entry that it has applied."""
         return self.running_member.member.applied_index
 
     @property
@@ -382,9 +382,9 @@ class Node(DirectKeys):
         return None if info is None else _record(info)
 
     async def change_members(self, change: MemberChange) -> MemberInfo | None:
-        """Change the members; returns the member as it is then, None for a removed one.
+        """Change the membership; returns the changed member, or None for a removed one.
 
-        Raises MembershipError if it is refused, DidNotHappen, or OutcomeUnknown.
+        Raises MembershipError if the change is rejected, DidNotHappen, or OutcomeUnknown.
         """
         done: asyncio.Future[ChangeOutcome] = asyncio.get_running_loop().create_future()
         self.running_member.member.change_membership(
@@ -409,7 +409,7 @@ class Node(DirectKeys):
         return await result
 
     async def version(self) -> dict[str, Any]:
-        """The versions that `/version` tells."""
+        """The versions that `/version` reports."""
         version = self.running_member.member.cluster_version or "not_decided"
         return {"etcdserver": SERVER_VERSION, "etcdcluster": version}
 
@@ -434,11 +434,11 @@ class Node(DirectKeys):
         return self.running_member.client_port.connection()
 
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
-        """Have the state machines of all members carry out a command; returns what `apply` did.
+        """Apply a command to the state machines of all members; returns the result of `apply`.
 
-        What `apply` raises is raised here. Raises TypeError for what is not bytes, ValueError for
-        more of them than an entry of the log may have, DidNotHappen, or OutcomeUnknown if the
-        command may have been or may still be carried out.
+        An exception of `apply` is raised here. Raises TypeError for anything but bytes, ValueError
+        for a command that does not fit into a log entry, DidNotHappen, or OutcomeUnknown if the
+        command may have been or may still be applied.
         """
         running = self.running_member
         if running.config.machine is None:
@@ -455,7 +455,7 @@ class Node(DirectKeys):
         return outcome.result
 
     def unavailable(self, outcome: Unavailable) -> DidNotHappen | OutcomeUnknown:
-        """The error for a change that the cluster did not answer."""
+        """The error for a write that the cluster did not complete."""
         kind = DidNotHappen if outcome.definite else OutcomeUnknown
         error = kind(outcome.cause)
         error.__cause__ = self._failed

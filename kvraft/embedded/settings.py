@@ -1,7 +1,7 @@
-"""The settings of a node, checked once.
+"""The settings of a node, and their validation.
 
-Pure. Members of one process share a `MemoryNetwork` and know each other by name; members elsewhere
-are reached at their peer URLs, by the same rules and with the same messages as those of a server.
+Pure. Members of one process share a `MemoryNetwork` and address each other by name. Other members
+are reached at their peer URLs, with the same rules and error messages as in a server.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 ALONE_TICK_MS: Final = 100
 """For a lone member, which needs no heartbeats, and for members on other machines."""
 MEMORY_TICK_MS: Final = 10
-"""Members of one process are late together, so a busy loop makes no false elections."""
+"""Members of one process are delayed together, so a busy loop causes no spurious elections."""
 ELECTION_TICKS: Final = 10
 SNAPSHOT_COUNT: Final = 10_000
 ANY_PORT: Final = "http://127.0.0.1:0"
@@ -54,7 +54,7 @@ class NodeSettings(NamedTuple):
 
 
 def validate(given: NodeSettings) -> NodeSettings:
-    """Bring the settings into their normal form. Raises ValueError, naming the argument."""
+    """Validate and normalize the settings. Raises ValueError, naming the argument."""
     name, members = given.name, given.initial_cluster
     if not isinstance(name, str) or not name:
         raise ValueError("name: a node needs a name")
@@ -108,26 +108,23 @@ def _url(argument: str, text: str | None) -> str | None:
 
 
 def memory_host(name: str) -> str:
-    """A host name that stands for a node; its top-level domain is reserved for such.
-
-    Different nodes get different ones.
-    """
+    """A unique host name for a node, in the reserved top-level domain `.invalid`."""
     plain = name.isascii() and name.isalnum() and name == name.lower()
     return f"{name if plain else 'x-' + name.encode().hex()}.invalid"
 
 
 def memory_peer_url(name: str) -> str:
-    """Stands for the address of a member in memory."""
+    """The placeholder peer URL of a member in memory."""
     return f"http://{memory_host(name)}:2380"
 
 
 def memory_client_url(name: str) -> str:
-    """The same for clients."""
+    """The placeholder client URL of a member in memory."""
     return f"http://{memory_host(name)}:2379"
 
 
 def as_server_settings(given: NodeSettings, peer_url: str) -> ServerSettings:
-    """The same for the server's code, with the peer URL that the node really has.
+    """Convert to the server's settings, with the node's actual peer URL.
 
     Raises ValueError with the server's message.
     """

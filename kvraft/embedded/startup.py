@@ -1,7 +1,10 @@
-"""One life of a node, from a start to the next stop: a member, its HTTP side, and their sockets.
+"""Starts an embedded member: binds its addresses, opens or creates its data, and runs it.
 
-It leaves the rest of the process alone: no signal handlers, no logging, no collector, no limits.
-Invariant: all that `start` has opened is closed when it raises, or by `stop`.
+Members of one process know each other, so they need no discovery. Members that are connected by
+sockets start as servers do (`kvraft.server.bootstrap`). `open_storage` and `reopen_storage` block
+on the disk.
+
+Invariant: whatever `NodeStarter.start` has opened is closed when it raises, or by `stop`.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ _log = logger("etcdserver")
 
 
 class InitialData(NamedTuple):
-    """The first data of a member that has none."""
+    """The initial data of a member that has none yet."""
 
     identity: Identity
     entries: list[Entry]
@@ -71,7 +74,7 @@ class InitialData(NamedTuple):
 
 
 def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> InitialData:
-    """For one of the members that create a cluster: the same arguments make the same log."""
+    """For a member that bootstraps a cluster: the same arguments produce the same log."""
     founding = replica_builder.new_cluster(urls, token, name)
     entries, hard_state = replica_builder.initial_entries(founding.members)
     founders = tuple(member.id for member in founding.members)
@@ -86,7 +89,7 @@ def join_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
 def open_storage(
     files: Files, data_dir: str, initial: InitialData, segment_bytes: int
 ) -> OpenedMember:
-    """Open the data, or create them. Raises StorageError; Locked if they are in use."""
+    """Open or create the data. Raises StorageError; Locked if it is in use."""
     if Storage.exists(files, data_dir):
         storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes)
         return _opened(files, data_dir, storage, recovered, (), initial.known_members)
@@ -98,9 +101,10 @@ def open_storage(
 
 
 def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
-    """Open the data; None if there are none, or if the member never heard from the others.
+    """Open the data; None if there is none, or if the member never received an entry.
 
-    For members that reach the others by sockets, and then ask them. Raises as `open_storage`.
+    For members that are connected by sockets, which then query their peers. Raises as
+    `open_storage`.
     """
     if not Storage.exists(files, data_dir):
         return None
@@ -131,37 +135,37 @@ def _opened(
 
 
 class Sockets(NamedTuple):
-    """The addresses of a node, taken before anything is created anywhere."""
+    """The sockets of a node, bound before anything is created anywhere."""
 
     clients: SocketsByUrl
     peers: SocketsByUrl
     listening: tuple[str | None, str | None]
-    """The URLs that are listened at, for clients and for peers."""
+    """The listen URLs, for clients and for peers."""
 
     @property
     def client_url(self) -> str | None:
-        """The URL that clients can call."""
+        """The URL that clients connect to."""
         return _dialable_url(self.listening[0])
 
     @property
     def peer_url(self) -> str | None:
-        """The URL that peers can call."""
+        """The URL that peers connect to."""
         return _dialable_url(self.listening[1])
 
     def close(self) -> None:
-        """Give them back; harmless for those that are listened at."""
+        """Close the sockets; harmless for those that a listener owns."""
         addresses.close(self.peers, self.clients)
 
 
 def _dialable_url(url: str | None) -> str | None:
-    """The URL for callers on this machine."""
+    """The URL for connections from this machine."""
     if url is None or address(url).host not in ("", "0.0.0.0", "::"):
         return url
     return url_of(address(url)._replace(host="127.0.0.1"))
 
 
 class NodeStarter:
-    """Starts the lives of a node, with its settings, and its files if they are in memory."""
+    """Starts and restarts a node; keeps its addresses, and its files if they are in memory."""
 
     def __init__(self, settings: NodeSettings) -> None:
         self.settings = settings
@@ -171,7 +175,7 @@ class NodeStarter:
         self._urls: tuple[str | None, str | None] = (settings.client_url, settings.peer_url)
 
     async def take_addresses(self, *, early: bool = True) -> Sockets:
-        """Bind the sockets of the next life, at the same addresses as before. Raises StartFailed.
+        """Bind the sockets for the next start, at the same addresses as before. Raises StartFailed.
 
         `early`: clients that connect before the start wait for it; otherwise they are refused, as
         peers are.
@@ -196,7 +200,7 @@ class NodeStarter:
         on_fatal: Callable[[BaseException], None],
         on_removed: Callable[[], None],
     ) -> RunningMember:
-        """Start a life with these addresses, which are given back if it fails.
+        """Start a member at these sockets, which are closed if that fails.
 
         Raises StartFailed, StorageError (Locked: another process has the data), ValueError.
         """

@@ -1,8 +1,8 @@
-"""Makes the values of a client out of those of the store, the same as by way of JSON.
+"""Converts nodes and events of the store to the client's types, as a round trip in JSON would.
 
-Keys and values are bytes in the store and text in the values: each byte that is not part of valid
-UTF-8 becomes U+FFFD, as it does in the documents of the API. Trees are read from a frozen picture,
-a slice at a time. (etcd-2.3.8.md, sections 5, 8 and 9.)
+Keys and values are bytes in the store and text in the client: each byte that is not part of valid
+UTF-8 becomes U+FFFD, as in the responses of the API. Trees are read from a frozen view, one slice
+at a time. (etcd-2.3.8.md, sections 5, 8 and 9.)
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def text(data: bytes) -> str:
 def key_node(
     key: str, node: EventNode | Directory, expiration_ns: int, now_ns: int, nodes: list[KeyNode]
 ) -> KeyNode:
-    """A node as it is shown."""
+    """A node as clients see it."""
     ttl = expiration = None
     if expiration_ns:
         ttl = remaining_seconds(expiration_ns, now_ns) or None
@@ -60,7 +60,7 @@ def nodes_of(event: Event) -> tuple[KeyNode, KeyNode | None]:
     if node is not None:
         return key_node(key, node, node.expiration_ns, now_ns, []), before
     assert previous is not None, "a removal without what was removed"
-    # As in etcd, the expiry of a directory does not tell that it was one.
+    # As in etcd, the expiry event of a directory does not mark it as a directory.
     directory = type(previous) is not File and event.action != EXPIRE
     return KeyNode(key, None, directory, previous.created, event.index), before
 
@@ -76,21 +76,21 @@ def watch_event(event: Event) -> WatchEvent:
 async def read_tree(
     store: Store, path: bytes, recursive: bool, sorted_: bool, now_ns: int
 ) -> KeyNode:
-    """The answer to a get of this path. Raises StoreError.
+    """The result of a get of this path. Raises StoreError.
 
-    It is read at once if it is small, and does not change while it is read if it is not.
+    A small tree is read at once; a large one in slices, during which it does not change.
     """
-    node, picture = store.frozen_tree(path)
+    node, frozen = store.frozen_tree(path)
     if type(node) is File:
         return key_node(text(path), node, node.expiration_ns, now_ns, [])
     assert type(node) is Directory
-    slices = _tree(picture, node, recursive, sorted_, now_ns)
+    slices = _tree(frozen, node, recursive, sorted_, now_ns)
     opened = False
     try:
         while True:
             next(slices)
             if not opened:
-                picture.open()
+                frozen.open()
                 opened = True
             await asyncio.sleep(0)
     except StopIteration as end:
@@ -98,7 +98,7 @@ async def read_tree(
         return tree
     finally:
         if opened:
-            picture.close()
+            frozen.close()
 
 
 class _Level:
@@ -115,20 +115,20 @@ class _Level:
 
 
 def _tree(
-    picture: FrozenTree, root: Directory, recursive: bool, sorted_: bool, now_ns: int
+    frozen: FrozenTree, root: Directory, recursive: bool, sorted_: bool, now_ns: int
 ) -> Generator[None, None, KeyNode]:
     """Read a tree depth first; yields when it is time to pause."""
 
     def level(key: str, directory: Directory) -> _Level:
         entries: Iterator[Node | None]
-        entries = picture.sorted_entries(directory) if sorted_ else picture.entries(directory)
+        entries = frozen.sorted_entries(directory) if sorted_ else frozen.entries(directory)
         return _Level(key, directory, entries)
 
     def finished(done: _Level) -> KeyNode:
-        expiration_ns = picture.expiration_ns(done.directory)
+        expiration_ns = frozen.expiration_ns(done.directory)
         return key_node(done.key, done.directory, expiration_ns, now_ns, done.nodes)
 
-    stack = [level(text(picture.path), root)]
+    stack = [level(text(frozen.path), root)]
     budget = GET_INLINE_NODES
     while True:
         current = stack[-1]
@@ -149,7 +149,7 @@ def _tree(
                 stack.append(level(key, node))
                 break
             elif type(node) is Directory:
-                expiration_ns = picture.expiration_ns(node)
+                expiration_ns = frozen.expiration_ns(node)
                 current.nodes.append(key_node(key, node, expiration_ns, now_ns, []))
         else:
             stack.pop()

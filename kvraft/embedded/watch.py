@@ -1,8 +1,8 @@
-"""A watch on a member in this process; `client/watcher.py` has the one on servers.
+"""A watch on a member in this process, the counterpart of the client's watch over HTTP.
 
-A watcher of the store collects events as they are applied. If more come than it may hold, it is
-closed, and the watch takes the rest from the store's history. If that does not reach back so far,
-the watch reads the present state and yields a `Resync`. So nothing is lost in silence.
+A watcher of the store collects events as they are applied. If its queue overflows, it is closed,
+and the watch reads the rest from the store's history. If the history has been cleared, the watch
+reads the current state and yields a `Resync`. So no event is lost silently.
 
 Invariants: `_seen` is the index up to which everything has been yielded; an event is taken from the
 watcher only when it is yielded.
@@ -98,7 +98,7 @@ class NodeWatch:
                 await self._wait()
         raise StopAsyncIteration
 
-    # --- what the node and the store call -----------------------------------------------
+    # --- callbacks of the node and the store --------------------------------------------
 
     def watch_ready(self, watcher: Watcher) -> None:
         """Events have come, or the watcher was closed."""
@@ -108,7 +108,7 @@ class NodeWatch:
         """The node has stopped; what it had applied is still yielded."""
         self._wake()
 
-    # --- one step after the other -------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------
 
     def _begin(self) -> None:
         """Begin at the store's index now."""
@@ -134,7 +134,7 @@ class NodeWatch:
         self._node.watches.add(self)
 
     def _pending_event(self) -> WatchEvent | None:
-        """The next event that has come already."""
+        """The next event that has already arrived."""
         watcher = self._watcher
         if watcher is None:
             return None
@@ -146,10 +146,10 @@ class NodeWatch:
                     return event
         assert self._running_member is not None
         if not self._member_stopped():
-            if watcher.closed:  # it was over-full: the rest is in the history
+            if watcher.closed:  # it overflowed: the rest is in the history
                 self._unregister()
             return None
-        # All that this life has applied has been looked at: nothing else was for this watch.
+        # Everything that the stopped member applied has been seen: no other event matched.
         if not watcher.closed:
             self._seen = max(self._seen, self._running_member.member.store.index)
         self._unregister()
@@ -172,7 +172,7 @@ class NodeWatch:
             self._waiting = None
 
     async def _read_state(self) -> Resync:
-        """Read the present state; the events go on after it."""
+        """Read the current state; events continue after its index."""
         tree: KeyNode | None = None
         try:
             result = await self._node.get(self._key, recursive=self._recursive, quorum=True)

@@ -1,9 +1,9 @@
-"""The peer URLs of the other members: those in the log, and those that the members tell.
+"""The peer URLs of the other members: those in the log, and hints from the members themselves.
 
-The log is the authority. But a member that has just joined or was away for long has not read all of
-it, and could not answer a leader that it does not know. So the URLs that a member tells when it
-calls count beside the log, and so do those that a joining member gets from others. A wrong one does
-no harm, since each connection begins with the id of the member that it is for.
+The log is authoritative. But a member that has just joined or was offline for long has not read all
+of it, and could not respond to a leader that it does not know. So the URLs that a member sends in
+its handshake are used as well, and so are those that a joining member gets from the cluster. A
+wrong hint is harmless, since each handshake names the member that it is meant for.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ class AddressBook:
     """The URLs of each member: its record in the log, then hints."""
 
     def __init__(self, own_id: int = 0) -> None:
-        """The hint for `own_id` says where this process is, so no record in the log outdates it."""
+        """The hint for `own_id` is where this process listens, so the log never replaces it."""
         self._own_id = own_id
         self._hints: dict[int, tuple[str, ...]] = {}
         self._records: dict[int, tuple[str, ...]] = {}
 
     def add_hint(self, member: int, urls: Sequence[str]) -> bool:
-        """Note URLs that a member has told. Returns whether they are new."""
+        """Record URLs that a member has reported. Returns whether they are new."""
         try:
             checked = parse_urls(urls)
         except UrlError:

@@ -1,7 +1,7 @@
-"""Logs news of the cluster for operators: leaders, members and versions.
+"""Logs changes of the leader, the members and the cluster version.
 
-People and scripts wait for some of them, so their texts are those of etcd 2.3. The announcer looks
-at the replica after each round of work, and remembers what it has told.
+Operators and scripts wait for some of these lines, so their texts are those of etcd 2.3. The
+announcer compares the replica with the state that it logged last.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Announcer:
         self._removed = False
 
     def log_changes(self) -> bool:
-        """Log what has changed. Returns whether the leader is another one. Raises Downgrade."""
+        """Log what has changed. Returns whether there is a new leader. Raises Downgrade."""
         status = status_of(self._replica)
         leader_changed = self._log_leadership(status)
         members = self._replica.members

@@ -1,10 +1,10 @@
-"""Making backups: of a running member from within, of a data directory from outside.
+"""Creates backups, of a running member or of a data directory.
 
-A backup file holds one applied state (see `storage/backups.py`). A backup directory is a whole
-data directory under other ids, as `etcdctl backup` makes them: it can start only with
---force-new-cluster, and can never be taken for the member it was copied from.
+A backup file holds one applied state (see `core/storage/backups.py`). A backup directory is a whole
+data directory with new ids, as `etcdctl backup` creates it: it starts only with
+--force-new-cluster, and cannot be mistaken for the member that it was copied from.
 
-Nothing here takes a lock or changes what it reads.
+Nothing here takes a lock or modifies its source.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class DataDirState(NamedTuple):
 
     recovered: Recovered
     replica: Replica  # everything that is certainly committed is applied
-    left_out: int  # entries after these, which may be committed or not
+    left_out: int  # later entries, which may or may not be committed
 
 
 def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
@@ -87,7 +87,7 @@ def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirS
 def backup_file(
     files: Files, data_dir: str, wal_dir: str | None, output: OutputFile
 ) -> DataDirState:
-    """Make a backup out of a data directory. Raises as `open_directory`, and OutputError."""
+    """Write a backup file of a data directory. Raises as `open_directory`, and OutputError."""
     found = open_directory(files, data_dir, wal_dir)
     copy = OnlineBackup(found.recovered.identity, found.replica, int(time.time()))
     with output.open() as write:
@@ -166,7 +166,7 @@ def backup_directory(
 
 
 def retry_on_corruption(attempt: Callable[[], T]) -> T:
-    """Read what a running member may be replacing: damage counts only if it is found twice."""
+    """Read files that a running member may be replacing: corruption must be seen twice."""
     last = ""
     for number in range(_ATTEMPTS):
         try:

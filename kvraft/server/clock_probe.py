@@ -1,10 +1,10 @@
-"""Regularly compares the other members' clocks with ours, and counts our open descriptors.
+"""Periodically compares the other members' clocks with ours, and counts open descriptors.
 
-Consensus does not need clocks that agree. But people compare logs, and certificates have dates, so
-a clock that is far off is worth a warning. The probe asks the other members at `/raft/probing`, as
-in etcd 2.3, and measures the round trip at the same time.
+Consensus does not need synchronized clocks. But operators compare logs, and certificates expire, so
+a large difference is worth a warning. The probe requests `/raft/probing`, as etcd 2.3 does, and
+also measures the round trip.
 
-Nothing here blocks the loop: the descriptors are counted in a thread.
+Nothing here blocks the event loop: the descriptors are counted in a thread.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ def _wall_clock() -> datetime:
 
 
 def ahead_s(there: datetime, began: datetime, ended: datetime, took_s: float) -> float | None:
-    """By how much another clock is ahead that was read between `began` and `ended`.
+    """How far ahead a remote clock is that was read between `began` and `ended`.
 
-    None if the answer waited: either process may have stood still before or after it read its
-    clock, or a whole machine, whose monotonic clock rests then.
+    None if the response was slow: either process may have stalled before or after reading its
+    clock, or a whole machine may have been suspended, which stops its monotonic clock.
     """
     first = min(began, ended)
     last = max(began + timedelta(seconds=took_s), ended)
@@ -91,7 +91,7 @@ class ClockProbe:
             await self.probe_round()
 
     async def probe_round(self) -> None:
-        """Ask each other member once, and warn of clocks that are far off."""
+        """Probe each other member once, and warn of large clock differences."""
         members = self._members()
         if not members:
             return
@@ -111,7 +111,7 @@ class ClockProbe:
                 )
 
     async def _probe(self, url: str) -> Probe | None:
-        """None if the answer tells nothing. Other code warns of members that do not answer."""
+        """None without a usable response. Unreachable members are logged elsewhere."""
         try:
             began = self._wall_clock()
             began_s = self._metrics.now_s()
@@ -126,5 +126,5 @@ class ClockProbe:
         except (HandshakeError, OSError):
             return None
         except (ValueError, KeyError, TypeError, RecursionError):
-            return None  # no member of ours answers so
+            return None  # not the response of a member
         return None if difference_s is None else Probe(took_s, difference_s)

@@ -1,11 +1,11 @@
-"""Comparisons of the members' data while they run, which find silent damage.
+"""Detects silent corruption by comparing the data of running members.
 
-Every so often the leader makes all members take a digest of their store after the same entry (see
-`replica.digests`). A member whose digest differs from that of the majority stops, with advice, as
-it would serve wrong data. Without a majority all members go on, and the operator is told.
+Periodically the leader has all members compute a digest of their store after the same entry (see
+`replica.digests`). A member whose digest differs from the majority's stops with advice, as it would
+serve wrong data. Without a majority all members continue, and the leader logs the mismatch.
 
-A digest is made like a snapshot: from a frozen view, a slice of a millisecond at a time, with
-pauses in between. A member believes only the leader of the present term.
+A digest is computed like a snapshot: from a frozen view, in slices of a millisecond with pauses in
+between. A member accepts a verdict only from the leader of the current term.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _LOGGED_DIGITS = 16
 
 
 class Diverged(StorageError):
-    """The majority of the cluster has other data than this member."""
+    """This member's data differs from that of the majority."""
 
     def __init__(self, at: int, own: bytes, majority: bytes) -> None:
         super().__init__(
@@ -57,7 +57,7 @@ class Diverged(StorageError):
 
 
 class _Comparison:
-    """One comparison of this member as the leader."""
+    """One comparison that this member runs as the leader."""
 
     def __init__(self, number: int, term: int, expected: Set[int]) -> None:
         self.number = number
@@ -80,7 +80,7 @@ class _Comparison:
         self._complete.set()
 
     async def wait(self) -> None:
-        """Wait until all have reported, but not for long if a member has ended meanwhile."""
+        """Wait for all reports, but only briefly for a member that has stopped meanwhile."""
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
         ends_s = began_s + CHECK_TIMEOUT_S
@@ -118,15 +118,15 @@ class CorruptionCheck:
         self._comparison: _Comparison | None = None
         self._digesting: asyncio.Task[None] | None = None
         self._timer: asyncio.Task[None] | None = None
-        self._latest: CheckReport | None = None  # the own one
+        self._latest: CheckReport | None = None  # this member's last report
         replica.checks = self
 
     def start(self, interval_s: float) -> None:
-        """Compare every so often, whenever this member leads then."""
+        """Compare at this interval whenever this member is the leader."""
         self._timer = asyncio.create_task(self._repeat(interval_s), name="corruption-check")
 
     async def stop(self) -> None:
-        """Compare no more, and give up the digest being made."""
+        """Stop comparing, and cancel the digest in progress."""
         running = [task for task in (self._timer, self._digesting) if task is not None]
         for task in running:
             task.cancel()
@@ -174,25 +174,23 @@ class CorruptionCheck:
         if len(digests) < 2:
             return None
         voters = status_of(self._replica).voters
-        judgement = compare_digests(digests, voters)
+        result = compare_digests(digests, voters)
         self._metrics.checks += 1
-        if not judgement.deviating:
+        if not result.deviating:
             self._metrics.check_index = own.at
             _log.debug("%d members have the same data after log entry %d", len(digests), own.at)
         else:
             self._metrics.check_failures += 1
-            self._log_mismatch(judgement, digests, own.at)
-        if judgement.majority is not None:
-            self._send_verdicts(judgement, own, judgement.majority)
-        return judgement
+            self._log_mismatch(result, digests, own.at)
+        if result.majority is not None:
+            self._send_verdicts(result, own, result.majority)
+        return result
 
-    def _log_mismatch(
-        self, judgement: DigestComparison, digests: dict[int, bytes], at: int
-    ) -> None:
+    def _log_mismatch(self, result: DigestComparison, digests: dict[int, bytes], at: int) -> None:
         listing = ", ".join(
             f"{format_id(m)} has {_abbreviate(d)}" for m, d in sorted(digests.items())
         )
-        if judgement.majority is None:
+        if result.majority is None:
             _log.critical(
                 "the members' data differs after log entry %d, and no digest has a majority: %s; "
                 "all go on, as nobody knows who is right: decide which member to trust, remove "
@@ -201,7 +199,7 @@ class CorruptionCheck:
                 listing,
             )
             return
-        for member in judgement.deviating:
+        for member in result.deviating:
             _log.critical(
                 "the data of member %s differs from that of the majority after log entry %d (%s): "
                 "it has to stop; remove it from the cluster and add it again with an empty data "
@@ -211,25 +209,23 @@ class CorruptionCheck:
                 listing,
             )
 
-    def _send_verdicts(
-        self, judgement: DigestComparison, own: CheckReport, majority: bytes
-    ) -> None:
+    def _send_verdicts(self, result: DigestComparison, own: CheckReport, majority: bytes) -> None:
         term = status_of(self._replica).term
-        for member in (*judgement.agreeing, *judgement.deviating):
-            agrees = member in judgement.agreeing
+        for member in (*result.agreeing, *result.deviating):
+            agrees = member in result.agreeing
             if member != self._own_id:
                 self._replica.post(
                     CheckVerdict(member, self._own_id, term, own.number, own.at, agrees, majority)
                 )
         self._wake()
-        if self._own_id in judgement.deviating:
+        if self._own_id in result.deviating:
             self._on_fatal(Diverged(own.at, own.digest, majority))
 
     # --- as any member ----------------------------------------------------------------------
 
     def reached(self, number: int, at: int, store: Store) -> None:
         if status_of(self._replica).leader == 0:
-            return  # read from the log after a start: no leader waits for it
+            return  # replayed from the log after a restart: no leader waits for it
         if self._digesting is not None:
             self._digesting.cancel()
         view = store.snapshot(comparable=True)

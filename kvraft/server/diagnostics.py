@@ -1,7 +1,7 @@
-"""A member's answers to its operators; implements `api.service.Diagnostics`.
+"""What a member reports to operators: metrics, debug variables and causes of slow requests.
 
-It reads what other modules count, and takes the numbers of an answer in one turn of the loop. The
-text of the metrics takes longer, and is made in a thread.
+The counters are read in one event loop iteration. Formatting the metrics takes longer, and runs in
+a thread.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ class MemberParts(NamedTuple):
 
 
 class MemberDiagnostics:
-    """See the module's description."""
+    """The diagnostics of one member; implements `api.service.Diagnostics`."""
 
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts
-        # Loaded when it is needed: its library is a fifth of a start, and few members are scraped.
+        # Imported lazily: prometheus_client is a fifth of the startup, and few members are scraped.
         self._metricfamilies: Any = None
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
@@ -143,9 +143,9 @@ def _deliver(done: Callable[[bytes], None], made: asyncio.Future[bytes]) -> None
 
 
 def _memory() -> dict[str, object]:
-    """The few of Go's numbers that have a meaning here, under Go's names.
+    """The fields of Go's `MemStats` that make sense here.
 
-    Not the number of objects: to count them takes a walk over all.
+    The number of objects is omitted: counting them visits every one.
     """
     usage = resource.getrusage(resource.RUSAGE_SELF)
     peak_bytes = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)

@@ -1,7 +1,7 @@
-"""Where blocking disk calls run, so that the event loop hardly ever waits for a disk.
+"""Queues for blocking disk calls, so that the event loop hardly ever waits for a disk.
 
-Jobs run one after the other in the order in which they were submitted, and never within `submit`:
-the code that submits a job ends its turn of the loop first.
+Jobs run one at a time in the order of submission, and never within `submit`: the caller finishes
+its event loop iteration first.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class DiskQueue:
         return await self._submitted(job)
 
     async def close(self) -> None:
-        """Finish the jobs that were submitted, and take no more."""
+        """Finish the submitted jobs, and accept no more."""
         await self._submitted(lambda: None)
 
     def _submitted(self, job: DiskJob) -> asyncio.Future[Any]:
@@ -92,10 +92,10 @@ class ThreadQueue(DiskQueue):
 
 
 class InlineQueue(DiskQueue):
-    """Runs jobs in later turns of the loop: files in memory never block."""
+    """Runs jobs in later event loop iterations: files in memory never block."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
-        """`name` is that of the thread which this one does not need."""
+        """`name` is unused, since there is no thread."""
         super().__init__(loop)
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
@@ -107,20 +107,20 @@ class InlineQueue(DiskQueue):
 
 
 class AdaptiveQueue(DiskQueue):
-    """Runs the log's jobs on the loop itself while the disk answers at once.
+    """Runs the log's jobs on the event loop while the disk is fast, otherwise in a thread.
 
-    A hand-over to a thread and back costs a write about as much as a sync takes on a good disk. But
-    a sync on the loop keeps everything else waiting. So the time that a job has taken decides how
-    many of the next ones go to the thread: the loop spends a few hundredths of its time on a slow
-    disk, and one that hangs reaches it once in tens of thousands of writes.
+    Switching to a thread and back costs about as much as a sync on a good disk. But a sync on the
+    loop blocks everything else. So the duration of a job decides how many of the next ones go to
+    the thread: the loop spends a few percent of its time on a slow disk, and a disk that hangs
+    blocks it once in tens of thousands of writes.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         super().__init__(loop)
         self._thread_queue = ThreadQueue(loop, name)
-        self._in_thread = 0  # jobs there that have not ended
-        self._on_loop = 0  # jobs in later turns of the loop
-        self._for_thread = 0  # of the jobs to come
+        self._in_thread = 0  # unfinished jobs in the thread
+        self._on_loop = 0  # jobs scheduled on the loop
+        self._for_thread = 0  # future jobs that must go to the thread
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         if self._on_loop or not (self._in_thread or self._for_thread):

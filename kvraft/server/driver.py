@@ -1,9 +1,9 @@
-"""A replica on an event loop, with a disk and a network.
+"""Runs a replica on an event loop, with a disk and a network.
 
-The driver puts all that arrives (frames, requests, ticks, finished disk jobs) into the replica, and
-schedules its work for the end of the loop's turn. `rounds` owns the order of that work. This module
-owns the loop: ticks, pauses, stopping, outgoing snapshots, and the news for the rest of the member.
-Any exception of the rounds ends the member through `on_fatal`.
+The driver passes every input (frames, requests, ticks, finished disk jobs) to the replica, and
+schedules its work for the end of the event loop iteration. `ReadyLoop` owns the order of that work.
+This module owns ticks, pausing, stopping, outgoing snapshots, and notifying the rest of the member.
+Any exception in the Ready loop stops the member through `on_fatal`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
-from kvraft.server.disk_queue import MakeQueue, ThreadQueue
+from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import read_chunks
 
@@ -35,16 +35,6 @@ if TYPE_CHECKING:
     from kvraft.server.observer.feeds import Feeds
     from kvraft.server.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
-
-
-async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
-    """Free removed directories and replaced stores, one slice per event loop iteration."""
-    try:
-        while True:
-            more = replica.store.reclaim(RECLAIM_SLICE_NODES)
-            await asyncio.sleep(0 if more else replica.settings.tick_ms / 1000)
-    except Exception as error:
-        on_fatal(error)
 
 
 PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the writes until then
@@ -74,7 +64,7 @@ def _fatal_on_error(
 
 
 class Driver:
-    """Runs one replica; see the module's description."""
+    """Feeds one replica with inputs, and performs the I/O of its Ready loop."""
 
     def __init__(
         self,
@@ -89,8 +79,8 @@ class Driver:
         addresses: Callable[[], Mapping[int, Sequence[str]]],
         max_snapshots: int,
         max_wals: int,
-        make_queue: MakeQueue = ThreadQueue,
-        make_log_queue: MakeQueue = ThreadQueue,
+        make_queue: MakeQueue,
+        make_log_queue: MakeQueue,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._replica = replica
@@ -101,7 +91,7 @@ class Driver:
         self._on_change = on_change
         self._on_removed = on_removed
         self._addresses = addresses
-        self._rounds = ReadyLoop(
+        self._ready_loop = ReadyLoop(
             replica, storage, self, metrics, max_snapshots=max_snapshots, max_wals=max_wals
         )
         self._hub: PeerLinks | None = None
@@ -132,13 +122,13 @@ class Driver:
         self._replica.wake = self.wake
         self._replica.readiness.catch_up()
         self._start_ticking()
-        self._rounds.purge_regularly()
+        self._ready_loop.purge_regularly()
         self._spawn(self._check_paths_regularly())
         self._spawn(reclaim_regularly(self._replica, self.fail))
         self.wake()
 
     async def transfer_leadership(self) -> None:
-        """As a leader with followers, hand over before stopping; gives up after a while."""
+        """Transfer leadership to a follower, if any; gives up after an election timeout."""
         core = self._replica.core
         if self._halted or core.role is not Role.LEADER or len(core.membership.voters) < 2:
             return
@@ -150,7 +140,7 @@ class Driver:
             await asyncio.sleep(self._tick_seconds / 20)
 
     def abort(self) -> None:
-        """Send, write and acknowledge nothing from here on, and refuse all waiting requests."""
+        """Stop sending, writing and acknowledging, and fail all pending requests."""
         if self._stopped:
             return
         self._stopped = self._halted = True
@@ -162,7 +152,7 @@ class Driver:
         self._replica.stop()
 
     async def stop(self) -> None:
-        """End everything, once the disk has done what was submitted."""
+        """Abort, and wait for the disk jobs that were submitted."""
         self.abort()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._wal_queue.close()
@@ -174,7 +164,7 @@ class Driver:
         return not self._halted
 
     def pause(self) -> None:
-        """Stand still like a process after SIGSTOP: frames wait, and no tick comes.
+        """Stall like a process after SIGSTOP: frames are queued, and there are no ticks.
 
         The disk finishes its jobs, but they are reported only after `resume`.
         """
@@ -184,7 +174,7 @@ class Driver:
                 self._tick_handle.cancel()
 
     def resume(self) -> None:
-        """Go on, first with all that has arrived meanwhile."""
+        """Continue, starting with the inputs that arrived during the pause."""
         if not self._halted or self._stopped:
             return
         self._halted = self._scheduled = False
@@ -197,7 +187,7 @@ class Driver:
     # --- inputs -------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Do the replica's new work at the end of this turn."""
+        """Schedule the replica's work for the end of this event loop iteration."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
             self._loop.call_soon(self._run)
@@ -234,7 +224,7 @@ class Driver:
         if isinstance(error, DataLost):
             error = self._storage.with_advice(error)
         self._on_fatal(error)
-        self.pause()  # `on_fatal` has the member ended soon
+        self.pause()  # until `on_fatal` has stopped the member
 
     def _start_ticking(self) -> None:
         self._next_tick = self._loop.time() + self._tick_seconds
@@ -255,7 +245,7 @@ class Driver:
         self._replica.tick()
         self._compare_clocks()
         self._warn_of_skipped_command()
-        self._rounds.save_commit_index()
+        self._ready_loop.save_commit_index()
         if self.feeds is not None:
             self.feeds.poll()
             self._metrics.observers = len(self.feeds)
@@ -264,7 +254,7 @@ class Driver:
         self.wake()
 
     def _compare_clocks(self) -> None:
-        """Warn once if keys expire by another time than this machine's clock shows."""
+        """Warn once if log time, by which keys expire, differs from this machine's clock."""
         ahead_s = self._replica.log_time.ahead_ns() / 1e9
         if abs(ahead_s) < replica_limits.CLOCK_DIFFERENCE_S / 2:
             self._clock_differs = False
@@ -301,7 +291,7 @@ class Driver:
             self._scheduled = True  # so that nothing schedules it before `resume`
             return
         self._scheduled = False
-        backlog = self._rounds.work()
+        backlog = self._ready_loop.work()
         if backlog or self._replica.is_delaying_batch():
             self.wake()
         if self.feeds is not None:
@@ -323,7 +313,7 @@ class Driver:
             self.follow_membership()
             self._on_change()
 
-    # --- the `Surroundings` of the rounds ------------------------------------------------------
+    # --- the `Runtime` of the Ready loop -------------------------------------------------------
 
     def send(self, frames: list[Frame]) -> None:
         assert self._hub is not None
@@ -354,7 +344,7 @@ class Driver:
 
     @_fatal_on_error
     def _step(self, call: Callable[..., None], *outcome: Any) -> None:
-        """Let the rounds go on, and do the work that follows; during a pause, put both off."""
+        """Run a callback of the Ready loop and the work that follows; deferred while paused."""
         if self._halted:
             if not self._stopped:
                 self._deferred.append(partial(self._step, call, *outcome))
@@ -363,13 +353,15 @@ class Driver:
         self._work()
 
     def follow_membership(self) -> None:
-        """Dial the present members at their present addresses."""
+        """Connect to the current members at their current addresses."""
         if self._hub is not None and not self._stopped:
             self._hub.update(self._addresses())
 
     async def _check_paths_regularly(self) -> None:
-        """End the member if its files are moved away. Not in the thread of the log, as a name
-        server or mount that does not answer would hold up the writes."""
+        """Stop the member if its files are moved away.
+
+        This avoids the log's thread, where a hanging name server or mount would delay writes.
+        """
         try:
             while True:
                 await asyncio.sleep(PATHS_CHECK_S)
@@ -408,9 +400,19 @@ class Driver:
                 self._unsent_snapshots[message.to] = str(error)
                 _log.warning("cannot send a snapshot to member %x: %s", message.to, error)
         finally:
-            # Also after an unexpected error: until the core hears of the end, it sends this member
-            # nothing else.
+            # Also after an unexpected error: until the transfer is reported, the core sends this
+            # member nothing else.
             self._sending_snapshots.discard(message.to)
             self._stats.transferred(message.to, InstallSnapshot, began_ns, ok)
             self._replica.core.report_snapshot(message.to, ok)
             self.wake()
+
+
+async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
+    """Free removed directories and replaced stores, one slice per event loop iteration."""
+    try:
+        while True:
+            more = replica.store.reclaim(RECLAIM_SLICE_NODES)
+            await asyncio.sleep(0 if more else replica.settings.tick_ms / 1000)
+    except Exception as error:
+        on_fatal(error)

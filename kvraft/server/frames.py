@@ -1,4 +1,4 @@
-"""The kinds of frames between members: their numbers, and the checks of those that arrive."""
+"""The kinds of frames between members: their numbers on the wire, and their validation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _REQUESTED_CHANGES = (ConfChangeKind.ADD_LEARNER, ConfChangeKind.UPDATE, ConfCha
 _MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES  # of a body after escaping
 _MAX_UINT64 = 2**64 - 1
 _INDEX = re.compile(rb"[0-9]{1,20}").fullmatch
-_JUDGEMENT_FIELDS = 2  # the last fields, which the first release neither sends nor reads
+_AUTH_FIELDS = 2  # the last fields, which the first release neither sends nor reads
 
 FRAME_NUMBERS: dict[type[Frame], int] = {
     **{kind: number for number, kind in enumerate(MESSAGE_KINDS)},
@@ -39,15 +39,15 @@ FRAME_NUMBERS: dict[type[Frame], int] = {
 
 
 OLD_FIELD_COUNTS: dict[type[Frame], int] = {
-    Forward: len(Forward._fields) - _JUDGEMENT_FIELDS,
+    Forward: len(Forward._fields) - _AUTH_FIELDS,
     ForwardReply: len(ForwardReply._fields) - 1,
-    ChangeRequest: len(ChangeRequest._fields) - _JUDGEMENT_FIELDS,
+    ChangeRequest: len(ChangeRequest._fields) - _AUTH_FIELDS,
 }
 """How many fields members of the first release read of a frame, if not all."""
 
 
 def frame_from_wire(number: object, fields: tuple[Any, ...]) -> Frame:
-    """A frame from its kind and fields, all checked. Raises MalformedFrame."""
+    """Build and validate a frame from its kind and fields. Raises MalformedFrame."""
     if number == _FORWARD:
         return _forward(fields)
     if number == _FORWARD_REPLY:

@@ -1,8 +1,8 @@
-"""Runs a member or a proxy: decides which, and starts and stops its parts in order.
+"""The process of the `kvraft` command: starts a member, a proxy or an observer.
 
-The data directory decides the mode of the process, before any flag does. Addresses are taken before
-anything is created or registered anywhere, so that a start that fails leaves nothing behind.
-`program/daemon.py` handles signals.
+The data directory takes precedence over flags in deciding the mode. Addresses are bound before
+anything is created or registered, so that a failed start leaves nothing behind.
+`lib/program/daemon.py` handles signals.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ async def start_member(
     except TlsError as error:
         raise refused(str(error)) from error
     lock = process_kind.lock_held(PosixFiles(), settings.data_dir, settings.wal_dir)
-    if lock:  # otherwise the refusal would name its addresses
+    if lock:  # checked first, or the error would be about its addresses
         raise process_kind.in_use(f"{lock}: another process uses this data directory")
     bound = await _take_addresses(settings)
     try:
@@ -175,8 +175,11 @@ async def start_member(
 
 
 async def _take_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
-    """Listen at the peer port and the client port. Clients that connect from now on are served when
-    the member is ready. Peers are refused until then, so that they need not wait in vain."""
+    """Bind the peer and client addresses.
+
+    Clients that connect from now on are served once the member is ready. Peers are refused until
+    then, so that they do not wait in vain.
+    """
     # A load balancer may send the requests of a joining member to that member itself.
     joining = settings.join and not PosixFiles().is_dir(f"{settings.data_dir}/member")
     backlog = 0 if joining else usual_backlog()
@@ -227,7 +230,7 @@ class Collector:
     """
 
     def __init__(self, pauses: Histogram | None = None) -> None:
-        """`pauses`: where the seconds of each collection are counted."""
+        """`pauses` records the duration of each collection, in seconds."""
         self._pauses = pauses
         self._handle: asyncio.TimerHandle | None = None
 

@@ -1,6 +1,7 @@
-"""One running member: it ties the driver to the client port and the peer port.
+"""Connects the driver of a replica to the client port and the peer port.
 
-Its own state does not matter: all that has to survive is in the log, and clients see the store.
+It has no durable state of its own: everything that must survive is in the log, and clients read the
+store. `running_member.py` builds it.
 """
 
 from __future__ import annotations
@@ -41,12 +42,11 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import SERVER_VERSION, Downgrade
 from kvraft.server.address_book import AddressBook
 from kvraft.server.announcer import Announcer
-from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH
 from kvraft.server.clock_probe import ClockProbe
 from kvraft.server.corruption import CorruptionCheck
 from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
-from kvraft.server.disk_queue import MakeQueue, ThreadQueue
+from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.driver import Driver
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.http.listener import Listener, close_between_calls, listen
@@ -92,18 +92,18 @@ class Member:
         on_fatal: Callable[[BaseException], None],
         max_snapshots: int,
         max_wals: int,
-        tls: Tls | None = None,
-        on_removed: Callable[[], None] = lambda: None,
-        known_members: Iterable[MemberInfo] = (),
-        network: MemoryNetwork | None = None,
-        make_queue: MakeQueue = ThreadQueue,
-        make_log_queue: MakeQueue = ThreadQueue,
+        tls: Tls | None,
+        on_removed: Callable[[], None],
+        known_members: Iterable[MemberInfo],
+        network: MemoryNetwork | None,
+        make_queue: MakeQueue,
+        make_log_queue: MakeQueue,
     ) -> None:
-        """`tls`: of the peer side; without it the member neither serves nor dials https.
+        """`tls`: for peer connections; without it the member neither serves nor dials https.
 
         `on_removed` is called some time after this member has been removed from its cluster.
-        `known_members`: the others, as they told a joining member. `network`: connects members of
-        one process. `make_queue` and `make_log_queue` make the queues for disk calls.
+        `known_members`: the member list that a joining member has received. `network`: connects
+        members of one process. `make_queue` and `make_log_queue` create the queues for disk calls.
         """
         self._tls = tls
         self.member_id = identity.member_id
@@ -147,7 +147,7 @@ class Member:
             wake=self._driver.wake,
             on_fatal=on_fatal,
         )
-        self.max_observers = 0  # so many may follow this member
+        self.max_observers = 0  # the limit of observers that follow this member
         self._campaigns: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
         self._peer_connections: set[PeerConnection] = set()
@@ -175,25 +175,20 @@ class Member:
 
     # --- start and stop -----------------------------------------------------------------
 
-    async def start(self, peer_urls: Sequence[str], bound: SocketsByUrl | None = None) -> None:
-        """Listen to the peers and begin to take part. Raises OSError for a taken address.
-
-        `bound`: their sockets, if the addresses are taken already.
-        """
-        if bound is None:
-            (bound,) = await addresses.bind_all(addresses.ListenGroup(peer_urls))
-        await self.listen(peer_urls, bound)
+    async def start(self, bound: SocketsByUrl) -> None:
+        """Serve peers at these sockets, and start the driver. Raises OSError."""
+        await self.listen(bound)
         self._driver.start(self._hub)
         if self._clock_probe is not None:
             self._clock_probe.start()
 
-    async def listen(self, peer_urls: Sequence[str], bound: SocketsByUrl) -> None:
+    async def listen(self, bound: SocketsByUrl) -> None:
         """Serve peers at these sockets. Raises OSError."""
         loop = asyncio.get_running_loop()
         factory = peer_protocol_factory(self, frame_from_wire, self._peer_connections)
-        for url in peer_urls:
+        for url, sockets in bound.items():
             context = None if self._tls is None else self._tls.listener(url)
-            self._peer_servers.append(await listen(loop, factory, bound[url], context))
+            self._peer_servers.append(await listen(loop, factory, sockets, context))
 
     def campaign_early(self, founders: Sequence[int] = ()) -> None:
         """Campaign before the election timeout where that disturbs no leader.
@@ -217,15 +212,15 @@ class Member:
             self._campaign_if_leaderless()
 
     async def transfer_leadership(self) -> None:
-        """Hand over before stopping, if this member leads."""
+        """Transfer leadership before stopping, if this member is the leader."""
         await self._driver.transfer_leadership()
 
     def pause(self) -> None:
-        """Take no part until `resume`. Other members see a silent member, not a closed one."""
+        """Stall until `resume`. To its peers the member is unresponsive, not disconnected."""
         self._driver.pause()
 
     def resume(self) -> None:
-        """Take part again, first in all that has arrived meanwhile."""
+        """Continue, starting with the inputs that arrived during the pause."""
         self._driver.resume()
 
     def expire_now(self) -> bool:
@@ -235,7 +230,7 @@ class Member:
         return done
 
     def abort(self) -> None:
-        """Stop taking part, as after a power failure; `stop` is still due."""
+        """Stop participating, as after a power failure; `stop` must still be called."""
         self._driver.abort()
 
     async def stop(self) -> None:
@@ -278,7 +273,7 @@ class Member:
 
     @property
     def applied_index(self) -> int:
-        """The last entry that the store shows."""
+        """The index of the last applied entry."""
         return self._replica.applied_index
 
     @property
@@ -295,8 +290,8 @@ class Member:
     def now_ns(self) -> int:
         return self._replica.log_time.now_ns()
 
-    def propose(self, request: Request, done: Done, judge: Authorizer | None = None) -> None:
-        self._replica.propose(request, done, judge)
+    def propose(self, request: Request, done: Done, authorizer: Authorizer | None = None) -> None:
+        self._replica.propose(request, done, authorizer)
         self._driver.wake()
 
     def submit(self, command: bytes, done: CommandDone) -> None:
@@ -312,7 +307,7 @@ class Member:
         self._driver.wake()
 
     def begin_backup(self, *, passwords: bool = True) -> OnlineBackup:
-        from kvraft.server.backup import OnlineBackup  # few members are ever asked for one
+        from kvraft.server.backup import OnlineBackup  # backups are rare
 
         identity = Identity(self.member_id, self.cluster_id)
         backup = OnlineBackup(identity, self._replica, int(time.time()), passwords=passwords)
@@ -331,9 +326,9 @@ class Member:
         return list(self._replica.members.values())
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
+        self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
-        """As in `Service`; also logs the reasons that clients are not told."""
+        """As in `Service`; also logs the reasons that are not sent to clients."""
 
         def log_outcome(outcome: ChangeOutcome) -> None:
             if isinstance(outcome, MemberChangeError):
@@ -345,7 +340,7 @@ class Member:
                 )
             done(outcome)
 
-        self._replica.change_membership(change, log_outcome, judge)
+        self._replica.change_membership(change, log_outcome, authorizer)
         self._driver.wake()
 
     def leader(self) -> MemberInfo | None:
@@ -353,7 +348,7 @@ class Member:
         return self._replica.members.get(status_of(self._replica).leader)
 
     def health(self, done: Callable[[bool], None]) -> None:
-        """Tell whether this member takes writes and makes a linearizable read in time."""
+        """Report whether this member accepts writes and completes a linearizable read in time."""
         if self.write_refusal:
             done(False)
             return
@@ -370,7 +365,7 @@ class Member:
 
     @property
     def write_refusal(self) -> str:
-        """Why all writes are refused here; empty if they are not."""
+        """The reason for rejecting all writes; empty if writes are accepted."""
         return DISK_FULL if self._replica.disk_full else ""
 
     def self_stats(self) -> dict[str, object]:
@@ -421,9 +416,9 @@ class Member:
             await confirm(writer)
 
     async def take_snapshot(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
-        """Store a snapshot and read it into a new store, chunk by chunk. Returns whether it worked.
+        """Write a snapshot to disk and load it into a new store. Returns whether that succeeded.
 
-        To bound the memory, a newer snapshot cancels the one before: its sender has given that up.
+        To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
         """
         previous, self._snapshot_receiver = self._snapshot_receiver, asyncio.current_task()
         if previous is not None:
@@ -493,7 +488,7 @@ class Member:
         return None
 
     def called_by(self, hello: Hello) -> None:
-        self._callers &= self._replica.members.keys()  # so that they cannot be many
+        self._callers &= self._replica.members.keys()  # keeps the set small
         self._callers.add(hello.sender)
         if self._address_book.add_hint(hello.sender, hello.peer_urls):
             self._driver.follow_membership()
@@ -530,7 +525,7 @@ class Member:
         refused = self._replica.removals.rejected
         for connection in list(self._peer_connections):
             if connection.sender in refused:
-                connection.abort()  # it may not know; when it calls again, it is told
+                connection.abort()  # the handshake of its next connection reports the removal
         if self._network is not None:
             self._network.notify_removed(self.member_id, refused)
         if self._replica.removals.own_ns is not None:

@@ -1,6 +1,6 @@
-"""The metrics of a member under the names that monitoring knows, as families of samples.
+"""The metrics of a member as Prometheus metric families.
 
-The names of etcd 2.3 come first, so that its dashboards and alerts go on working (etcd-2.3.8.md,
+The names of etcd 2.3 come first, so that its dashboards and alerts keep working (etcd-2.3.8.md,
 section 18); ours begin with `kvraft_` and are described in docs/operations/monitoring.md. As with
 the original, families with labels appear only once they have been used.
 
@@ -91,7 +91,7 @@ def process_collectors() -> CollectorRegistry:
 
 
 def text(families: Iterable[Metric]) -> bytes:
-    """The answer to a scrape; may take some milliseconds and reads files of the system."""
+    """The body of `/metrics`; takes some milliseconds and reads system files."""
     about = {"version": __version__, "build": BUILD}
     own = InfoMetricFamily("kvraft", "The version of this server, and how it was built.", about)
     written = generate_latest(_Families([*families, own, *process_collectors().collect()]))

@@ -1,8 +1,8 @@
-"""The counters of a member: plain numbers, fed where things happen.
+"""The counters of a member, and the causes of recent delays.
 
-Nothing here has a name or a label: `metricfamilies` gives them both for a scrape. The driver and
-its rounds tell what they do through the methods below, so that the numbers, the explanations of
-slow requests and the lines in the log come from the same events.
+Nothing here has a name or a label: `metric_families.py` adds both for a scrape. The driver and the
+Ready loop report their events through the methods of `Metrics`, so that counters, explanations of
+slow requests and log lines all come from the same events.
 
 Times are seconds of one monotonic clock, `now_s`.
 """
@@ -25,9 +25,8 @@ if TYPE_CHECKING:
 
 DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk
 MIN_DELAY_S: Final = 0.02  # a shorter delay does not explain a slow request
-
-
-_MIN_SHARE: Final = 0.3  # of a request's time, to be called its reason
+SLOW_SYNC_S: Final = 1.0  # a slower sync is logged as a warning, as in etcd 3
+_MIN_SHARE: Final = 0.3  # of a request's duration that a cause must cover
 
 
 class DelayCause(Enum):
@@ -52,17 +51,25 @@ class _Interval(NamedTuple):
 
 
 class Delays:
+    """The causes of recent delays, which explain why a request was slow.
+
+    Requests are not traced. Instead a member records the few conditions that delay all requests: no
+    leader, a slow sync, a busy event loop, unapplied entries, catching up after a start. The one
+    that covers most of a slow request's duration explains it. If none does, a write or a
+    linearizable read was waiting for other members. Only the newest DELAYS_KEPT intervals are kept.
+    """
+
     def __init__(self) -> None:
         self._past: deque[_Interval] = deque(maxlen=DELAYS_KEPT)
         self._open: dict[DelayCause, float] = {}
 
     def record(self, cause: DelayCause, began_s: float, ended_s: float) -> None:
-        """Note a delay between these moments, unless it is short."""
+        """Record a delay between these times, unless it is short."""
         if ended_s - began_s >= MIN_DELAY_S:
             self._past.append(_Interval(cause, began_s, ended_s))
 
     def set(self, cause: DelayCause, active: bool, now_s: float) -> None:
-        """Note whether a cause lasts at this moment."""
+        """Record whether a cause is active at this time."""
         if active:
             self._open.setdefault(cause, now_s)
             return
@@ -87,8 +94,6 @@ class Delays:
         return (cause, share_s) if share_s >= _MIN_SHARE * (ended_s - began_s) else None
 
 
-SLOW_SYNC_S: Final = 1.0  # a slower sync is logged as a warning, as in etcd 3
-
 DURATION_BOUNDS_S: Final = doubling(0.001, 14)
 """Of proposals, syncs and snapshots: those of etcd 2.3."""
 LAG_BOUNDS_S: Final = doubling(0.0005, 13)
@@ -109,7 +114,7 @@ _file_log = logger("fileutil")
 
 
 class Metrics:
-    """The numbers of one member; implements `Reports` of `replica/rounds.py`."""
+    """The counters of one member; also the `StorageListener` of its Ready loop."""
 
     def __init__(self, clock: Clock, tick_ms: int) -> None:
         self._clock = clock
@@ -145,7 +150,7 @@ class Metrics:
         """The clock of everything here."""
         return self._clock.monotonic_ns() / 1e9
 
-    # --- reports of the rounds -----------------------------------------------------------
+    # --- events of the Ready loop --------------------------------------------------------
 
     def saving(self, persist: Persist) -> None:
         self.delays.set(DelayCause.DISK, True, self.now_s())
@@ -189,25 +194,25 @@ class Metrics:
     def purge_deferred(self, error: DiskFull) -> None:
         _file_log.warning("cannot remove old files: %s; trying again until it works", error)
 
-    # --- news from the driver -------------------------------------------------------------
+    # --- events of the driver ------------------------------------------------------------
 
     def applying(self, backlog: bool) -> None:
-        """Whether committed entries are left over after a turn of work."""
+        """Record whether committed entries remain unapplied after a batch of work."""
         self.delays.set(DelayCause.APPLY, backlog, self.now_s())
 
     def leadership(self, leader: int) -> None:
-        """The present leader, 0 for none; may repeat."""
+        """Record the current leader, 0 for none; calls may repeat."""
         self.delays.set(DelayCause.LEADER, not leader, self.now_s())
         if leader and leader != self._leader:
             self._leader = leader
             self.leader_changes += 1
 
     def starting(self, active: bool) -> None:
-        """Whether requests are still held back after a start; may repeat."""
+        """Record whether requests are still held back after a start; calls may repeat."""
         self.delays.set(DelayCause.START, active, self.now_s())
 
     def ticked(self, lag_s: float, heartbeats: bool) -> None:
-        """A tick was this late; `heartbeats`: others wait for what it sends."""
+        """Record the lag of a tick; `heartbeats`: followers wait for what the tick sends."""
         self.loop_lag.observe(lag_s)
         self.loop_lag_max_s = max(self.loop_lag_max_s, lag_s)
         if lag_s < MIN_DELAY_S:

@@ -60,7 +60,7 @@ class _Rate:
 
 
 class _Follower:
-    """One other member. Latency of its answers, in milliseconds (Welford's running variance)."""
+    """One other member, with the latency of its replies in ms (Welford's running variance)."""
 
     def __init__(self) -> None:
         self.success = 0
@@ -70,8 +70,8 @@ class _Follower:
         self.minimum = _NEVER_REACHED_MS
         self.sample: tuple[int, int] | None = None
         self.sent: dict[type[Any], SentFrames] = {}
-        self.heartbeat_ns: int | None = None  # when the heartbeat left whose answer is waited for
-        self.round_trip_s = 0.0  # of the last heartbeat that was answered
+        self.heartbeat_ns: int | None = None  # when the heartbeat without a reply was sent
+        self.round_trip_s = 0.0  # of the last heartbeat that got a reply
 
     def record_latency(self, latency_ms: float) -> None:
         self.success += 1
@@ -119,7 +119,7 @@ class PeerStats:
         return self._clock.monotonic_ns()
 
     def sent(self, frames: Sequence[Frame], began_ns: int) -> None:
-        """Frames have left for peers, but for those reported as `failed` since `began_ns`."""
+        """Count frames as sent, except to members reported as `failed` since `began_ns`."""
         now_ns = self._clock.monotonic_ns()
         took_s = (now_ns - began_ns) / 1e9
         for frame in frames:
@@ -180,7 +180,7 @@ class PeerStats:
         return {} if follower is None else follower.sent
 
     def round_trip_s(self, member: int) -> float:
-        """From the last heartbeat to its answer; 0 if this member has sent none to that one."""
+        """The round trip of the last heartbeat to a member; 0 if none was sent to it."""
         follower = self._followers.get(member)
         return 0.0 if follower is None else follower.round_trip_s
 

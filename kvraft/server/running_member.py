@@ -114,7 +114,7 @@ class RunningMember:
     async def start(self) -> None:
         """Serve peers and clients. Raises OSError; `stop` must be called even then."""
         config, port = self.config, self.client_port
-        await self.member.start(tuple(self._peers), self._peers)
+        await self.member.start(self._peers)
         if config.corrupt_check_interval_s:
             self.member.corruption.start(config.corrupt_check_interval_s)
         for url, sockets in self._clients.items():
@@ -138,7 +138,7 @@ class RunningMember:
         if not self.observer_url:
             self.member.max_observers = max_observers
             (bound,) = await addresses.bind_all(ListenGroup((url,)))
-            await self.member.listen((url,), bound)
+            await self.member.listen(bound)
             self.observer_url = bound_url(bound) or ""
 
     def pause(self) -> None:

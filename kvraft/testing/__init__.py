@@ -1,8 +1,10 @@
-"""Clusters for test suites, and the pytest plugin that hands them out.
+"""Clusters and fakes for test suites, and the pytest plugin that provides them as fixtures.
 
-`Cluster` and `Server` run in a background thread and are used by blocking calls; `AsyncCluster`
-runs in the caller's event loop. Importing this package imports nothing else: pytest does so in
-every run (see `plugin.py`).
+Start with `control.py`: its `AsyncCluster` injects faults into embedded members and observers
+(`observer.py`) on the caller's event loop. `Cluster` and `Server` (`cluster.py`) run it in a
+background thread. `fakekeys.py` is a fake store for the virtual time of `virtual.py`.
+
+Importing this package imports nothing else, since pytest does so in every run (see `plugin.py`).
 """
 
 from __future__ import annotations

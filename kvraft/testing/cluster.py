@@ -1,11 +1,10 @@
-"""A cluster for tests: members in a background thread, at real URLs, broken and mended by calls.
+"""A cluster for tests, in a background thread, with real URLs and fault injection.
 
-The calls block the thread they are made from, never the members. Most last some milliseconds, so
-asynchronous tests may make them, too. Any v2 client may be used with `cluster.urls`, in any thread
-or process.
+Calls block the calling thread, never the members. Most take a few milliseconds, so asynchronous
+tests may make them, too. Any v2 client can use `cluster.urls`, in any thread or process.
 
-`close` ends the members, the clients that came from `client()` and the thread. Members of one
-cluster share a thread, so a busy machine makes no false elections.
+`close` stops the members, the clients from `client()` and the thread. The members of one cluster
+share a thread, so a busy machine causes no spurious elections.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ T = TypeVar("T")
 def _awaitable(
     method: Callable[Concatenate[AsyncCluster, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[AwaitableCluster, P], Awaitable[T]]:
-    """A method that carries this one out in the cluster's thread."""
+    """Wrap a method so that it runs in the cluster's thread."""
 
     @wraps(method)
     async def call(twin: AwaitableCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -59,7 +58,7 @@ class AwaitableCluster(SyncProxy[AsyncCluster]):
 
 
 class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
-    """A cluster in a background thread, broken and mended by calls that wait for their effect.
+    """A cluster in a background thread; calls inject or heal a fault and wait for the effect.
 
         with Cluster(3) as cluster:
             client = cluster.client()
@@ -69,7 +68,7 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
             assert client.get("/a").value == "1"
 
     The operations are those of `AsyncCluster`; in asynchronous code await them on `cluster.aio`.
-    They raise `ControlError` for what makes no sense, such as pausing a member that does not run.
+    They raise `ControlError` for invalid calls, such as pausing a member that is not running.
     """
 
     members: tuple[str, ...]
@@ -112,13 +111,13 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
         """The same operations for `await`, from any event loop."""
 
     def close(self) -> None:
-        """End everything that belongs to this cluster; a second call does nothing."""
+        """Stop the cluster and close its clients; a second call does nothing."""
         clients, self._clients = self._clients, []
         for client in clients:
             client.close()
         super().close()
 
-    # --- what it is ------------------------------------------------------------------------
+    # --- status ----------------------------------------------------------------------------
 
     @property
     def observers(self) -> tuple[str, ...]:
@@ -145,7 +144,7 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
 
     @property
     def shared_client(self) -> SyncClient:
-        """A client with the usual settings, the same one each time."""
+        """A client with the default settings, the same one each time."""
         if self._shared is None:
             self._shared = self.client()
         return self._shared
@@ -154,7 +153,7 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
         """A client for the caller's event loop; close it, or use `async with`."""
         return self._original.client(**settings)
 
-    # --- what can be done to it ------------------------------------------------------------
+    # --- operations ------------------------------------------------------------------------
 
     wait_leader = blocking(AsyncCluster.wait_leader)
     add_observer = blocking(AsyncCluster.add_observer)
@@ -202,14 +201,14 @@ class Server(ThreadOwner):
         self.cluster.advance(seconds)
 
     def pause(self) -> None:
-        """Let it stand still, as a process does that got SIGSTOP."""
+        """Stall it like a process after SIGSTOP."""
         self.cluster.pause("m1")
 
     def resume(self) -> None:
         self.cluster.resume("m1")
 
     def kill(self) -> None:
-        """End it as `kill -9` does; `restart` brings it back with what it had."""
+        """Stop it as `kill -9` does; `restart` brings it back with its data."""
         self.cluster.kill("m1")
 
     def restart(self) -> None:

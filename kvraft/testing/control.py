@@ -1,9 +1,8 @@
-"""The faults of clusters in tests and of `kvraft dev`.
+"""Fault injection for the clusters of tests and of `kvraft dev`.
 
-It gives the members of `kvraft.embedded.Cluster` names, real URLs and the faults of tests and
-tutorials. Every operation takes names, and returns once it has taken effect: after `wait_leader` a
-write succeeds, after `restart` the URL answers, after `advance` the keys are gone. Observers are
-named o1, o2, ... and take the same operations.
+`AsyncCluster` wraps `kvraft.Cluster`. Every operation takes the names of members, and returns once
+it has taken effect: after `wait_leader` a write succeeds, after `restart` the URL responds, after
+`advance` the keys have expired. Observers are named o1, o2, ... and support the same operations.
 """
 
 from __future__ import annotations
@@ -34,8 +33,9 @@ MAX_OBSERVERS: Final = 64  # per cluster: as many as one member feeds by default
 ADVANCE_MAX_S: Final = 10**9  # thirty years; the clock of log time counts nanoseconds in 64 bits
 
 TICK_MS: Final = 10
-"""A heartbeat. All members share one event loop, so that a busy machine delays them alike, and
-quick elections are no false ones."""
+"""The heartbeat interval. All members share one event loop, so a busy machine delays them alike,
+and a short timeout causes no spurious elections.
+"""
 _POLL_S: Final = 0.001
 _NANOS_PER_S: Final = 10**9
 _HOST: Final = "127.0.0.1"
@@ -46,7 +46,7 @@ _STATES: Final = {Role.LEADER: "leader", Role.FOLLOWER: "follower"}
 
 
 class ControlError(KvraftError):
-    """An operation does not go with the state of the cluster; the text says why."""
+    """An operation is invalid in the current state of the cluster; the message says why."""
 
 
 class NoLeader(ControlError):
@@ -58,7 +58,7 @@ class MemberStatus(NamedTuple):
 
     `state` is "leader", "follower", "candidate", "observer", "paused", "stopped" or "removed";
     `term` is its Raft term and `applied` the last entry of the log that it has applied, both 0
-    while it does not run. A removed member stays out of the cluster for good.
+    while it does not run. A removed member cannot rejoin the cluster.
     """
 
     name: str
@@ -69,17 +69,17 @@ class MemberStatus(NamedTuple):
 
     @property
     def running(self) -> bool:
-        """Whether it runs, if only paused."""
+        """Whether it is running, even if paused."""
         return self.state not in ("stopped", REMOVED)
 
 
 class ReservedPorts:
-    """The ports of members and observers, which stay theirs while they do not run.
+    """Reserves the ports of members and observers while they are not running.
 
-    The kernel may give a free port to any program, while its member is restarted. So a second
-    socket keeps each port: it is bound and does not listen. Calls are refused as at a free port,
-    and only a program that asks for this very port can have it. (Of the systems that we know only
-    Linux lets a port be shared like that; elsewhere the risk remains.)
+    The kernel may give a free port to any process while its member restarts. So a second socket is
+    bound to each port, without listening. Connections are refused as at a free port, and only a
+    process that binds this very port can get it. (Only Linux is known to allow sharing a port like
+    that; elsewhere the risk remains.)
     """
 
     def __init__(self) -> None:
@@ -103,14 +103,14 @@ class ReservedPorts:
         return urls
 
     def close(self) -> None:
-        """Give them back."""
+        """Release the ports."""
         for sock in self._kept:
             sock.close()
         self._kept.clear()
 
 
 class AsyncCluster:
-    """A cluster that can be broken and mended, in the caller's event loop.
+    """A cluster with fault injection, on the caller's event loop.
 
         async with AsyncCluster(3) as cluster:
             killed = await cluster.kill_leader()
@@ -119,7 +119,7 @@ class AsyncCluster:
 
     `start` and `close` do what the `async with` does. Members are named m1, m2, ..., and m1 leads a
     new cluster. Clients reach every member whatever the partition. The operations raise
-    `ControlError` for what makes no sense, such as pausing a member that does not run, and for
+    `ControlError` for invalid calls, such as pausing a member that is not running, and for
     unknown names.
     """
 
@@ -169,12 +169,12 @@ class AsyncCluster:
             raise
 
     async def close(self) -> None:
-        """End all members at once; nothing of them is left, and another call does nothing."""
+        """Kill all members and release everything; a second call does nothing."""
         for group in (self._observers, self._nodes):  # observers look for members until they end
             await asyncio.gather(*(one.kill() for one in group.values()))
         self._reserved.close()
 
-    # --- what it is ------------------------------------------------------------------------
+    # --- status ----------------------------------------------------------------------------
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -183,7 +183,7 @@ class AsyncCluster:
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """The URLs for clients, in the same order; a member keeps its URL for ever."""
+        """The client URLs, in the same order; a member keeps its URL across restarts."""
         return tuple(self.url(name) for name in self._nodes)
 
     @property
@@ -226,7 +226,7 @@ class AsyncCluster:
         return observer.source if observer.running else None
 
     def failure(self, name: str) -> str:
-        """Why a member or observer has ended by itself; empty if it has not."""
+        """Why a member or observer has stopped by itself; empty if it has not."""
         return str(self._node(name).failed or "")
 
     def index(self, name: str) -> int:
@@ -270,7 +270,7 @@ class AsyncCluster:
         return name
 
     async def wait_observers(self, timeout_s: float = OBSERVERS_WAIT_S) -> None:
-        """Wait until all observers show what was written before.
+        """Wait until all observers have applied what was written before.
 
         Those that do not run, are paused, or are cut off from the majority do not count. Raises
         ControlError if one is late.
@@ -306,7 +306,7 @@ class AsyncCluster:
                 await node.running_member.listen_for_observers(ANY_PORT, MAX_OBSERVERS)
 
     async def _refresh_observers(self) -> None:
-        """Let observers notice at once that they reach other members than before."""
+        """Make observers notice at once that the reachable members have changed."""
         if self._observers:
             await self._admit_observers()
         for observer in self._observers.values():
@@ -316,9 +316,9 @@ class AsyncCluster:
     # --- members and observers -----------------------------------------------------------------
 
     async def kill(self, name: str | None = None) -> str:
-        """End a member, else the leader, as `kill -9` does.
+        """Kill a member, by default the leader, as `kill -9` does.
 
-        What it had acknowledged is still there after `restart`. Returns its name.
+        Acknowledged writes survive a `restart`. Returns the member's name.
         """
         node = self._running(await self._name_or_leader(name))
         await node.kill()
@@ -329,18 +329,17 @@ class AsyncCluster:
         return await self.kill()
 
     async def stop(self, name: str) -> None:
-        """Stop a member in order; as a leader it hands over first."""
+        """Stop a member gracefully; a leader transfers leadership first."""
         node = self._running(name)
         if node.paused:
             await node.resume()
         await node.stop()
 
     async def restart(self, name: str) -> None:
-        """Start a member that was stopped or killed, or has ended by itself, at the same URL and
-        with what it had.
+        """Start a member that was stopped, was killed or has failed, with the same URL and data.
 
-        One that runs is stopped first. One that was removed from the cluster stays out. An observer
-        begins with nothing, and is up to date on return.
+        A running member is stopped first. A removed member cannot be restarted. An observer starts
+        empty, and is up to date on return.
         """
         node = self._node(name)
         self._require_member(node)
@@ -353,10 +352,10 @@ class AsyncCluster:
             await self._refresh_observers()
 
     async def pause(self, name: str | None = None) -> str:
-        """Let a member, else the leader, stand still as a process does that got SIGSTOP.
+        """Stall a member, by default the leader, like a process after SIGSTOP.
 
-        Its sockets stay open and the kernel accepts connections to them; it reads nothing, sends
-        nothing and does not notice, while its clock goes on. Returns its name.
+        Its sockets stay open and the kernel accepts connections to them; it reads and sends
+        nothing, while its clock keeps running. Returns its name.
         """
         node = self._running(await self._name_or_leader(name))
         if not node.paused:
@@ -364,8 +363,10 @@ class AsyncCluster:
         return node.name
 
     async def resume(self, name: str | None = None) -> tuple[str, ...]:
-        """Let a paused member go on, first of all with what has arrived meanwhile; all if none is
-        named. Returns who was paused."""
+        """Resume a paused member, by default all, starting with what has arrived meanwhile.
+
+        Returns the names of those that were paused.
+        """
         targets = self._all().values() if name is None else [self._running(name)]
         paused = [node for node in targets if node.paused]
         for node in paused:
@@ -375,10 +376,10 @@ class AsyncCluster:
     # --- the network between them --------------------------------------------------------------
 
     async def partition(self, *groups: str | Iterable[str]) -> tuple[tuple[str, ...], ...]:
-        """Cut members and observers into groups that do not hear each other; returns the groups.
+        """Split members and observers into groups that cannot reach each other; returns the groups.
 
-        A group is a name or several; those in no group form one of their own. Without a group the
-        leader is cut off from the rest. A new partition replaces the one before.
+        A group is a name or several; the rest form one more group. Without arguments the leader is
+        isolated. A new partition replaces the previous one.
         """
         wanted = [(g,) if isinstance(g, str) else tuple(g) for g in groups]
         if not wanted:
@@ -399,7 +400,7 @@ class AsyncCluster:
         return sides
 
     async def heal(self) -> None:
-        """Let all members hear each other again."""
+        """Remove the partition."""
         self._blocked.clear()
         if self._cluster is not None:
             self._cluster.links.heal()
@@ -408,12 +409,11 @@ class AsyncCluster:
     # --- time ----------------------------------------------------------------------------------
 
     async def advance(self, seconds: float) -> None:
-        """Let time pass for keys with a TTL, on all members, in milliseconds.
+        """Advance the time of keys with a TTL on all members; the call takes milliseconds.
 
-        What ends within it has expired on the leader, and on all members and observers that hear
-        it, when this returns, and watchers have been told. Nothing else gets older: deadlines of
-        requests and heartbeats keep real time. Without a majority nothing can expire before there
-        is one.
+        On return, the keys that are due have expired on the leader and on all members and observers
+        connected to it, and watchers have been notified. Request deadlines and heartbeats stay in
+        real time. Without a majority, nothing expires until there is one again.
         """
         if not 0 <= seconds <= ADVANCE_MAX_S:
             raise ControlError(f"time cannot be advanced by {seconds:g} seconds")
@@ -425,7 +425,7 @@ class AsyncCluster:
                 return
 
     async def _expire(self) -> bool:
-        """Have the present leader expire what is due; whether it got that done."""
+        """Have the current leader expire the keys that are due; returns whether it succeeded."""
         leader = self._leading()
         if leader is None:
             return False
@@ -435,7 +435,7 @@ class AsyncCluster:
             if not running.member.expire_now():
                 return False
             last = running.status().last_index
-            # The leader's own ticks stamp, too: the others have to be as far as it is.
+            # The leader's ticks also append timestamps: the others must have applied as much as it.
             while not all(
                 node.raft_index >= max(last, leader.raft_index)
                 for node in self._connected_members(leader)
@@ -447,7 +447,7 @@ class AsyncCluster:
                 break
         return leader.running
 
-    # --- inside --------------------------------------------------------------------------------
+    # --- internals -----------------------------------------------------------------------------
 
     async def _start(self) -> None:
         urls = self._reserved.take(self._ports)
@@ -507,7 +507,7 @@ class AsyncCluster:
         return pair not in self._blocked and pair[::-1] not in self._blocked
 
     def _connected_members(self, leader: Node) -> list[Node]:
-        """Its members that are awake and hear it, if only soon after its election; itself too."""
+        """The leader and its active, connected members, even if they do not follow it yet."""
         status = leader.running_member.status()
         return [
             node
@@ -520,7 +520,7 @@ class AsyncCluster:
         return None if self._cluster is None else self._cluster.followed_leader()
 
     def _has_majority(self) -> bool:
-        """Whether some members that are awake and hear each other could elect one of them."""
+        """Whether some active members that reach each other could elect a leader."""
         active = [node for node in self._active_members() if not self._is_removed(node)]
         return any(
             2 * sum(self._are_connected(one, other) for other in active) > _voters(one)

@@ -1,16 +1,16 @@
-"""A store in memory with the operations on keys, in virtual time, that fails as it is told.
+"""A fake store with the operations on keys, in virtual time, with scripted faults.
 
-For tests of what is written against `kvraft.client.operations.KeyOperations`: a program's own
-recipes, caches and agents. A test of hours takes milliseconds, and always goes the same way:
+For tests of code that uses `kvraft.client.operations.KeyOperations`: an application's own recipes,
+caches and agents. A test of hours takes milliseconds, and is deterministic:
 
     async def main() -> None:
-        keys = FakeKeys({3: Fault.UNANSWERED})       # the fourth request is carried out in silence
+        keys = FakeKeys({3: Fault.UNANSWERED})       # the fourth request's response is lost
         await my_agent(keys, clock=now)
 
     run(main())                                      # both from kvraft.testing.virtual
 
-Each operation on it, counted from 0, may be given a fault: what becomes of the request and what
-the caller learns are two things.
+Each operation, counted from 0, can be given a fault, which decides both what happens to the request
+and what the caller learns.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ from kvraft.client.requests import Request, Value
 from kvraft.testing.virtual import now
 
 LATENCY_S = 0.01
-CALLER_TIMEOUT_S = 1.0  # after which a caller without an answer gets an error
-LATE_S = 2.5  # how late a request may come to be carried out
+CALLER_TIMEOUT_S = 1.0  # until a caller without a response gets an error
+LATE_S = 2.5  # the delay before a late request is applied
 
 
 class Fault(enum.Enum):
@@ -117,7 +117,7 @@ class FakeKeys(KeyMethods):
         task.add_done_callback(self._late.discard)
 
     async def settle(self) -> None:
-        """Wait until late requests have been carried out."""
+        """Wait until late requests have been applied."""
         if self._late:
             await asyncio.wait(self._late)
 
@@ -250,7 +250,7 @@ class FakeKeys(KeyMethods):
         return self._removed("compareAndDelete" if compares else "delete", key)
 
     def _expected(self, key: str, params: dict[str, str]) -> KeyNode:
-        """The node, if it is as a request wants it."""
+        """The node, if it meets the conditions of a request."""
         node = self._existing(key)
         if params.get("prevIndex", str(node.modified_index)) != str(node.modified_index):
             raise CompareFailed(101, "Compare failed", f"[{params['prevIndex']}]", self.index)
@@ -286,7 +286,7 @@ class FakeKeys(KeyMethods):
 
 
 class FakeWatch:
-    """Events of the store, without failures: those are the business of the real watch."""
+    """The events of the store, without faults: handling those is the job of the real watch."""
 
     def __init__(
         self, keys: FakeKeys, key: str, recursive: bool, after: int | None, initial: bool

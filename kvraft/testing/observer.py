@@ -1,7 +1,7 @@
-"""An observer in this process, which is broken and mended like the members that it follows.
+"""An observer in this process, with the same fault injection as the members that it follows.
 
-`kvraft --proxy observe` runs the same. But here the cluster tells which members it can reach, so it
-needs no data directory, and can be cut off.
+It runs the server of `kvraft --proxy observe`. But the cluster supplies the reachable members, so
+it needs no data directory, and can be partitioned.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ReachableMembers = Callable[[], Sequence["Node"]]
 
 
 class Observer:
-    """One observer, with what the operations on a member use of a `Node`."""
+    """One observer, with the part of the interface of `Node` that `AsyncCluster` uses."""
 
     def __init__(
         self, name: str, client_url: str, ui: str, reachable_members: ReachableMembers
@@ -43,12 +43,12 @@ class Observer:
 
     @property
     def raft_term(self) -> int:
-        """The latest term that it has heard of."""
+        """The latest term that it has seen."""
         return status_of(self._running().state.replica).term
 
     @property
     def raft_index(self) -> int:
-        """The last entry of the log that it shows."""
+        """The index of the last log entry that it has applied."""
         return self._running().state.replica.applied_index
 
     @property
@@ -64,7 +64,7 @@ class Observer:
         )
 
     async def start(self) -> None:
-        """Start with nothing, as an observer does that was ended. Raises OSError."""
+        """Start empty, like a restarted observer process. Raises OSError."""
         await self.kill()
         self.failed = None
         self.paused = False
@@ -84,17 +84,17 @@ class Observer:
         await self.stop()
 
     def pause(self) -> None:
-        """Stand still: read nothing and answer nobody."""
+        """Stall: read nothing and send no responses."""
         self.paused = True
         self._running().pause()
 
     async def resume(self) -> None:
-        """Go on with what clients have sent meanwhile, and with the changes that were missed."""
+        """Process what clients have sent meanwhile, and catch up with the source."""
         self.paused = False
         await self._running().resume()
 
     async def refresh_sources(self) -> None:
-        """Take notice that other members can be reached than before."""
+        """React to a change of the reachable members."""
         await self._running().refresh_sources()
 
     def _member_urls(self) -> MemberUrls:

@@ -15,22 +15,19 @@ from kvraft.client.errors import DidNotHappen, MembershipError
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.node import Node
-from tests.conftest import Run
-from tests.support.loops import until
+from tests.support.loops import each_loop, until
 
 
 @pytest.mark.parametrize("kind", [str, Path])
-def test_the_directory_of_a_cluster_need_not_exist(
-    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Callable[[str], Any]
+@each_loop
+async def test_the_directory_of_a_cluster_need_not_exist(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Callable[[str], Any]
 ) -> None:
     """All members begin at the same time, and each would make it."""
     monkeypatch.chdir(tmp_path)
 
-    async def main() -> None:
-        async with Cluster(5, kind("new/dir"), sockets=False) as cluster:
-            await cluster.leader().set("/a", "1")
-
-    run(main())
+    async with Cluster(5, kind("new/dir"), sockets=False) as cluster:
+        await cluster.leader().set("/a", "1")
     assert len(list((tmp_path / "new" / "dir").iterdir())) == 5
 
 
@@ -46,38 +43,34 @@ def test_a_new_cluster_waits_for_no_election_timeout() -> None:
     asyncio.run(main())
 
 
-def test_clients_reach_every_member_by_its_real_url(run: Run) -> None:
-    async def main() -> None:
-        async with Cluster(3) as cluster:
-            first, second, third = map(Client, cluster.client_urls)
-            async with first, second, third:
-                assert (await first.set("/a", "1")).created
-                assert (await second.get("/a", quorum=True)).value == "1"
-                shown = {url for member in await third.members() for url in member.client_urls}
-                assert shown == set(cluster.client_urls)
-
-    run(main())
+@each_loop
+async def test_clients_reach_every_member_by_its_real_url() -> None:
+    async with Cluster(3) as cluster:
+        first, second, third = map(Client, cluster.client_urls)
+        async with first, second, third:
+            assert (await first.set("/a", "1")).created
+            assert (await second.get("/a", quorum=True)).value == "1"
+            shown = {url for member in await third.members() for url in member.client_urls}
+            assert shown == set(cluster.client_urls)
 
 
 @pytest.mark.parametrize("peer_sockets", [False, True])
-def test_another_member_leads_when_the_leader_is_killed(run: Run, peer_sockets: bool) -> None:
-    async def main() -> None:
-        cluster = Cluster(3, peer_sockets=peer_sockets, tick_ms=10)
-        async with cluster:
-            killed = cluster.leader()
-            url = killed.client_url
-            await cluster.kill(killed)
-            successor = await cluster.wait_leader(10)
-            assert successor is not killed
-            async with Client(successor.client_url) as client:
-                assert (await client.set("/a", "1")).created
-            await cluster.restart(killed)
-            assert killed.client_url == url
-            await cluster.wait_ready(10)
-            async with Client(url) as client:
-                assert (await client.get("/a", quorum=True)).value == "1"
-
-    run(main())
+@each_loop
+async def test_another_member_leads_when_the_leader_is_killed(peer_sockets: bool) -> None:
+    cluster = Cluster(3, peer_sockets=peer_sockets, tick_ms=10)
+    async with cluster:
+        killed = cluster.leader()
+        url = killed.client_url
+        await cluster.kill(killed)
+        successor = await cluster.wait_leader(10)
+        assert successor is not killed
+        async with Client(successor.client_url) as client:
+            assert (await client.set("/a", "1")).created
+        await cluster.restart(killed)
+        assert killed.client_url == url
+        await cluster.wait_ready(10)
+        async with Client(url) as client:
+            assert (await client.get("/a", quorum=True)).value == "1"
 
 
 @pytest.mark.asyncio
@@ -164,25 +157,23 @@ async def test_a_member_that_was_removed_ends_by_itself() -> None:
 
 
 @pytest.mark.parametrize("peer_sockets", [False, True])
-def test_members_come_and_go(run: Run, peer_sockets: bool) -> None:
-    async def main() -> None:
-        async with Cluster(1, peer_sockets=peer_sockets, tick_ms=10) as cluster:
-            await cluster.nodes[0].set("/a", "1")
-            for size in (2, 3):
-                added = await cluster.add()
-                assert added.name == f"m{size}"
-                assert (await added.get("/a", quorum=True)).value == "1"
-                assert len(await added.members()) == size
-            await cluster.wait_ready(10)
-            await until(lambda: len(cluster.leader().running_member.status().voters) == 3)
-            old = cluster.leader()
+@each_loop
+async def test_members_come_and_go(peer_sockets: bool) -> None:
+    async with Cluster(1, peer_sockets=peer_sockets, tick_ms=10) as cluster:
+        await cluster.nodes[0].set("/a", "1")
+        for size in (2, 3):
+            added = await cluster.add()
+            assert added.name == f"m{size}"
+            assert (await added.get("/a", quorum=True)).value == "1"
+            assert len(await added.members()) == size
+        await cluster.wait_ready(10)
+        await until(lambda: len(cluster.leader().running_member.status().voters) == 3)
+        old = cluster.leader()
+        await cluster.remove(old)
+        assert old not in cluster.nodes
+        assert not old.running
+        leader = await cluster.wait_leader(10)
+        assert (await leader.set("/a", "2")).prev_node is not None
+        with pytest.raises(MembershipError):
             await cluster.remove(old)
-            assert old not in cluster.nodes
-            assert not old.running
-            leader = await cluster.wait_leader(10)
-            assert (await leader.set("/a", "2")).prev_node is not None
-            with pytest.raises(MembershipError):
-                await cluster.remove(old)
-        await asyncio.sleep(0.005)
-
-    run(main())
+    await asyncio.sleep(0.005)

@@ -18,7 +18,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeStopped
 from kvraft.embedded.node import Node
-from tests.conftest import Run
+from tests.support.loops import each_loop
 
 FAULTS: Final = 12
 WRITERS: Final = 4
@@ -106,30 +106,28 @@ class Campaign:
 
 
 @pytest.mark.parametrize("snapshot_count", [30, 10_000])
-def test_nothing_acknowledged_is_lost_and_no_event_missed(run: Run, snapshot_count: int) -> None:
+@each_loop
+async def test_nothing_acknowledged_is_lost_and_no_event_missed(snapshot_count: int) -> None:
     seed = int(os.environ.get("SEED", random.randrange(10**6)))
     print(f"SEED={seed}")
 
-    async def main() -> None:
-        async with Cluster(3, sockets=False, snapshot_count=snapshot_count) as cluster:
-            campaign = Campaign(cluster, random.Random(seed))
-            watching = [asyncio.ensure_future(campaign.watch(node)) for node in cluster.nodes]
-            writing = [asyncio.ensure_future(campaign.write(n)) for n in range(WRITERS)]
-            await campaign.faults()
-            await asyncio.gather(*writing)
-            await cluster.wait_ready(10)
-            tree = await cluster.leader().get("/keys", quorum=True)
-            found = {node.key: node.created_index for node in tree.node.nodes}
-            for key, index in campaign.acknowledged.items():
-                assert found.get(key) == index, key
-            assert set(found) <= set(campaign.acknowledged) | campaign.uncertain
-            for node in cluster.nodes:
-                await node.get("/", quorum=True)
-            digests = {node.running_member.member.store.digest() for node in cluster.nodes}
-            assert len(digests) == 1
-            expected = sorted(found.items(), key=lambda pair: pair[1])
-            campaign.last_index = expected[-1][1]
-            for events in await asyncio.wait_for(asyncio.gather(*watching), 30):
-                assert [(event.key, event.index) for event in events] == expected
-
-    run(main())
+    async with Cluster(3, sockets=False, snapshot_count=snapshot_count) as cluster:
+        campaign = Campaign(cluster, random.Random(seed))
+        watching = [asyncio.ensure_future(campaign.watch(node)) for node in cluster.nodes]
+        writing = [asyncio.ensure_future(campaign.write(n)) for n in range(WRITERS)]
+        await campaign.faults()
+        await asyncio.gather(*writing)
+        await cluster.wait_ready(10)
+        tree = await cluster.leader().get("/keys", quorum=True)
+        found = {node.key: node.created_index for node in tree.node.nodes}
+        for key, index in campaign.acknowledged.items():
+            assert found.get(key) == index, key
+        assert set(found) <= set(campaign.acknowledged) | campaign.uncertain
+        for node in cluster.nodes:
+            await node.get("/", quorum=True)
+        digests = {node.running_member.member.store.digest() for node in cluster.nodes}
+        assert len(digests) == 1
+        expected = sorted(found.items(), key=lambda pair: pair[1])
+        campaign.last_index = expected[-1][1]
+        for events in await asyncio.wait_for(asyncio.gather(*watching), 30):
+            assert [(event.key, event.index) for event in events] == expected

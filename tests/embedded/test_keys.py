@@ -16,7 +16,7 @@ from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
 from kvraft.embedded import values
 from kvraft.embedded.node import Node
-from tests.conftest import Run
+from tests.support.loops import each_loop
 
 WAYS = ("direct", "memory", "tcp")
 
@@ -121,19 +121,17 @@ SCRIPT: list[Call] = [
 ]
 
 
-def test_all_ways_give_the_same_answers(run: Run) -> None:
-    async def main() -> None:
-        told: dict[str, list[object]] = {}
-        for way in WAYS:
-            told[way] = []
-            async with operations(way) as keys:
-                for call in SCRIPT:
-                    told[way].append(await outcome(call, keys))
-        for step, answers in enumerate(zip(*told.values(), strict=True)):
-            assert answers[0] == answers[1] == answers[2], step
-        assert sum(isinstance(answer, Result) for answer in told["direct"]) > 25
-
-    run(main())
+@each_loop
+async def test_all_ways_give_the_same_answers() -> None:
+    outcomes: dict[str, list[object]] = {}
+    for way in WAYS:
+        outcomes[way] = []
+        async with operations(way) as keys:
+            for call in SCRIPT:
+                outcomes[way].append(await outcome(call, keys))
+    for step, results in enumerate(zip(*outcomes.values(), strict=True)):
+        assert results[0] == results[1] == results[2], step
+    assert sum(isinstance(result, Result) for result in outcomes["direct"]) > 25
 
 
 async def outcome(call: Call, keys: KeyOperations) -> object:

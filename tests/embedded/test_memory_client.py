@@ -11,35 +11,32 @@ from kvraft.client.errors import ClientError, DidNotHappen
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.memory_client import PIPE_HIGH_WATER_BYTES, PipeEnd, connect_protocols
 from kvraft.embedded.node import Node
-from tests.conftest import Run
+from tests.support.loops import each_loop
+
+pytestmark = pytest.mark.asyncio
 
 
-def test_large_bodies_and_long_listings_pass(run: Run) -> None:
-    async def main() -> None:
-        async with Node() as node, node.client(timeout_s=60) as client:
-            large = "x" * (15 * PIPE_HIGH_WATER_BYTES)
-            await client.set("/large/a", large)
-            assert (await client.get("/large/a")).value == large
-            await asyncio.gather(*(client.set(f"/large/{n}", "y" * 50_000) for n in range(30)))
-            listing = await client.get("/large", recursive=True)
-            assert len(listing.node.nodes) == 31
-            assert listing == await node.get("/large", recursive=True)
-
-    run(main())
+@each_loop
+async def test_large_bodies_and_long_listings_pass() -> None:
+    async with Node() as node, node.client(timeout_s=60) as client:
+        large = "x" * (15 * PIPE_HIGH_WATER_BYTES)
+        await client.set("/large/a", large)
+        assert (await client.get("/large/a")).value == large
+        await asyncio.gather(*(client.set(f"/large/{n}", "y" * 50_000) for n in range(30)))
+        listing = await client.get("/large", recursive=True)
+        assert len(listing.node.nodes) == 31
+        assert listing == await node.get("/large", recursive=True)
 
 
-def test_many_requests_at_the_same_time(run: Run) -> None:
-    async def main() -> None:
-        async with Node() as node, node.client(timeout_s=60) as client:
-            writes = (client.create_in_order("/queue", str(n)) for n in range(100))
-            made = await asyncio.gather(*writes)
-            assert len({result.key for result in made}) == 100
-        assert not asyncio.all_tasks() - {asyncio.current_task()}
-
-    run(main())
+@each_loop
+async def test_many_requests_at_the_same_time() -> None:
+    async with Node() as node, node.client(timeout_s=60) as client:
+        writes = (client.create_in_order("/queue", str(n)) for n in range(100))
+        made = await asyncio.gather(*writes)
+        assert len({result.key for result in made}) == 100
+    assert not asyncio.all_tasks() - {asyncio.current_task()}
 
 
-@pytest.mark.asyncio
 async def test_a_node_that_is_not_there_refuses_connections() -> None:
     node = Node()
     async with node.client(timeout_s=1) as client:
@@ -55,7 +52,6 @@ async def test_a_node_that_is_not_there_refuses_connections() -> None:
         await node.stop()
 
 
-@pytest.mark.asyncio
 async def test_a_client_of_all_members_survives_the_loss_of_one() -> None:
     async with Cluster(3, sockets=False) as cluster, cluster.client() as client:
         await client.set("/a", "1")
@@ -72,7 +68,6 @@ async def test_a_client_of_all_members_survives_the_loss_of_one() -> None:
         assert await client.health()
 
 
-@pytest.mark.asyncio
 async def test_other_routes_and_watches() -> None:
     async with Node() as node, node.client() as client:
         assert (await client.version())["etcdserver"]
@@ -83,7 +78,6 @@ async def test_other_routes_and_watches() -> None:
         assert (await client.store_stats())["watchers"] == 0
 
 
-@pytest.mark.asyncio
 async def test_a_paused_node_answers_when_it_goes_on() -> None:
     async with Node() as node, node.client() as client:
         await client.set("/a", "1")
@@ -95,12 +89,12 @@ async def test_a_paused_node_answers_when_it_goes_on() -> None:
         assert (await waiting).value == "1"
 
 
-pytestmark = pytest.mark.asyncio
+# --- the transport behaves like a socket -----------------------------------------------------
 
 
 class Recorder(asyncio.Protocol):
     def __init__(self, half_open: bool = False) -> None:
-        self.told: list[object] = []
+        self.events: list[object] = []
         self.half_open = half_open
         self.transport: PipeEnd
 
@@ -108,23 +102,23 @@ class Recorder(asyncio.Protocol):
         self.transport = cast("PipeEnd", transport)
 
     def data_received(self, data: bytes) -> None:
-        self.told.append(data)
+        self.events.append(data)
 
     def eof_received(self) -> bool:
-        self.told.append("end")
+        self.events.append("end")
         return self.half_open
 
     def pause_writing(self) -> None:
-        self.told.append("pause")
+        self.events.append("pause")
 
     def resume_writing(self) -> None:
-        self.told.append("resume")
+        self.events.append("resume")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.told.append(type(exc) if exc else "lost")
+        self.events.append(type(exc) if exc else "lost")
 
 
-async def pair(half_open: bool = False) -> tuple[Recorder, Recorder]:
+def pair(half_open: bool = False) -> tuple[Recorder, Recorder]:
     one, other = Recorder(half_open), Recorder(half_open)
     connect_protocols(asyncio.get_running_loop(), one, other)
     return one, other
@@ -136,90 +130,90 @@ async def turns(count: int = 4) -> None:
 
 
 async def test_bytes_arrive_in_order_and_never_at_once() -> None:
-    one, other = await pair()
+    one, other = pair()
     one.transport.write(b"a")
     one.transport.writelines([b"b", bytearray(b"c")])
-    assert other.told == []
+    assert other.events == []
     await turns()
-    assert b"".join(cast("list[bytes]", other.told)) == b"abc"
+    assert b"".join(cast("list[bytes]", other.events)) == b"abc"
     other.transport.write(b"back")
     await turns()
-    assert one.told == [b"back"]
+    assert one.events == [b"back"]
 
 
 async def test_a_slow_reader_makes_the_other_side_pause() -> None:
-    one, other = await pair()
+    one, other = pair()
     other.transport.pause_reading()
     one.transport.write(b"x" * PIPE_HIGH_WATER_BYTES)
-    assert one.told == []
+    assert one.events == []
     one.transport.write(b"y")
-    assert one.told == ["pause"]
+    assert one.events == ["pause"]
     assert one.transport.get_write_buffer_size() == PIPE_HIGH_WATER_BYTES + 1
     await turns()
-    assert other.told == []
+    assert other.events == []
     other.transport.resume_reading()
     await turns()
-    assert one.told == ["pause", "resume"]
-    assert len(cast("bytes", other.told[0])) == PIPE_HIGH_WATER_BYTES + 1
+    assert one.events == ["pause", "resume"]
+    assert len(cast("bytes", other.events[0])) == PIPE_HIGH_WATER_BYTES + 1
 
 
 async def test_a_closed_end_flushes_first() -> None:
-    one, other = await pair()
+    one, other = pair()
     other.transport.pause_reading()
     one.transport.write(b"last")
     one.transport.close()
     one.transport.write(b"too late")
     await turns()
-    assert one.told == []
+    assert one.events == []
     assert one.transport.is_closing()
     other.transport.resume_reading()
     await turns()
-    assert one.told == ["lost"]
-    assert other.told == [b"last", "end", "lost"]
+    assert one.events == ["lost"]
+    assert other.events == [b"last", "end", "lost"]
 
 
 async def test_an_aborted_end_resets_both() -> None:
-    one, other = await pair()
+    one, other = pair()
     one.transport.write(b"never read")
     one.transport.abort()
     await turns()
-    assert one.told == ["lost"]
-    assert other.told == [ConnectionResetError]
+    assert one.events == ["lost"]
+    assert other.events == [ConnectionResetError]
     other.transport.write(b"nobody")
     other.transport.close()
     await turns()
-    assert other.told == [ConnectionResetError]
+    assert other.events == [ConnectionResetError]
 
 
 async def test_half_of_a_connection_may_be_closed() -> None:
-    one, other = await pair(half_open=True)
+    one, other = pair(half_open=True)
     one.transport.write(b"question")
     one.transport.write_eof()
     await turns()
-    assert other.told == [b"question", "end"]
+    assert other.events == [b"question", "end"]
     other.transport.write(b"answer")
     other.transport.close()
     await turns()
-    assert one.told == [b"answer", "end"]
+    assert one.events == [b"answer", "end"]
     one.transport.close()
     await turns()
-    assert one.told[-1] == other.told[-1] == "lost"
+    assert one.events[-1] == other.events[-1] == "lost"
 
 
 async def test_writing_to_a_closed_side_finds_the_connection_reset() -> None:
-    one, other = await pair(half_open=True)
+    one, other = pair(half_open=True)
     other.transport.close()
     await turns()
     one.transport.write(b"x")
     await turns()
-    assert one.told == ["end", ConnectionResetError]
+    assert one.events == ["end", ConnectionResetError]
 
 
 async def test_another_protocol_may_take_over() -> None:
-    one, other = await pair()
+    one, other = pair()
     successor = Recorder()
     other.transport.set_protocol(successor)
     one.transport.write(b"x")
     await turns()
-    assert successor.told == [b"x"]
+    assert successor.events == [b"x"]
     assert other.transport.get_extra_info("socket") is None

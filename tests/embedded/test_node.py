@@ -7,7 +7,6 @@ import gc
 import logging
 import resource
 import signal
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -22,41 +21,23 @@ from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeStopped, StartFailed
 from kvraft.embedded.node import Node
 from kvraft.errors import Locked
-from tests.conftest import Run
+from tests.core.replica.machines import Adder
 from tests.server.inprocess import FaultyFiles
+from tests.support.loops import each_loop
 
 
-class Counter:
-    """The example of `kvraft.core.store.machine`, which refuses odd numbers of bytes."""
-
-    def __init__(self) -> None:
-        self.total = 0
-
-    def apply(self, command: bytes, index: int) -> int:
-        self.total += int(command)
-        return self.total
-
-    def snapshot(self) -> list[bytes]:
-        return [str(self.total).encode()]
-
-    def restore(self, parts: Iterable[bytes]) -> None:
-        self.total = int(b"".join(parts))
-
-
-def test_what_was_written_is_there_after_a_start(run: Run, tmp_path: Path) -> None:
-    async def main() -> None:
-        for ending in ("stop", "kill"):
-            node = Node(tmp_path / "data", name="alone")
-            await node.start()
-            await node.set(f"/{ending}", "x")
-            await getattr(node, ending)()
-        async with Node(tmp_path / "data", name="alone") as node:
-            shown = await node.get("/")
-            assert [child.key for child in shown.node.nodes] == ["/stop", "/kill"]
-            assert node.id == (await node.members())[0].id
-            assert await node.leader() == (await node.members())[0]
-
-    run(main())
+@each_loop
+async def test_what_was_written_is_there_after_a_start(tmp_path: Path) -> None:
+    for ending in ("stop", "kill"):
+        node = Node(tmp_path / "data", name="alone")
+        await node.start()
+        await node.set(f"/{ending}", "x")
+        await getattr(node, ending)()
+    async with Node(tmp_path / "data", name="alone") as node:
+        shown = await node.get("/")
+        assert [child.key for child in shown.node.nodes] == ["/stop", "/kill"]
+        assert node.id == (await node.members())[0].id
+        assert await node.leader() == (await node.members())[0]
 
 
 @pytest.mark.asyncio
@@ -115,21 +96,19 @@ async def test_a_broken_disk_ends_the_node_and_all_its_calls(
         assert (await node.get("/a")).value in ("1", "2")
 
 
-def test_the_process_is_left_alone(run: Run) -> None:
-    async def main() -> None:
-        def process() -> tuple[object, ...]:
-            logger = logging.getLogger("kvraft")
-            signals = [signal.getsignal(number) for number in signal.valid_signals()]
-            limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-            return signals, logger.level, list(logger.handlers), gc.isenabled(), limit
+@each_loop
+async def test_the_process_is_left_alone() -> None:
+    def process() -> tuple[object, ...]:
+        logger = logging.getLogger("kvraft")
+        signals = [signal.getsignal(number) for number in signal.valid_signals()]
+        limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return signals, logger.level, list(logger.handlers), gc.isenabled(), limit
 
-        before = process()
-        async with Node(client_url="http://127.0.0.1:0") as node:
-            await node.set("/a", "1")
-            assert process() == before
+    before = process()
+    async with Node(client_url="http://127.0.0.1:0") as node:
+        await node.set("/a", "1")
         assert process() == before
-
-    run(main())
+    assert process() == before
 
 
 @pytest.mark.asyncio
@@ -191,20 +170,18 @@ async def test_the_data_of_another_cluster_is_refused(tmp_path: Path) -> None:
 # --- the program's own state ----------------------------------------------------------------
 
 
-def test_commands_reach_the_machines_of_all_members(run: Run) -> None:
-    async def main() -> None:
-        async with Cluster(3, state_machine=Counter, sockets=False) as cluster:
-            assert await cluster.nodes[0].submit(b"1") == 1
-            assert await cluster.nodes[1].submit(b"41") == 42
-            with pytest.raises(ValueError, match="invalid literal"):
-                await cluster.nodes[2].submit(b"nonsense")
-            assert await cluster.nodes[2].submit(b"0") == 42
-            for node in cluster.nodes:
-                await node.get("/", quorum=True)
-                assert isinstance(node.state_machine, Counter)
-                assert node.state_machine.total == 42
-
-    run(main())
+@each_loop
+async def test_commands_reach_the_machines_of_all_members() -> None:
+    async with Cluster(3, state_machine=Adder, sockets=False) as cluster:
+        assert await cluster.nodes[0].submit(b"1") == 1
+        assert await cluster.nodes[1].submit(b"41") == 42
+        with pytest.raises(ValueError, match="invalid literal"):
+            await cluster.nodes[2].submit(b"nonsense")
+        assert await cluster.nodes[2].submit(b"0") == 42
+        for node in cluster.nodes:
+            await node.get("/", quorum=True)
+            assert isinstance(node.state_machine, Adder)
+            assert sum(node.state_machine.added) == 42
 
 
 @pytest.mark.asyncio
@@ -213,7 +190,7 @@ async def test_a_machine_is_restored_from_snapshot_and_log(
     tmp_path: Path, snapshot_count: int
 ) -> None:
     for expected in (50, 100):
-        node = Node(tmp_path, state_machine=Counter(), snapshot_count=snapshot_count)
+        node = Node(tmp_path, state_machine=Adder(), snapshot_count=snapshot_count)
         async with node:
             for _ in range(50):
                 total = await node.submit(b"1")
@@ -224,7 +201,7 @@ async def test_a_machine_is_restored_from_snapshot_and_log(
 
 @pytest.mark.asyncio
 async def test_a_used_machine_is_not_used_again() -> None:
-    node = Node(state_machine=Counter())
+    node = Node(state_machine=Adder())
     await node.start()
     await node.stop()
     with pytest.raises(StartFailed, match="function that makes a new one"):
@@ -276,11 +253,11 @@ def test_bad_arguments_of_a_cluster_are_named(options: dict[str, object], text: 
 async def test_a_machine_without_a_readable_state_keeps_its_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    class Careless(Counter):
-        mended = False
+    class Careless(Adder):
+        fixed = False
 
         def snapshot(self) -> Any:
-            return [str(self.total).encode() if self.mended else str(self.total)]
+            return super().snapshot() if self.fixed else ["text"]
 
     caplog.set_level(logging.INFO, "kvraft")
     node = Node(state_machine=Careless, snapshot_count=10)
@@ -289,9 +266,9 @@ async def test_a_machine_without_a_readable_state_keeps_its_log(
         await node.submit(b"1")
     assert "Careless.snapshot() of the state machine gave str where bytes belong" in caplog.text
     await node.kill()
-    Careless.mended = True
+    Careless.fixed = True
     await node.start()
-    assert node.state_machine.total == 40
+    assert sum(node.state_machine.added) == 40
     for _ in range(40):
         await node.submit(b"1")
     assert "saved snapshot" in caplog.text

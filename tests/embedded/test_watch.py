@@ -42,11 +42,11 @@ async def test_each_change_is_told_once_and_in_order() -> None:
         await node.set("/a/_hidden", "x")
         await node.refresh("/a/b", 100)
         gone = await node.delete("/a", recursive=True)
-        told = await take(events, 4)
-        assert [event.index for event in told] == [*indices, gone.etcd_index]
-        assert [event.action for event in told] == ["set", "set", "set", "delete"]
-        assert told[1].prev_node.value == "0"
-        assert (told[3].node.dir, told[3].value) == (True, None)
+        received = await take(events, 4)
+        assert [event.index for event in received] == [*indices, gone.etcd_index]
+        assert [event.action for event in received] == ["set", "set", "set", "delete"]
+        assert received[1].prev_node.value == "0"
+        assert (received[3].node.dir, received[3].value) == (True, None)
         assert events.index == gone.etcd_index
 
 

@@ -6,24 +6,27 @@ import asyncio
 import contextlib
 import errno
 import os
-import random
 import threading
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
+
 from jepsen_like.cluster.members import free_ports
-from kvraft.core.raft.core import Role
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.replica.replica import Replica, ReplicaSettings
-from kvraft.core.storage import PosixFiles, Recovered, Storage
+from kvraft.core.storage import PosixFiles
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.store import Store
-from kvraft.lib.clock import Clock, SystemClock
-from kvraft.server.bootstrap import replica_builder
+from kvraft.embedded.startup import bootstrap_data, open_storage
+from kvraft.lib.clock import Clock
+from kvraft.lib.http.guards import Guards
+from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
+from kvraft.server.disk_queue import ThreadQueue
 from kvraft.server.member import Member
+from kvraft.server.running_member import MemberConfig, RunningMember
 from tests.support.loops import until
 
 TICK_MS = 20
@@ -77,55 +80,39 @@ class Running:
         self.data_dir = str(cluster.directory / name)
         self.files = FaultyFiles()
         self.fatal: list[BaseException] = []
-        self.starts = 0
         self.member: Member
         self.replica: Replica
-
-    def open(self) -> tuple[Storage, Recovered]:
-        if Storage.exists(self.files, self.data_dir):
-            return Storage.open(self.files, self.data_dir)
-        founding = replica_builder.new_cluster(self.cluster.urls, "test", self.name)
-        entries, state = replica_builder.initial_entries(founding.members)
-        storage = Storage.create(self.files, self.data_dir, founding.identity, entries, state)
-        return storage, Recovered(founding.identity, state, None, entries, [])
+        self.running: RunningMember
 
     async def start(self) -> None:
-        storage, recovered = self.open()
-        meta = recovered.snapshot
-        store = replica_builder.restore_store(storage.read_snapshot(meta)) if meta else Store()
-        clock = SystemClock()
-        self.starts += 1
-        self.replica = replica_builder.build_replica(
-            self.cluster.settings._replace(name=self.name),
-            replica_builder.raft_settings(recovered.identity.member_id, ELECTION_TICKS),
-            random.Random(f"{self.name}/{self.starts}"),
-            clock,
-            1000 + self.starts,
-            recovered,
-            store,
-            log_clock=self.cluster.log_clock,
-        )
-        self.member = Member(
-            recovered.identity,
-            self.replica,
-            storage,
-            clock,
-            on_fatal=self.fatal.append,
+        cluster = self.cluster
+        config = MemberConfig(
+            cluster.settings._replace(name=self.name),
+            Guards(),
+            ui="off",
             max_snapshots=5,
             max_wals=5,
+            make_queue=ThreadQueue,
+            make_log_queue=ThreadQueue,
+            log_clock=cluster.log_clock,
         )
-        await self.member.start(self.cluster.urls[self.name])
-        if self.starts == 1:
-            founders = replica_builder.new_cluster(self.cluster.urls, "test", self.name).members
-            self.member.campaign_early([founder.id for founder in founders])
+        initial = bootstrap_data(cluster.urls, "test", self.name)
+        opened = open_storage(self.files, self.data_dir, initial, WAL_SEGMENT_BYTES)
+        (peers,) = await bind_all(ListenGroup(cluster.urls[self.name]))
+        self.running = RunningMember(
+            config, opened, peers, {}, on_fatal=self.fatal.append, on_removed=lambda: None
+        )
+        self.member, self.replica = self.running.member, self.running.replica
+        await self.running.start()
+        self.running.campaign()
 
     async def stop(self) -> None:
         self.files.syncing.set()
-        await self.member.stop()
+        await self.running.stop()
 
     @property
     def leads(self) -> bool:
-        return self.replica.core.role is Role.LEADER
+        return self.running.status().is_leader
 
     def propose(self, key: str, value: bytes = b"v") -> asyncio.Future[Any]:
         """A write; the future has its outcome."""
@@ -195,7 +182,7 @@ class Cluster:
 
         def same() -> bool:
             applied = {member.replica.applied_index for member in self.members}
-            lasts = {member.replica.core.log.last for member in self.members}
+            lasts = {member.running.status().last_index for member in self.members}
             return len(applied) == 1 and applied == lasts
 
         await until(same)

@@ -14,7 +14,7 @@ def info(member: int, urls: tuple[str, ...]) -> MemberInfo:
     return MemberInfo(member, "", urls, ())
 
 
-def nobody(_: int) -> bool:
+def none_removed(_: int) -> bool:
     return False
 
 
@@ -22,27 +22,27 @@ def test_callers_count_until_the_log_names_them() -> None:
     book = AddressBook()
     assert book.add_hint(1, A)
     assert not book.add_hint(1, A), "no news"
-    assert book.addresses({}, nobody) == {1: A}
-    assert book.addresses({1: info(1, A)}, nobody) == {1: A}
-    assert book.addresses({1: info(1, B)}, nobody) == {1: B}, "the log has moved on"
+    assert book.addresses({}, none_removed) == {1: A}
+    assert book.addresses({1: info(1, A)}, none_removed) == {1: A}
+    assert book.addresses({1: info(1, B)}, none_removed) == {1: B}, "the log has moved on"
 
 
 def test_the_urls_in_the_log_come_first() -> None:
     book = AddressBook()
     members = {1: info(1, A)}
-    assert book.addresses(members, nobody) == {1: A}
+    assert book.addresses(members, none_removed) == {1: A}
     assert not book.add_hint(1, A)
     assert book.add_hint(1, B)
-    assert book.addresses(members, nobody) == {1: A + B}
-    assert book.addresses({1: info(1, B)}, nobody) == {1: B}
-    assert book.addresses(members, nobody) == {1: A}
+    assert book.addresses(members, none_removed) == {1: A + B}
+    assert book.addresses({1: info(1, B)}, none_removed) == {1: B}
+    assert book.addresses(members, none_removed) == {1: A}
 
 
 def test_removed_members_are_forgotten() -> None:
     book = AddressBook()
     book.add_hint(1, A)
     assert book.addresses({}, lambda member: member == 1) == {}
-    assert book.addresses({}, nobody) == {}
+    assert book.addresses({}, none_removed) == {}
 
 
 @pytest.mark.parametrize("urls", [(), ("nonsense",), ("ftp://a:1",), ("http://a",)])
@@ -61,5 +61,5 @@ def test_there_is_a_bound() -> None:
 def test_the_own_urls_outlast_the_replay_of_earlier_moves() -> None:
     book = AddressBook(own_id=1)
     book.add_hint(1, A)
-    assert book.addresses({1: info(1, A)}, nobody) == {1: A}
-    assert book.addresses({1: info(1, B)}, nobody) == {1: B + A}
+    assert book.addresses({1: info(1, A)}, none_removed) == {1: A}
+    assert book.addresses({1: info(1, B)}, none_removed) == {1: B + A}

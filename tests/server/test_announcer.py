@@ -29,8 +29,8 @@ def taken(lines: pytest.LogCaptureFixture) -> list[str]:
 
 def test_a_cluster_begins(lines: pytest.LogCaptureFixture) -> None:
     cluster = Cluster(1)
-    told = Announcer(cluster[1], 0xC1)
-    told.log_changes()
+    logger = Announcer(cluster[1], 0xC1)
+    logger.log_changes()
     cluster[1].core.campaign()
     while not cluster[1].core.leader:
         work = cluster[1].take_work()
@@ -38,10 +38,10 @@ def test_a_cluster_begins(lines: pytest.LogCaptureFixture) -> None:
         if work.persist:
             cluster[1].persisted(work.persist)
         cluster[1].apply(work.committed)
-    told.log_changes()
+    logger.log_changes()
     cluster.settle()
-    told.log_changes()
-    told.log_changes()
+    logger.log_changes()
+    logger.log_changes()
     assert taken(lines) == [
         "added local member 1 [http://127.0.0.1:2381] to cluster c1",
         "1 became leader at term 2",
@@ -56,8 +56,8 @@ def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.tick(2)
-    told = Announcer(cluster[1], 0xC1)
-    told.log_changes()
+    logger = Announcer(cluster[1], 0xC1)
+    logger.log_changes()
     taken(lines)
     changes = (
         MemberChange(ChangeKind.ADD, 0, ("http://n:1",)),
@@ -68,7 +68,7 @@ def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
     for change in changes:
         done.append(cluster.change(1, change))
         cluster.tick()
-        told.log_changes()
+        logger.log_changes()
     assert taken(lines) == [
         f"added member {done[0].outcome.id:x} [http://n:1] to cluster c1",
         "updated local member 1 [http://a:1 http://b:1] in cluster c1",
@@ -77,14 +77,14 @@ def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
     member = done[0].outcome.id
     cluster.join(member, "n")
     cluster.tick(3)
-    told.log_changes()
+    logger.log_changes()
     assert taken(lines) == [f"member {member:x} has caught up and takes part in votes"]
 
 
 def test_a_removal_is_told_once(lines: pytest.LogCaptureFixture) -> None:
-    told = Announcer(Cluster(1)[1], 0xC1)
-    told.log_removal()
-    told.log_removal()
+    logger = Announcer(Cluster(1)[1], 0xC1)
+    logger.log_removal()
+    logger.log_removal()
     assert taken(lines) == [
         "the member has been permanently removed from the cluster",
         "the data-dir used by this member must be removed.",
@@ -94,11 +94,11 @@ def test_a_removal_is_told_once(lines: pytest.LogCaptureFixture) -> None:
 def test_a_cluster_of_later_versions_is_left() -> None:
     cluster = Cluster(1)
     cluster.elect(1)
-    told = Announcer(cluster[1], 0xC1)
-    told.log_changes()
+    logger = Announcer(cluster[1], 0xC1)
+    logger.log_changes()
     cluster[1].store.apply(version_record("2.4.0"))
     with pytest.raises(Downgrade) as raised:
-        told.log_changes()
+        logger.log_changes()
     assert str(raised.value) == (
         "cluster cannot be downgraded (current version: 2.3.8 is lower than determined cluster "
         "version: 2.4)."

@@ -36,7 +36,7 @@ class FakeHub:
         return self._url
 
 
-def observer(
+def make_probe(
     url: str | None, metrics: Metrics, wall: Callable[[], datetime] | None = None
 ) -> ClockProbe:
     hub: Any = FakeHub(url)
@@ -50,15 +50,13 @@ def metrics() -> Metrics:
 
 @pytest_asyncio.fixture
 async def peer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scripted]:
-    monkeypatch.setattr(
-        clock_probe, "MAX_PROBE_ROUND_TRIP_S", 60
-    )  # a busy machine may take a while
+    monkeypatch.setattr(clock_probe, "MAX_PROBE_ROUND_TRIP_S", 60)  # for a busy machine
     async with Scripted() as peer:
         yield peer
     assert {*map(str, peer.seen)} == {"GET /raft/probing"}
 
 
-def tells(moment: datetime) -> Act:
+def reports(moment: datetime) -> Act:
     text = moment.isoformat().replace("+00:00", "123Z")
     return says(200, {"OK": True, "Now": text})
 
@@ -67,8 +65,8 @@ async def test_a_clock_that_is_right_is_no_news(
     peer: Scripted, metrics: Metrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = datetime(2026, 11, 20, 17, 56, 33, 418592, UTC)
-    peer.act = tells(now + timedelta(seconds=0.5))
-    await observer(peer.url, metrics, lambda: now).probe_round()
+    peer.act = reports(now + timedelta(seconds=0.5))
+    await make_probe(peer.url, metrics, lambda: now).probe_round()
     assert not caplog.records
     probe = metrics.probes[PEER]
     assert probe.round_trip_s > 0
@@ -80,8 +78,8 @@ async def test_a_clock_that_is_far_off_is_warned_of(
     peer: Scripted, metrics: Metrics, caplog: pytest.LogCaptureFixture, seconds: float
 ) -> None:
     now = datetime(2026, 11, 20, 17, 56, 33, 418592, UTC)
-    peer.act = tells(now + timedelta(seconds=seconds))
-    await observer(peer.url, metrics, lambda: now).probe_round()
+    peer.act = reports(now + timedelta(seconds=seconds))
+    await make_probe(peer.url, metrics, lambda: now).probe_round()
     (record,) = caplog.records
     assert record.name == "kvraft.rafthttp"
     text = record.getMessage()
@@ -124,19 +122,19 @@ async def test_an_answer_that_waited_tells_nothing(
 async def test_a_malformed_answer_tells_no_time(
     peer: Scripted, metrics: Metrics, body: bytes
 ) -> None:
-    peer.act = tells(datetime.now(UTC))
-    looking = observer(peer.url, metrics)
-    await looking.probe_round()
+    peer.act = reports(datetime.now(UTC))
+    probe = make_probe(peer.url, metrics)
+    await probe.probe_round()
     assert PEER in metrics.probes
     peer.act = says(200, body)
-    await looking.probe_round()
+    await probe.probe_round()
     assert PEER not in metrics.probes
 
 
 async def test_a_member_that_cannot_be_asked_tells_no_time(metrics: Metrics) -> None:
     (port,) = free_ports(1)
     for url in (None, f"http://127.0.0.1:{port}", f"https://127.0.0.1:{port}"):
-        await observer(url, metrics).probe_round()
+        await make_probe(url, metrics).probe_round()
     assert metrics.probes == {}
 
 
@@ -145,13 +143,13 @@ async def test_rounds_are_made_now_and_then(
 ) -> None:
     monkeypatch.setattr(clock_probe, "PROBE_INTERVAL_S", 0.01)
     monkeypatch.setattr(clock_probe, "DESCRIPTORS_REFRESH_S", 0.01)
-    peer.act = tells(datetime.now(UTC))
-    looking = observer(peer.url, metrics)
-    looking.start()
+    peer.act = reports(datetime.now(UTC))
+    probe = make_probe(peer.url, metrics)
+    probe.start()
     await until(lambda: PEER in metrics.probes and metrics.descriptors > 0)
     metrics.probes.clear()
     await until(lambda: PEER in metrics.probes)
-    await looking.stop()
+    await probe.stop()
 
 
 async def test_open_descriptors_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 
 @pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(corruption, "CHECK_PAUSE_S", 0)
     monkeypatch.setattr(store_limits, "SNAPSHOT_CHUNK_NODES", 10)
     monkeypatch.setattr(corruption, "CHECK_INLINE_BYTES", 50)
@@ -35,7 +35,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield cluster
 
 
-def damage(member: Running, key: str) -> None:
+def corrupt(member: Running, key: str) -> None:
     """Flip one bit of a value, as broken memory would."""
     children = member.replica.store.get(b"/").children
     old = children[key.encode()]
@@ -59,9 +59,9 @@ async def connected(leader: Running, count: int) -> None:
 
 
 async def compared(leader: Running) -> DigestComparison:
-    judgement = await leader.member.corruption.compare()
-    assert judgement is not None
-    return judgement
+    result = await leader.member.corruption.compare()
+    assert result is not None
+    return result
 
 
 def critical(caplog: pytest.LogCaptureFixture) -> list[str]:
@@ -72,16 +72,16 @@ async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> 
     leader = await filled(cluster)
     index, stats = leader.replica.store.index, leader.replica.store.stats_body()
     applied = leader.replica.applied_index
-    judgement = await compared(leader)
-    assert judgement.deviating == ()
-    assert len(judgement.agreeing) == 3
+    result = await compared(leader)
+    assert result.deviating == ()
+    assert len(result.agreeing) == 3
     assert leader.member.metrics.checks == 1
     assert leader.member.metrics.check_index == applied + 1
     await until(lambda: all(m.member.metrics.check_index for m in cluster.members))
     assert not any(m.member.metrics.check_failures or m.fatal for m in cluster.members)
     assert leader.replica.store.index == index
     assert leader.replica.store.stats_body() == stats
-    assert not leader.replica.store._pictures.any_open()
+    assert not leader.replica.store._views.any_open()
     await leader.put("after")
     await cluster.settled()
 
@@ -91,9 +91,9 @@ async def test_a_flipped_bit_is_found_and_stops_that_follower(
 ) -> None:
     leader = await filled(cluster)
     victim = cluster.others(leader)[0]
-    damage(victim, "k7")
-    judgement = await compared(leader)
-    assert judgement.deviating == (victim.member.member_id,)
+    corrupt(victim, "k7")
+    result = await compared(leader)
+    assert result.deviating == (victim.member.member_id,)
     await until(lambda: bool(victim.fatal))
     (error,) = victim.fatal
     assert isinstance(error, Diverged)
@@ -108,9 +108,9 @@ async def test_a_flipped_bit_is_found_and_stops_that_follower(
 
 async def test_a_leader_that_is_wrong_stops_itself(cluster: Cluster) -> None:
     leader = await filled(cluster)
-    damage(leader, "k0")
-    judgement = await compared(leader)
-    assert judgement.deviating == (leader.member.member_id,)
+    corrupt(leader, "k0")
+    result = await compared(leader)
+    assert result.deviating == (leader.member.member_id,)
     assert [type(error) for error in leader.fatal] == [Diverged]
     others = cluster.others(leader)
     await until(lambda: all(member.member.metrics.check_index for member in others))
@@ -122,10 +122,10 @@ async def test_without_a_majority_no_member_stops(
 ) -> None:
     async with steady(2, tmp_path) as cluster:
         leader = await filled(cluster)
-        damage(leader, "k0")
-        judgement = await compared(leader)
-        assert judgement.majority is None
-        assert len(judgement.deviating) == 2
+        corrupt(leader, "k0")
+        result = await compared(leader)
+        assert result.majority is None
+        assert len(result.deviating) == 2
         assert leader.member.metrics.check_failures == 1
         (line,) = critical(caplog)
         assert "nobody knows who is right" in line
@@ -138,14 +138,14 @@ async def test_the_leader_does_not_wait_for_members_that_it_cannot_reach(cluster
     away = cluster.others(leader)[0]
     await away.stop()
     await connected(leader, 1)
-    judgement = await compared(leader)
-    assert len(judgement.agreeing) == 2
+    result = await compared(leader)
+    assert len(result.agreeing) == 2
     await away.start()
     await connected(leader, 2)
     # It finds an old check in the log, and its report of that must not count.
     await cluster.settled()
-    judgement = await compared(leader)
-    assert len(judgement.agreeing) == 3
+    result = await compared(leader)
+    assert len(result.agreeing) == 3
 
 
 async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -154,9 +154,9 @@ async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.Mon
         leader = await filled(cluster)
         late = cluster.others(leader)[0]
         late.replica.checks = None
-        judgement = await compared(leader)
-        assert late.member.member_id not in judgement.agreeing
-        assert len(judgement.agreeing) == 2
+        result = await compared(leader)
+        assert late.member.member_id not in result.agreeing
+        assert len(result.agreeing) == 2
 
 
 async def test_a_leader_that_steps_down_stops_waiting(
@@ -175,10 +175,10 @@ async def test_other_versions_are_not_compared(cluster: Cluster) -> None:
     leader = await filled(cluster)
     newer = cluster.others(leader)[0]
     newer.member.corruption._version = b"next"
-    damage(newer, "k0")  # stands for another way to write the same
-    judgement = await compared(leader)
-    assert judgement.deviating == ()
-    assert len(judgement.agreeing) == 2
+    corrupt(newer, "k0")  # stands for another way to write the same
+    result = await compared(leader)
+    assert result.deviating == ()
+    assert len(result.agreeing) == 2
 
 
 async def test_only_a_leader_with_others_compares(tmp_path: Path) -> None:

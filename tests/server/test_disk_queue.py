@@ -17,7 +17,7 @@ from kvraft.server.disk_queue import AdaptiveQueue, DiskQueue, InlineQueue, Thre
 pytestmark = pytest.mark.asyncio
 
 
-class Watch:
+class FakeClock:
     """A clock that moves only when a job takes its time."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -30,8 +30,8 @@ class Watch:
 
 
 @pytest.fixture
-def watch(monkeypatch: pytest.MonkeyPatch) -> Watch:
-    return Watch(monkeypatch)
+def clock(monkeypatch: pytest.MonkeyPatch) -> FakeClock:
+    return FakeClock(monkeypatch)
 
 
 @pytest_asyncio.fixture(params=[ThreadQueue, InlineQueue, AdaptiveQueue])
@@ -42,7 +42,7 @@ async def disk(request: pytest.FixtureRequest) -> AsyncIterator[DiskQueue]:
 
 
 @pytest_asyncio.fixture
-async def prompt(watch: Watch) -> AsyncIterator[AdaptiveQueue]:
+async def adaptive(clock: FakeClock) -> AsyncIterator[AdaptiveQueue]:
     queue = AdaptiveQueue(asyncio.get_running_loop(), "test-disk")
     yield queue
     await queue.close()
@@ -59,11 +59,11 @@ async def test_jobs_run_and_are_reported_in_order(disk: DiskQueue) -> None:
     assert ran == reported == list(range(100))
 
 
-async def test_errors_are_reported_and_end_nothing(disk: DiskQueue, watch: Watch) -> None:
+async def test_errors_are_reported_and_end_nothing(disk: DiskQueue, clock: FakeClock) -> None:
     outcomes: list[tuple[Any, BaseException | None]] = []
 
     def fail() -> None:
-        watch.now_s += 0.001
+        clock.now_s += 0.001
         raise OSError("no such disk")
 
     disk.submit(fail, lambda *outcome: outcomes.append(outcome))
@@ -100,19 +100,19 @@ async def test_a_caller_may_give_up_waiting(disk: DiskQueue) -> None:
     assert await disk.run(lambda: 7) == 7
 
 
-# --- a prompt disk ------------------------------------------------------------------------
+# --- the adaptive queue -------------------------------------------------------------------
 
 
-async def test_a_quick_disk_needs_no_thread(prompt: AdaptiveQueue, watch: Watch) -> None:
-    places = {await prompt.run(lambda: watch.job(0.0001)) for _ in range(100)}
+async def test_a_quick_disk_needs_no_thread(adaptive: AdaptiveQueue, clock: FakeClock) -> None:
+    places = {await adaptive.run(lambda: clock.job(0.0001)) for _ in range(100)}
     assert places == {threading.main_thread().name}
 
 
 @pytest.mark.parametrize("slow_s", [0.001, 0.01, 1.0])
 async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
-    prompt: AdaptiveQueue, watch: Watch, slow_s: float
+    adaptive: AdaptiveQueue, clock: FakeClock, slow_s: float
 ) -> None:
-    places = [await prompt.run(lambda: watch.job(slow_s)) for _ in range(2000)]
+    places = [await adaptive.run(lambda: clock.job(slow_s)) for _ in range(2000)]
     on_loop = places.count(threading.main_thread().name)
     assert 1 <= on_loop <= 2000 * 0.07
     assert places[0] == threading.main_thread().name
@@ -120,27 +120,27 @@ async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
 
 
 async def test_one_slow_sync_among_quick_ones_is_soon_forgotten(
-    prompt: AdaptiveQueue, watch: Watch
+    adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
-    await prompt.run(lambda: watch.job(0.004))
-    places = [await prompt.run(lambda: watch.job(0.0001)) for _ in range(1000)]
+    await adaptive.run(lambda: clock.job(0.004))
+    places = [await adaptive.run(lambda: clock.job(0.0001)) for _ in range(1000)]
     assert places.count("test-disk") == 64
     assert places[-1] == threading.main_thread().name
 
 
 async def test_jobs_stay_in_order_when_the_place_changes(
-    prompt: AdaptiveQueue, watch: Watch
+    adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
     order: list[int] = []
     takes_s = [0.0001, 0.002, 0.0001, 0.0001] * 50
 
     def job(number: int) -> None:
         order.append(number)
-        watch.now_s += takes_s[number]
+        clock.now_s += takes_s[number]
 
     waiting = []
     for number in range(len(takes_s)):
-        waiting.append(asyncio.ensure_future(prompt.run(lambda number=number: job(number))))
+        waiting.append(asyncio.ensure_future(adaptive.run(lambda number=number: job(number))))
         if number % 7 == 0:
             await asyncio.sleep(0)
     await asyncio.gather(*waiting)

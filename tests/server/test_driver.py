@@ -620,3 +620,19 @@ async def test_a_broken_replica_ends_the_member(
         await until(lambda: any(member.leads for member in others))
         await leader.stop()
         await asked  # a write may have come through before the first tick, say
+
+
+async def test_the_status_of_all_members_agrees(tmp_path: Path) -> None:
+    async with steady(3, tmp_path) as cluster:
+        leader = await cluster.leader()
+        await leader.put("a")
+        await cluster.settled()
+        ids = {member.member.member_id for member in cluster.members}
+        for member in cluster.members:
+            status = member.running.status()
+            assert status.member_id == member.member.member_id
+            assert status.is_leader == (member is leader)
+            assert status.leader == leader.member.member_id
+            assert status.term == leader.member.applied_term
+            assert status.last_index == status.commit_index == status.applied_index > 3
+            assert (set(status.voters), status.learners) == (ids, ())

@@ -37,13 +37,13 @@ STRANGERS: dict[str, tuple[str, str, dict[str, Any]]] = {
 }
 
 
-async def ask(url: str, request: tuple[str, str, dict[str, Any]]) -> tuple[int, bytes]:
+async def send(url: str, request: tuple[str, str, dict[str, Any]]) -> tuple[int, bytes]:
     method, path, body = request
     async with (
         aiohttp.ClientSession() as session,  # a connection of its own for each
-        session.request(method, url + path, **body) as answer,
+        session.request(method, url + path, **body) as response,
     ):
-        return answer.status, await answer.read()
+        return response.status, await response.read()
 
 
 async def protect(url: str) -> None:
@@ -73,12 +73,12 @@ async def test_a_member_that_was_away_lets_no_stranger_in(way: str) -> None:
         await protect(cluster.url(leader))
         if way == "stopped":
             await come_back(cluster, away)
-        asked = [asyncio.ensure_future(ask(url, one)) for one in STRANGERS.values()]
+        pending = [asyncio.ensure_future(send(url, one)) for one in STRANGERS.values()]
         if way != "stopped":
-            await asyncio.wait(asked, timeout=0.05)  # most have arrived; it does not matter which
+            await asyncio.wait(pending, timeout=0.05)  # most have arrived; it does not matter which
             await come_back(cluster, away)
-        answers = dict(zip(STRANGERS, await asyncio.gather(*asked), strict=True))
-        assert {name: status for name, (status, _) in answers.items()} == dict.fromkeys(
+        responses = dict(zip(STRANGERS, await asyncio.gather(*pending), strict=True))
+        assert {name: status for name, (status, _) in responses.items()} == dict.fromkeys(
             STRANGERS, 401
         )
         async with cluster.client(username="root", password="r", timeout_s=30) as root:

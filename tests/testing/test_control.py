@@ -30,15 +30,11 @@ async def running(size: int = 3) -> AsyncIterator[tuple[AsyncCluster, Client]]:
         yield cluster, client
 
 
-@asynccontextmanager
-async def client_of(
-    cluster: AsyncCluster, name: str, timeout_s: float = 10
-) -> AsyncIterator[Client]:
-    async with Client(cluster.url(name), timeout_s=timeout_s) as client:
-        yield client
+def client_of(cluster: AsyncCluster, name: str, timeout_s: float = 10) -> Client:
+    return Client(cluster.url(name), timeout_s=timeout_s)
 
 
-async def others(cluster: AsyncCluster, name: str) -> list[str]:
+def others(cluster: AsyncCluster, name: str) -> list[str]:
     return [member for member in cluster.members if member != name]
 
 
@@ -123,7 +119,7 @@ async def test_an_isolated_leader_is_replaced_and_serves_old_data_until_it_is_he
         await client.set("/a", "1")
         old = await cluster.wait_leader()
         await until_holds(cluster, old, "/a", "1")
-        rest = tuple(await others(cluster, old))
+        rest = tuple(others(cluster, old))
         assert await cluster.partition() == ((old,), rest)
         new = await cluster.wait_leader()
         assert new != old
@@ -239,7 +235,7 @@ async def test_time_advances_for_absent_members_too() -> None:
         await client.set("/a", "1", ttl=30)
         for name in cluster.members:
             await until_holds(cluster, name, "/a", "1")
-        away = await others(cluster, await cluster.wait_leader())
+        away = others(cluster, await cluster.wait_leader())
         await cluster.kill(away[0])
         await cluster.advance(31)
         await cluster.restart(away[0])
@@ -279,7 +275,7 @@ async def test_time_advances_for_one_that_has_not_heard_of_the_leader_yet() -> N
     async with running() as (cluster, client):
         await client.set("/a", "1", ttl=5)
         leader = await cluster.wait_leader()
-        late = (await others(cluster, leader))[0]
+        late = (others(cluster, leader))[0]
         await until_holds(cluster, late, "/a", "1")
         replica = cluster._nodes[late].running_member.replica
         cluster._cluster.links.block(leader, late)

@@ -18,6 +18,8 @@ from kvraft.testing import control
 from kvraft.testing.control import AsyncCluster, ControlError
 from tests.support.loops import until
 
+pytestmark = pytest.mark.asyncio
+
 
 @asynccontextmanager
 async def observed(size: int = 3) -> AsyncIterator[tuple[AsyncCluster, Client, Client]]:
@@ -29,7 +31,6 @@ async def observed(size: int = 3) -> AsyncIterator[tuple[AsyncCluster, Client, C
             yield cluster, members, client
 
 
-@pytest.mark.asyncio
 async def test_it_shows_what_was_written_before_it_came() -> None:
     async with observed() as (cluster, _, client):
         assert (await client.get("/a")).value == "1"
@@ -45,7 +46,6 @@ async def test_it_shows_what_was_written_before_it_came() -> None:
         assert cluster.status("o1").applied > status.applied
 
 
-@pytest.mark.asyncio
 async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ClientPort, "start", lambda port: None)  # no periodic refresh
     async with observed(1) as (cluster, _, _):
@@ -56,7 +56,6 @@ async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyP
         assert ours.headers["x-etcd-cluster-id"] == theirs.headers["x-etcd-cluster-id"]
 
 
-@pytest.mark.asyncio
 async def test_it_frees_removed_directories_and_old_entries() -> None:
     async with observed(1) as (cluster, members, _):
         replica = cluster._observers["o1"]._running().state.replica
@@ -70,7 +69,6 @@ async def test_it_frees_removed_directories_and_old_entries() -> None:
         assert log.size_between(log.first - 1, log.last) <= 2 * KEPT_LOG_BYTES
 
 
-@pytest.mark.asyncio
 async def test_it_reads_on_while_it_is_cut_off_and_catches_up() -> None:
     async with observed() as (cluster, members, client):
         assert await cluster.partition("o1") == (("o1",), ("m1", "m2", "m3"))
@@ -88,7 +86,6 @@ async def test_it_reads_on_while_it_is_cut_off_and_catches_up() -> None:
         await client.set("/a", "3")
 
 
-@pytest.mark.asyncio
 async def test_it_follows_members_of_its_own_side() -> None:
     async with observed() as (cluster, members, client):
         old = await cluster.wait_leader()
@@ -103,7 +100,6 @@ async def test_it_follows_members_of_its_own_side() -> None:
         assert (await client.get("/a")).value == "2"
 
 
-@pytest.mark.asyncio
 async def test_a_watch_misses_nothing_when_sources_die() -> None:
     async with observed() as (cluster, members, client), client.watch("/jobs", recursive=True) as w:
         for number in range(4):
@@ -117,7 +113,6 @@ async def test_a_watch_misses_nothing_when_sources_die() -> None:
         ]
 
 
-@pytest.mark.asyncio
 async def test_it_is_ended_and_comes_back_at_its_url() -> None:
     async with observed() as (cluster, members, client):
         for number, end in enumerate((cluster.kill, cluster.stop, cluster.restart)):
@@ -128,7 +123,6 @@ async def test_it_is_ended_and_comes_back_at_its_url() -> None:
             assert (await client.get("/a")).value == str(number)
 
 
-@pytest.mark.asyncio
 async def test_it_stands_still_and_goes_on() -> None:
     async with observed() as (cluster, members, client):
         assert await cluster.pause("o1") == "o1"
@@ -149,7 +143,6 @@ async def test_it_stands_still_and_goes_on() -> None:
             await cluster.restart("o1")
 
 
-@pytest.mark.asyncio
 async def test_time_advances_for_observers() -> None:
     async with observed() as (cluster, members, client):
         await members.set("/short", "1", ttl=30)
@@ -158,7 +151,6 @@ async def test_time_advances_for_observers() -> None:
             await client.get("/short")
 
 
-@pytest.mark.asyncio
 async def test_all_members_are_restarted() -> None:
     async with observed() as (cluster, _, client):
         for name in cluster.members:
@@ -171,7 +163,6 @@ async def test_all_members_are_restarted() -> None:
         assert (await client.get("/a")).value == "2"
 
 
-@pytest.mark.asyncio
 async def test_a_late_observer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follower, "SOURCE_SILENCE_S", 600)  # it waits for a silent source
     async with observed() as (cluster, _, _):
@@ -184,7 +175,6 @@ async def test_a_late_observer_is_named(monkeypatch: pytest.MonkeyPatch) -> None
             await cluster.wait_observers(timeout_s=0.01)
 
 
-@pytest.mark.asyncio
 async def test_one_that_fails_says_why_and_can_be_started_again() -> None:
     async with observed(1) as (cluster, _, client):
         cluster._observers["o1"]._fail(RuntimeError("a defect"))
@@ -197,7 +187,6 @@ async def test_one_that_fails_says_why_and_can_be_started_again() -> None:
         assert (await client.get("/a")).value == "1"
 
 
-@pytest.mark.asyncio
 async def test_what_makes_no_sense_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
     async with AsyncCluster(1) as cluster:

@@ -267,7 +267,7 @@ def test_nothing_is_imported_before_it_is_used(pytester: pytest.Pytester) -> Non
         def ours():
             return {name for name in sys.modules if name.split(".")[0] == "kvraft"}
 
-        LIGHT = {"kvraft", "kvraft.testing", "kvraft.testing.plugin"}
+        LIGHT = {"kvraft", "kvraft._moved", "kvraft.testing", "kvraft.testing.plugin"}
 
         def test_light():
             assert ours() == LIGHT

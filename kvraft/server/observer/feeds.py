@@ -1,15 +1,16 @@
-"""Feeds committed entries to observers. Their source is a member, or an observer in its turn.
+"""Sends committed entries to observers. The source is a member or another observer.
 
 Each observer gets what its source has applied: a snapshot if the log does not reach back far
-enough, then entries. They leave as the frames of a leader, so that an observer takes them with the
-code of any replica. A slow reader is passed over until it has caught up. Its next entries stay in
-the log, or else it gets another snapshot.
+enough, then entries. They are sent as the frames of a leader, so that an observer can use the code
+of any replica. A slow reader is skipped until it has caught up. Its next entries stay in the log,
+or else it gets another snapshot.
 
-An observer is fed only after the source has verified its history (`history.py`). Heartbeats report
-when the source last had all committed entries: a member finds out by a linearizable read, an
-observer from its own source. A stale source sends no heartbeats, and disconnects its observers.
+An observer is fed only after the source has verified its history (`protocol.log_checksum`).
+Heartbeats report when the source last had all committed entries: a member finds out by a
+linearizable read, an observer from its own source. A stale source sends no heartbeats, and
+disconnects its observers.
 
-It knows no connections: links carry the bytes, and say when they can take more.
+This module does no I/O: a `Link` carries the bytes, and its owner reports backpressure.
 """
 
 from __future__ import annotations
@@ -58,10 +59,10 @@ class Link(Protocol):
     """Carries bytes to one observer, in order, until it ends."""
 
     def write(self, data: bytes) -> None:
-        """Send it something."""
+        """Send bytes to the observer."""
 
     def abort(self) -> None:
-        """End the link now."""
+        """Close the link immediately."""
 
 
 class Feed:
@@ -70,7 +71,7 @@ class Feed:
     link: Link
 
     def __init__(self, position: Position, urls: Sequence[str] = (), admitted_ns: int = 0) -> None:
-        """`urls`: where it can be followed itself."""
+        """`urls`: where the observer itself can be followed."""
         self.position = position
         self.urls = urls
         self.paused = False  # it reads slowly
@@ -92,8 +93,8 @@ class Feeds:
     def __init__(
         self, replica: Replica, max_feeds: int, soon: Callable[[Callable[[], None]], object]
     ) -> None:
-        """`max_feeds`: so many may follow at one time. `soon`: runs a call in the next turn."""
-        self.distance = 0  # from the members: that of an observer is one more than its source's
+        """`max_feeds`: the limit of observers. `soon` schedules a call on the event loop."""
+        self.distance = 0  # hops to the members: one more than the distance of its own source
         self.proven = True  # False: the source may be stale, so an observer may be ahead of it
         self._replica = replica
         self._max_feeds = max_feeds
@@ -141,11 +142,11 @@ class Feeds:
             feed.snapshot = None
 
     def pause(self, feed: Feed) -> None:
-        """Its link takes no more for now."""
+        """Stop sending to an observer whose link is congested."""
         feed.paused = True
 
     def resume(self, feed: Feed) -> None:
-        """Its link takes more again."""
+        """Continue sending to an observer whose link has drained."""
         feed.paused = False
         if feed.snapshot is None:
             self.advance()
@@ -153,7 +154,7 @@ class Feeds:
             self._send_piece_soon(feed)
 
     def receive_report(self, feed: Feed, data: bytes, now_s: float) -> None:
-        """Take an observer's report; see `Branch.receive`."""
+        """Process bytes from an observer; see `Branch.receive`."""
         clock_ns = feed.branch.receive(data, self._replica.applied_index, now_s)
         if clock_ns is not None:
             feed.clock_offset_ns = clock_ns - self._now_ns()
@@ -164,7 +165,7 @@ class Feeds:
         return merge_trees(feed.branch.tree(applied, now_s) for feed in self._feeds)
 
     def close(self) -> None:
-        """Let all observers look for another source."""
+        """Disconnect all observers, which then search for another source."""
         for feed in list(self._feeds):
             feed.link.abort()
 
@@ -284,7 +285,7 @@ class Feeds:
     # --- snapshots ----------------------------------------------------------------------
 
     def _begin_snapshot(self, feed: Feed) -> None:
-        """Send everything as it is now, piece by piece; the changes since then follow."""
+        """Send a snapshot of the current state, piece by piece; later entries follow it."""
         replica, core = self._replica, self._replica.core
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
         feed.position = Position(meta.index, meta.term)
@@ -305,7 +306,7 @@ class Feeds:
             view.close()
 
     def _send_piece_soon(self, feed: Feed) -> None:
-        """One piece a turn, as each keeps the loop for a moment."""
+        """One piece per event loop iteration, since each blocks the loop briefly."""
         if not feed.due:
             feed.due = True
             self._soon(partial(self._send_piece, feed))

@@ -56,7 +56,7 @@ class SourceFollower:
     ) -> None:
         """`report`: makes the report of this observer to its source, see `tree.encode_report`."""
         self.search = search
-        self.cluster_id = 0  # once a source has told it
+        self.cluster_id = 0  # 0 until a source has reported it
         self._last_warning = ""  # the last warning about sources that cannot be followed
         self._state = state
         self._context = context
@@ -64,7 +64,7 @@ class SourceFollower:
         self._now_s = asyncio.get_running_loop().time
 
     async def run(self) -> None:
-        """Follow one source after another, for ever. Raises ClusterReplaced."""
+        """Follow one source after another, indefinitely. Raises ClusterReplaced."""
         search = self.search
         while True:
             search.begin()
@@ -80,7 +80,7 @@ class SourceFollower:
             await asyncio.sleep(search.pause_s())
 
     async def _try(self, url: str) -> Exception | None:
-        """Follow one source as long as it is there. Returns why it never was."""
+        """Follow one source until it fails. Returns the error if it never accepted us."""
         problem = None
         suggested: list[str] = []
         try:
@@ -101,12 +101,8 @@ class SourceFollower:
             _log.warning("nobody can be followed: %s", reasons)
         self._last_warning = reasons
 
-    def behind_s(self) -> float:
-        """See `ObserverState.behind_s`."""
-        return self._state.behind_s()
-
     async def _follow(self, url: str) -> None:
-        """Follow one source as long as it is there. Raises one of the failures."""
+        """Follow one source until it fails. Raises one of `_FAILURES`."""
         async with asyncio.timeout(DOCUMENT_TIMEOUT_S):
             about = await fetch(url, "/members", self._context, MAX_MEMBERS_BYTES)
         cluster_id = int(about.cluster_id or "0", 16)
@@ -153,7 +149,7 @@ class SourceFollower:
 
 
 def _suggested_sources(error: Exception) -> list[str]:
-    """The other sources that a full one names."""
+    """The alternatives that a full source suggests."""
     if not isinstance(error, HandshakeError) or error.status != _FULL:
         return []
     return [word for word in str(error).split() if word.startswith(("http://", "https://"))]

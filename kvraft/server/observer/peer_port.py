@@ -1,4 +1,4 @@
-"""The peer port of an observer, by which others follow it."""
+"""The source's side of the connections of observers, and the peer port of an observer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _log = logger("observer")
 
 
 class ObserverConnection(asyncio.Protocol):
-    """See the module's description."""
+    """The source's end of one observer's connection; `Feeds` decides what is sent."""
 
     def __init__(self, feeds: Feeds, feed: Feed) -> None:
         self._feeds = feeds
@@ -36,11 +36,11 @@ class ObserverConnection(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         link = cast("asyncio.Transport", transport)
         link.set_write_buffer_limits(FEED_UNSENT_BYTES)
-        set_user_timeout(link)  # one that vanished must not take up room
+        set_user_timeout(link)  # a vanished observer must not keep its slot
         self._feeds.begin(self._feed, link)
 
     def data_received(self, data: bytes) -> None:
-        """Take its reports about itself and those that follow it."""
+        """Process the observer's reports on itself and its downstream observers."""
         try:
             self._feeds.receive_report(self._feed, data, asyncio.get_running_loop().time())
         except (MalformedFrame, ValueError) as error:
@@ -82,7 +82,7 @@ class ObserverPeers:
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
         if not self._follower.search.url:
-            return ()  # the caller would take old data for news
+            return ()  # without a source, this copy may be stale
         return admit(self.feeds, index, term, urls, verify)
 
     def document(self, path: str) -> Document | None:

@@ -3,6 +3,13 @@
 Staleness is measured without synchronized clocks. The observer sends readings of its monotonic
 clock: in its request, and then regularly. A reading is late when it arrives, so the source's
 estimate of that clock is never ahead, and the observer never appears more current than it is.
+
+A checksum lets the source verify that the observer's log is a prefix of its own. Cluster id, index
+and term do not identify a history: a cluster that is bootstrapped again, or forced from a member
+that was behind, repeats all three. Most entries do identify it. They contain a request id, a
+timestamp or a random number that no other process generates, and the leader that appended such an
+entry had only one log before it. So the checksum covers the log from its last unique entry on, and
+needs no stored state: it also works with data and leaders of any release.
 """
 
 from __future__ import annotations
@@ -70,7 +77,7 @@ def encode_clock(now_ns: int) -> bytes:
 
 
 def decode_clock(body: bytes) -> int | None:
-    """The clock reading in a piece from an observer; None for any other piece."""
+    """The clock reading in a record from an observer; None for any other record."""
     return _CLOCK.unpack(body)[0] if len(body) == _CLOCK.size and not body[0] else None
 
 

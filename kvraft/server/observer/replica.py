@@ -1,7 +1,7 @@
 """The state of an observer: a replica that does not vote and that no member knows.
 
-It takes the frames of a source with the code of any replica. It has no disk, and no member relies
-on it, so entries count as durable at once.
+It processes the frames of a source with the code of any replica. It has no disk, and no member
+relies on it, so entries count as durable at once.
 """
 
 from __future__ import annotations
@@ -40,16 +40,17 @@ if TYPE_CHECKING:
 
 MAX_DISTANCE: Final = 64  # hops from an observer to the members: a tree has about four levels
 KEPT_ENTRIES: Final = 5000  # applied entries that are kept for downstream observers
+CLOCK_INTERVAL_S: Final = 1  # between clock readings for the source: no drift accumulates
 
 
 class UnusableSource(ValueError):
-    """A source knows nothing that is new here, and has no way to it."""
+    """A source is behind this observer, or has no path to the members."""
 
 
 class ClusterReplaced(StorageError):
-    """This observer shows keys that the present cluster has never had.
+    """This observer holds keys that the current cluster has never had.
 
-    It ends, and its service starts it anew. Programs that watch here then learn that they have to
+    It exits, and its service manager restarts it. Clients that watch here then learn that they must
     read everything again.
     """
 
@@ -63,7 +64,7 @@ class ClusterReplaced(StorageError):
 
 
 class NullMachine:
-    """In place of a program's own state machine, of which an observer shows nothing."""
+    """Ignores the commands of an application's state machine, which observers do not expose."""
 
     def apply(self, command: bytes, index: int) -> None:
         """See `Machine`."""
@@ -76,12 +77,12 @@ class NullMachine:
 
 
 class ObserverState:
-    """See the module's description."""
+    """The replica of an observer, its staleness, and the calls that wait for an index."""
 
     def __init__(
         self, settings: ReplicaSettings, member_id: int, rng: Randomness, clock: Clock
     ) -> None:
-        """`member_id`: one that no member has."""
+        """`member_id` must differ from the id of every member."""
         core = RaftCore(
             RaftSettings(member_id, settings.election_ticks),
             rng,
@@ -134,7 +135,7 @@ class ObserverState:
         return checksum, replica.clock.monotonic_ns()
 
     def receive(self, frame: Any) -> None:
-        """Take a frame of a source. Raises UselessSource or MalformedMessage."""
+        """Process a frame from the source. Raises UnusableSource or MalformedMessage."""
         if type(frame) is Append and frame.prev_index > self.replica.applied_index:
             raise MalformedMessage(
                 f"what follows index {frame.prev_index} of the log came after index "
@@ -143,14 +144,14 @@ class ObserverState:
         self.replica.receive(frame)
         self._work()
         if type(frame) is Heartbeat and self.feeds is not None:
-            # In a circle each heartbeat comes back, from farther away each time.
+            # In a cycle each heartbeat comes back, with a greater distance each time.
             if frame.read_round >= MAX_DISTANCE:
                 raise UnusableSource("it has no way to the members, or one that is too long")
             self.feeds.distance = frame.read_round + 1
             self.feeds.tick()
 
     def expect(self, message: InstallSnapshot) -> None:
-        """A snapshot is on its way. Raises ClusterReplaced."""
+        """Check the announcement of a snapshot. Raises ClusterReplaced."""
         meta, replica = message.meta, self.replica
         if meta.index < replica.applied_index and meta.term > replica.applied_term:
             raise ClusterReplaced(
@@ -159,7 +160,7 @@ class ObserverState:
             )
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
-        """Go on from a snapshot. Raises ClusterReplaced."""
+        """Continue from a snapshot. Raises ClusterReplaced."""
         meta, replica = message.meta, self.replica
         went_back = store.index < replica.store.index or meta.term < replica.applied_term
         if meta.index >= replica.applied_index and (went_back or store.contradicts(replica.store)):
@@ -173,8 +174,7 @@ class ObserverState:
         self._work()
 
     def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:
-        """Call as soon as this shows the entry of the log at `index`, and the keys as they were at
-        `key_index`."""
+        """Call as soon as the entry at `index` is applied and the store has reached `key_index`."""
         if self._has_applied(index, key_index):
             call()
         else:
@@ -184,7 +184,7 @@ class ObserverState:
         return index <= self.replica.applied_index and key_index <= self.replica.store.index
 
     def forget(self, call: Callable[[], None]) -> None:
-        """Drop a call of `once_applied`."""
+        """Cancel a call of `once_applied`."""
         self._waiting.pop(call, None)
 
     def apply(self, committed: list[Entry]) -> None:
@@ -206,7 +206,7 @@ class ObserverState:
             call()
 
     def _drop_old_entries(self) -> None:
-        """Keep no more of the log than observers need that follow this one."""
+        """Keep only as much of the log as downstream observers need."""
         replica = self.replica
         if (
             replica.applied_index > replica.snapshot_index + 2 * KEPT_ENTRIES
@@ -217,17 +217,14 @@ class ObserverState:
             replica.snapshot_done(last)
 
 
-CLOCK_INTERVAL_S: Final = 1  # between clock readings for the source: no drift accumulates
-
-
 class SourceFrames:
-    """The bytes of one connection, taken over by the state of an observer."""
+    """Decodes the frames and snapshots on one connection, and passes them to the state."""
 
     def __init__(self, state: ObserverState, send: Callable[[bytes], None] | None = None) -> None:
         """`send`: writes to the source."""
         self._state = state
         self._send = send
-        self._pieces = RecordDecoder(
+        self._records = RecordDecoder(
             max(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES, shared_limits.MAX_FRAME_BYTES)
         )
         self._restorer: Restorer | None = None
@@ -238,12 +235,12 @@ class SourceFrames:
         self._clock_sent_ns = self._now_ns()
 
     def feed(self, data: bytes) -> bool:
-        """Take over all complete pieces. Returns whether there were any.
+        """Process all complete records. Returns whether there were any.
 
-        Raises ClusterReplaced, UselessSource, MalformedFrame, MalformedMessage or CorruptSnapshot.
+        Raises ClusterReplaced, UnusableSource, MalformedFrame, MalformedMessage or CorruptSnapshot.
         """
         complete = False
-        for body in self._pieces.feed(data):
+        for body in self._records.feed(data):
             complete = True
             if self._restorer is None or self._message is None:
                 frame = frame_of(body, frame_from_wire)

@@ -1,4 +1,4 @@
-"""The search for a source: an observer tries all that it knows, round after round."""
+"""The order in which an observer tries sources, and the detection of a replaced cluster."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ MAX_RETRY_S: Final = 5  # a cluster that is unreachable for long is still tried 
 
 
 class SourceSearch:
-    """One round after the other; each tries every source once.
+    """Tries every known source once per round.
 
-    A source that is full names others, which are tried in the same round. One that is followed ends
-    no round: when it is lost, the next one is tried at once.
+    A full source suggests others, which are tried in the same round. Following a source does not
+    end the round: when it is lost, the next one is tried at once.
     """
 
     def __init__(self, sources: Callable[[], Sequence[str]]) -> None:

@@ -1,7 +1,7 @@
-"""A running observer: a proxy that answers reads from a copy of the keys.
+"""A running observer: a proxy that serves reads from a copy of the store.
 
-It finds the members as a proxy does, and has one of them, or another observer, send it the log.
-Nothing here is on a disk but the addresses of the members, as with any proxy.
+It finds the members as a proxy does, and follows one of them or another observer. Like any proxy,
+it stores nothing on disk but the addresses of the members.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class ObserverServer(ProxyServer):
         return self._members_in_log()
 
     def _report(self, state: ObserverState) -> bytes:
-        """The report of this observer to its source, about itself and those that follow it."""
+        """This observer's report to its source, on itself and its downstream observers."""
         settings, port = self._settings, self._port
         advertised = "advertise-client-urls" in settings.given
         own = own_entry(
@@ -163,7 +163,7 @@ class ObserverServer(ProxyServer):
         return encode_report(state.replica.applied_index, own, below)
 
     def ready(self) -> bool:
-        """See `ProxyServer.ready`: once it has a copy, without which it answers no reads."""
+        """See `ProxyServer.ready`: true once it has a copy to serve reads from."""
         return self.state.accepting()
 
     def status(self) -> str:

@@ -1,6 +1,6 @@
-"""Answers the clients of an observer from its copy of the store.
+"""Serves the clients of an observer from its copy of the store.
 
-Everything that a copy cannot do is handed to a member before it comes here.
+Requests that need a member are forwarded by `upstream.py` before they get here.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class ObserverMetrics(ProxyMetrics):
         yield GaugeMetricFamily(
             "kvraft_observer_behind_seconds",
             "Time since this observer last had all committed entries; usually below 1.",
-            self._follower.behind_s(),
+            self._state.behind_s(),
         )
         yield GaugeMetricFamily(
             "kvraft_observer_applied_index",
@@ -108,18 +108,20 @@ class ObserverService:
     def health(self, done: Callable[[bool], None]) -> None:
         done(self._state.is_healthy())
 
-    # --- what only members do ------------------------------------------------------------
+    # --- operations that need a member ---------------------------------------------------
 
     write_refusal = ""
 
-    def propose(self, request: Request, done: WriteDone, judge: Authorizer | None = None) -> None:
+    def propose(
+        self, request: Request, done: WriteDone, authorizer: Authorizer | None = None
+    ) -> None:
         done(_FOR_MEMBERS)
 
     def read_barrier(self, done: BarrierDone) -> None:
         done(_FOR_MEMBERS)
 
     def change_membership(
-        self, change: MemberChange, done: ChangeDone, judge: Authorizer | None = None
+        self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
         done(_FOR_MEMBERS)
 
@@ -138,7 +140,7 @@ class ObserverService:
     def begin_backup(self, *, passwords: bool = True) -> NoReturn:
         raise NotImplementedError
 
-    # --- what it says about itself -------------------------------------------------------
+    # --- diagnostics ---------------------------------------------------------------------
 
     @property
     def diagnostics(self) -> ObserverService:

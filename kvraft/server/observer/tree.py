@@ -1,10 +1,10 @@
-"""The tree of observers below a source, as they report it themselves.
+"""The tree of observers below a source, built from their reports.
 
-Each observer tells the source that it follows about itself and about all that follow it. The source
-adds how far behind it is, and tells its own source in turn. So a member knows all observers below
-it without asking.
+Each observer reports on itself and on all its downstream observers. The source adds how far behind
+it is, and reports to its own source in turn. So a member knows all observers below it without
+querying them.
 
-Pure. A report comes from outside: one that makes no sense raises ValueError or MalformedFrame.
+Pure. Reports are untrusted input: an invalid one raises ValueError or MalformedFrame.
 """
 
 from __future__ import annotations
@@ -25,42 +25,42 @@ MAX_TEXT_BYTES: Final = 128  # of a name or a URL in a report: people do not rea
 MAX_URLS: Final = 3  # client URLs of one observer
 MAX_REPORT_BYTES: Final = 1 << 20  # the longest that these limits allow, each character escaped
 
-_MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all readers of JSON take
+_MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all JSON parsers read exactly
 
 
 class Observer(NamedTuple):
     """One observer of a tree."""
 
-    level: int  # it follows the last one before it that is one level higher; at 1 the source
+    level: int  # its source is the last observer before it with level - 1; level 1: the root
     name: str
     client_urls: Sequence[str]
-    behind: int  # so many entries of the log that the source has applied are missing here
+    behind: int  # entries that the source has applied and this observer has not
     watchers: int
     clients: int  # connections
 
 
 class Tree(NamedTuple):
-    """Observers in the order in which a tree is read: each before those that follow it."""
+    """Observers in preorder: each comes before those that follow it."""
 
     observers: Sequence[Observer]
-    more: int  # that follow, too, but are not among them
+    more: int  # further observers that are not listed
 
     def document(self) -> dict[str, object]:
-        """As people and programs get it."""
+        """The body of `/v2/stats/observers`."""
         names = ("level", "name", "clientURLs", "behind", "watchers", "clients")
         observers = [dict(zip(names, observer, strict=True)) for observer in self.observers]
         return {"observers": observers, "more": self.more}
 
 
 def merge_trees(trees: Iterable[Tree]) -> Tree:
-    """Those that follow one source, by name."""
+    """Combine the trees of one source's direct observers, ordered by name."""
     trees = sorted(trees, key=lambda tree: [each.name for each in tree.observers[:1]])
     observers = [observer for tree in trees for observer in tree.observers]
     return _truncate(observers, sum(tree.more for tree in trees))
 
 
 def _truncate(observers: Sequence[Observer], more: int) -> Tree:
-    """Leave out the farthest if they are too many, so that all others still have their source."""
+    """Drop the deepest observers if there are too many, so that all others keep their source."""
     excess = len(observers) - MAX_REPORTED
     if excess <= 0:
         return Tree(observers, more)
@@ -69,7 +69,7 @@ def _truncate(observers: Sequence[Observer], more: int) -> Tree:
 
 
 class Reporter:
-    """Tells one source about an observer, whenever that has changed."""
+    """Sends an observer's report to its source whenever the report has changed."""
 
     def __init__(self, report: Callable[[], bytes], write: Callable[[bytes], None]) -> None:
         self._report = report
@@ -78,7 +78,7 @@ class Reporter:
         self._due_s = -math.inf
 
     def send_if_due(self, now_s: float) -> None:
-        """Called often; see `_pause_s`."""
+        """May be called often: `_pause_s` limits the rate."""
         if now_s < self._due_s:
             return
         report = self._report()
@@ -110,18 +110,18 @@ class Branch:
     """The reports of one observer to its source."""
 
     def __init__(self) -> None:
-        self._pieces = RecordDecoder(MAX_REPORT_BYTES)
-        self._tree = Tree((), 1)  # one of an earlier release never tells more
+        self._records = RecordDecoder(MAX_REPORT_BYTES)
+        self._tree = Tree((), 1)  # an observer of an earlier release never reports
         self._applied = self._applied_above = 0
         self._next_s = -math.inf  # when another report should have come
 
     def receive(self, data: bytes, applied: int, now_s: float) -> int | None:
-        """Read reports; `applied`: the last entry of the source. Raises as the module says.
+        """Read reports; `applied`: the source's applied index. Raises ValueError or MalformedFrame.
 
         Returns the last clock reading between the reports, if there is one.
         """
         clock_ns = None
-        for body in self._pieces.feed(data):
+        for body in self._records.feed(data):
             if (reading_ns := decode_clock(body)) is not None:
                 clock_ns = reading_ns
                 continue
@@ -131,8 +131,8 @@ class Branch:
 
     def tree(self, applied: int, now_s: float) -> Tree:
         """The observer at level 1, and all below it."""
-        # A busy log has gone on since the report, and so has the observer. One that is silent for
-        # longer has not.
+        # A busy log has grown since the report, and the observer has kept up, unless its next
+        # report is overdue.
         above = self._applied_above if now_s < self._next_s else applied
         behind = max(0, above - self._applied)
         observers = [
@@ -173,7 +173,7 @@ def _number(found: object) -> int:
 
 
 def _text(found: object) -> str:
-    """It may have any characters: programs that show it have to expect that."""
+    """A string with any characters: whatever displays it must escape them."""
     if type(found) is not str or len(found.encode()) > MAX_TEXT_BYTES:
         raise ValueError("a text that is too long, or none")
     return found

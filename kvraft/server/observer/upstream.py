@@ -1,4 +1,4 @@
-"""Hands the requests of an observer's clients to members: all but plain reads and watches."""
+"""Forwards the requests of an observer's clients to members, except local reads and watches."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.http.connection import ConnectError, ConnectionLost
+from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft.server.proxy.forwarder import SAFE, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
@@ -45,7 +45,7 @@ class ObserverUpstream:
         max_behind_s: int,
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
-        self._follower = follower
+        self._state = state
         self._max_behind_s = max_behind_s or math.inf
         self._members = ReverseProxy(
             parts, readonly=False, forwarding=partial(_ReadYourWritesForwarding, state, follower)
@@ -69,34 +69,36 @@ class ObserverUpstream:
         return True
 
     def _reject_if_stale(self, exchange: Exchange) -> bool:
-        """Answer a read that would be too old."""
+        """Respond with 503 to a read if the copy is too stale. Returns whether it did."""
         if self.is_current() or not _is_read(exchange):
             return False
-        behind_s = self._follower.behind_s()
+        behind_s = self._state.behind_s()
         text = f"this observer is {behind_s:.0f} s behind the cluster, beyond --max-behind"
         exchange.respond_message(503, text)
         return True
 
     def is_current(self) -> bool:
-        return self._follower.behind_s() <= self._max_behind_s
+        return self._state.behind_s() <= self._max_behind_s
 
     def age_header(self) -> bytes:
-        behind_s = self._follower.behind_s()
+        behind_s = self._state.behind_s()
         return b"X-Kvraft-Behind: %d\r\n" % behind_s if behind_s > REPORTED_STALENESS_S else b""
 
 
 def _is_read(exchange: Exchange) -> bool:
-    """Whether a copy of the keys may answer."""
+    """Whether the request can be served from the local copy."""
     path = exchange.path
     about_keys = path == _KEYS or path.startswith(_KEYS + b"/")
     return about_keys and exchange.method in SAFE and not _LINEARIZABLE(exchange.query)
 
 
 class _ReadYourWritesForwarding(ForwardedRequest):
-    """A request that a member answers. The answer waits until all that it tells of shows here, so
-    that a client sees what it has written, and what it reads next is never older."""
+    """A forwarded request whose response is held until the observer has applied its index.
 
-    _timeout: asyncio.TimerHandle  # while an answer waits
+    So a client reads its own writes, and its next read is never older than the response.
+    """
+
+    _timeout: asyncio.TimerHandle  # while a response is held
 
     def __init__(
         self,
@@ -109,9 +111,7 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         super().__init__(parts, exchange, to)
         self._state = state
         self._follower = follower
-        self._held_response: Callable[[], None] | None = (
-            None  # waits until this shows what it tells
-        )
+        self._held_response: Callable[[], None] | None = None  # sends the held response
         self._index_query: asyncio.Task[None] | None = None
 
     def on_headers(
@@ -120,7 +120,7 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         response = partial(super().on_headers, status, headers, sized, body, complete)
         raft_index, key_index = _RAFT_INDEX(headers), _ETCD_INDEX(headers)
         has_index = raft_index is not None or key_index is not None
-        # A change of users or members is answered without an index.
+        # The response to a change of users or members has no index.
         if not has_index and (status[:1] != b"2" or self._exchange.method in SAFE):
             response()
             return
@@ -148,7 +148,7 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         so the client must not time out."""
         if not self._follower.search.url:
             return OWN_WRITE_CUT_OFF_S
-        elapsed_s = max(time.perf_counter() - self._start_s, self._follower.behind_s())
+        elapsed_s = max(time.perf_counter() - self._start_s, self._state.behind_s())
         return max(OWN_WRITE_S - elapsed_s, OWN_WRITE_CUT_OFF_S)
 
     async def _query_commit_index(self, endpoint: str) -> None:

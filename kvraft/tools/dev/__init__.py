@@ -1,1 +1,5 @@
-"""`kvraft dev`: a cluster in one process, for trying things out."""
+"""`kvraft dev`: a cluster in one process, for trying things out.
+
+Start with `main.py`, which starts the cluster that `settings.py` describes. `console.py` has the
+commands, `frontends.py` reads them from a terminal or a pipe, and `terminal.py` edits the line.
+"""

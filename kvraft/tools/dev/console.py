@@ -1,6 +1,6 @@
-"""The commands of `kvraft dev`: they break a cluster, mend it, and use it.
+"""The commands of `kvraft dev`: they inject and heal faults, and read and write keys.
 
-A command never ends the cluster, whatever goes wrong with it: the answer says so.
+A failing command never stops the cluster: its result reports the error.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ if TYPE_CHECKING:
 
 Notify = Callable[[str], Awaitable[None]]
 TIMEOUT_S: Final = 5.0
-"""For an operation, and for a watch to begin: the next command waits."""
+"""For an operation, and for starting a watch: the next command has to wait."""
 SEEN_KEYS: Final = 1000
-"""More are hard to find by completion."""
+"""Keys that are remembered for completion; more would be hard to choose from."""
 
 
 class CommandResult(NamedTuple):
-    """The answer to a command: a text for people, and facts for programs."""
+    """The result of a command: text for a terminal, and fields for JSON."""
 
     text: str
     fields: Mapping[str, object] | None = None
-    """None: it was refused, or failed; the text says why."""
+    """None if the command failed; the text has the reason."""
 
 
 class KeyCommands:
-    """Reads, writes, and one watch; connects with the first of them."""
+    """The commands on keys, with at most one watch; connects on first use."""
 
     def __init__(self, cluster: AsyncCluster, notify: Notify | None) -> None:
-        """`notify` is given the events of the watch, one a line; None: there can be no watch."""
+        """`notify` receives one line per watch event; None: watches are not possible."""
         self._cluster = cluster
         self._notify = notify
         self._shared: Client | None = None
@@ -70,7 +70,7 @@ class KeyCommands:
         )
 
     async def watch(self, key: str | None) -> CommandResult:
-        """Report all changes at a key and below it from now on; None: no more."""
+        """Report all changes at and below a key from now on; None stops the watch."""
         if self._notify is None:
             return CommandResult("watch is for terminals: programs watch at one of the URLs")
         watched = self._watch is not None
@@ -104,7 +104,7 @@ class KeyCommands:
         watch, self._watch = self._watch, None
         if watch is not None and self._watch_task is not None:
             await watch.aclose()
-            self._watch_task.cancel()  # it may wait until the present command has its answer
+            self._watch_task.cancel()  # it may be waiting for the current command to finish
             await asyncio.wait((self._watch_task,))
 
     async def _follow(self, watch: Watching, notify: Notify) -> None:
@@ -147,11 +147,11 @@ class Command(NamedTuple):
 
 
 class UsageError(Exception):
-    """A command was not understood; the text is for the user."""
+    """Invalid arguments of a command; the message is shown to the user."""
 
 
 class Console:
-    """A cluster that takes commands, one at a time."""
+    """Executes commands on a cluster, one at a time."""
 
     def __init__(self, cluster: AsyncCluster, notify: Notify | None = None) -> None:
         """`notify`: see `KeyCommands`."""
@@ -159,7 +159,7 @@ class Console:
         self.keys = KeyCommands(cluster, notify)
 
     async def execute(self, line: str) -> CommandResult:
-        """Carry out one line. The answer also tells of failures."""
+        """Execute one line. Failures are reported in the result."""
         try:
             words = shlex.split(line)
         except ValueError as error:
@@ -176,7 +176,7 @@ class Console:
             return CommandResult(f"{error} Usage: {name} {command.arguments}".rstrip())
         except (ControlError, ClientError) as error:
             return CommandResult(str(error))
-        except Exception as error:  # the disk of a member, or a defect: the others go on
+        except Exception as error:  # a member's disk, or a bug: the other members keep running
             return CommandResult(f"{line.strip()}: {str(error) or type(error).__name__}")
 
     def complete(self, text: str) -> Sequence[str]:
@@ -196,7 +196,7 @@ class Console:
         return []
 
     async def close(self) -> None:
-        """End what belongs to the console; the cluster goes on."""
+        """Close the console's watch and client; the cluster keeps running."""
         await self.keys.close()
 
 

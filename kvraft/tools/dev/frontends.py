@@ -1,6 +1,6 @@
-"""Takes commands from a user at a terminal, or from a program at the other end of a pipe.
+"""Reads commands from a user at a terminal, or from a process through a pipe.
 
-A front serves until its user wants the cluster to end.
+The `run` method of a frontend returns when the cluster should stop; `close` restores the terminal.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import asyncio
 import json
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Protocol, TextIO
+from typing import TYPE_CHECKING, Final, TextIO
 
 from kvraft.tools.dev.console import QUIT, CommandResult, Console
 from kvraft.tools.dev.terminal import Editor, Keyboard
@@ -21,24 +21,14 @@ if TYPE_CHECKING:
 LINE_MAX_BYTES: Final = 1 << 20  # of a command from a pipe; larger values can be set over HTTP
 
 POLL_S: Final = 0.1
-"""Until a new leader is reported."""
+"""The delay until a new leader is reported."""
 PROGRESS_NOTE_S: Final = 2.0
-"""A user who waits longer is told why, again and again."""
+"""Between the notes that explain a long wait."""
 _STDIN: Final = 0
 
 
-class Frontend(Protocol):
-    """Takes commands from one source."""
-
-    async def run(self) -> None:
-        """Take commands until there are no more."""
-
-    async def close(self) -> None:
-        """Give back the terminal as it was."""
-
-
 class TerminalFrontend:
-    """Takes typed commands, and reports what happens to the members."""
+    """Executes typed commands, and reports changes of the cluster."""
 
     def __init__(self, cluster: AsyncCluster, screen: Screen, stdin: TextIO | None) -> None:
         self._cluster = cluster
@@ -46,7 +36,7 @@ class TerminalFrontend:
         self._console = Console(cluster, self._notify)
         self._lines: asyncio.Queue[str] = asyncio.Queue()
         self._output_lock = asyncio.Lock()
-        """Held until a command has its answer, so that news come after it."""
+        """Held while a command runs, so that its result precedes the changes that it causes."""
         self._invited = False
         self._editor = Editor(
             complete=self._console.complete,
@@ -92,7 +82,7 @@ class TerminalFrontend:
         self._lines.put_nowait(QUIT[0])
 
     async def _run_commands(self) -> None:
-        """Carry out what is typed, until that is to quit."""
+        """Execute typed commands until `quit`."""
         while True:
             line = await self._lines.get()
             self._screen.entered(line)
@@ -120,7 +110,7 @@ class TerminalFrontend:
             self._screen.line(text)
 
     async def _report_changes(self) -> None:
-        """Poll: the members announce no changes, and a look ten times a second costs nothing."""
+        """Poll, since members publish no such events; ten times a second costs nothing."""
         cluster = self._cluster
         leader = cluster.leader
         names = (*cluster.members, *cluster.observers)
@@ -135,7 +125,7 @@ class TerminalFrontend:
                         self._screen.line(self._screen.red(f"{name} has ended: {now}"))
                 for name, followed in sources.items():
                     source = cluster.source(name)
-                    if source not in (followed, None):  # it may have looked around meanwhile
+                    if source not in (followed, None):  # None: it is between two sources
                         sources[name] = source
                         self._screen.line(f"{name} follows {source}")
                 if cluster.leader == leader:
@@ -148,7 +138,7 @@ class TerminalFrontend:
 
 
 class PipeFrontend:
-    """Says how the cluster is, then takes a command a line and answers each with a line of JSON."""
+    """Prints the status, then reads one command per line and responds with a line of JSON."""
 
     def __init__(self, cluster: AsyncCluster, screen: Screen, stdin: int = _STDIN) -> None:
         """`stdin`: the descriptor that commands are read from."""
@@ -186,7 +176,7 @@ class PipeFrontend:
         self._screen.line(json.dumps(response))
 
     def _read(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Hand over one line after the other, each when the one before has its answer."""
+        """Pass lines to the event loop, each only after the response to the previous one."""
         with open(self._stdin, "rb", closefd=False) as stdin:
             line = b"\n"
             while line:
@@ -196,5 +186,8 @@ class PipeFrontend:
                 line = stdin.readline(LINE_MAX_BYTES)
                 try:
                     loop.call_soon_threadsafe(self._lines.put_nowait, line)
-                except RuntimeError:  # the cluster has ended meanwhile
+                except RuntimeError:  # the cluster has stopped meanwhile
                     return
+
+
+Frontend = TerminalFrontend | PipeFrontend

@@ -1,10 +1,9 @@
-"""`kvraft dev`: from its command line (`settings.py`) to a running cluster, and to its end.
+"""The entry point of `kvraft dev`: starts the cluster and a frontend, and stops them.
 
-The members are embedded ones with client ports. A signal ends the process by that signal once all
-members have stopped, as it does with the server; SIGHUP, which tells that the terminal is gone,
-ends it on the spot, so that the next start finds the ports free. The command `quit`, and the end of
-a pipe that gives the commands, end it with 0.
-Exit codes: 2 for unreadable arguments, 1 for a cluster that cannot be started.
+The members are embedded nodes with client ports. After a signal the process stops all members and
+dies by that signal, like the server. SIGHUP, which means that the terminal is gone, kills it at
+once, so that the next start finds the ports free. `quit` and the end of a command pipe exit with 0;
+invalid arguments with 2; a cluster that cannot start with 1.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ TICK_MS: Final = 50
 
 
 def main(argv: Sequence[str]) -> None:
-    """The command; ends the process."""
+    """Run the command, and exit the process."""
     settings = parse(argv)
     process.prepare()
     logs.configure(logging.ERROR)
@@ -151,7 +150,7 @@ def _counted(count: int, what: str) -> str:
 
 
 class DevServer(Server):
-    """The cluster and its front."""
+    """The cluster and its frontend, as a daemon."""
 
     def __init__(self, cluster: AsyncCluster, frontend: Frontend, shutdown: Shutdown) -> None:
         self._cluster = cluster
@@ -160,7 +159,7 @@ class DevServer(Server):
         self._serving: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to take commands; the cluster ends when its user wants no more of it."""
+        """Start reading commands; the cluster stops when the frontend returns."""
         self._serving = asyncio.create_task(self._frontend.run())
         self._serving.add_done_callback(self._served)
 
@@ -170,7 +169,7 @@ class DevServer(Server):
         error = task.exception()
         if error is None:
             self._shutdown.begin(0)
-        else:  # a defect
+        else:  # a bug
             self._shutdown.fatal(error)
 
     def ready(self) -> bool:

@@ -1,4 +1,4 @@
-"""The command line of `kvraft dev`."""
+"""The command line of `kvraft dev`, and the choice of its ports."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ Ctrl-C stops the cluster.
 
 
 class DevSettings(NamedTuple):
-    """What the user wishes. `client_port` 0: free ports for all."""
+    """The parsed arguments. `client_port` 0: free ports for all."""
 
     nodes: int | None
     client_port: int
@@ -49,7 +49,7 @@ class DevSettings(NamedTuple):
 
 
 def parse(argv: Sequence[str]) -> DevSettings:
-    """Read the arguments; ends the process as argparse does: 0 after help, 2 for what is wrong."""
+    """Parse the arguments; exits as argparse does, with 0 after help and 2 after an error."""
     parser = argparse.ArgumentParser(
         prog="kvraft dev",
         description=_DESCRIPTION,
@@ -98,7 +98,7 @@ def parse(argv: Sequence[str]) -> DevSettings:
 
 
 def _number_from(least: int, most: int) -> Callable[[str], int]:
-    """Reads a number within these bounds."""
+    """An argparse type for an integer in this range."""
 
     def read(text: str) -> int:
         try:
@@ -112,7 +112,7 @@ def _number_from(least: int, most: int) -> Callable[[str], int]:
     return read
 
 
-# The addresses of `localhost`: a program at either of them would get some of our calls.
+# The addresses of `localhost`: a process at either of them would get some of our connections.
 _HOSTS: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 _LISTENING: Final = "0A"  # the state of a socket in /proc/net/tcp
 
@@ -129,7 +129,7 @@ def default_ports(first: int, count: int) -> list[int]:
 
 
 def port_is_free(port: int) -> bool:
-    """Whether a server could listen on a port of this machine right now, and nobody else does."""
+    """Whether no other process listens on this port of `localhost`."""
     for family, host in _HOSTS:
         try:
             with closing(socket.socket(family)) as probe:
@@ -144,7 +144,7 @@ def port_is_free(port: int) -> bool:
 
 
 def listener_at(port: int) -> str:
-    """Name and number of the process that listens there, if the system lets us know."""
+    """Name and pid of the process that listens on the port, if the system reveals them."""
     sockets = {f"socket:[{inode}]" for inode in _listening(port)}
     for process in Path("/proc").glob("[0-9]*"):
         try:

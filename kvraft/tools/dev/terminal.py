@@ -1,4 +1,9 @@
-"""Writes for the user of `kvraft dev`: lines; on a terminal also a prompt, and colour."""
+"""The terminal of `kvraft dev`: `Editor` edits a line, `Screen` draws, `Keyboard` reads.
+
+No library does this for a job that must keep running in the background. Python's `readline` blocks
+its thread until Enter, and cannot redraw its line below other output. prompt_toolkit sets the
+terminal's modes even in the background, where the kernel then stops the whole cluster.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +18,16 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TextIO
 
 HISTORY_LINES: Final = 500
-# A key is a character, or a sequence that begins with Escape; one that breaks off is awaited.
+# A key is a character or an escape sequence; an incomplete sequence waits for more input.
 _KEY: Final = re.compile(r"\x1b(?:\[[0-9;]*[^0-9;]|O.|[^\[O])|[^\x1b]", re.DOTALL)
 _LAST_WORD: Final = re.compile(r"\S*\s*$")
 
 
 class Editor:
-    """`text` and `cursor` are the line as it is; `feed` changes them."""
+    """A line editor with history, completion and the keys of a shell; does no I/O.
+
+    `feed` changes `text` and `cursor`, and calls the callbacks.
+    """
 
     def __init__(
         self,
@@ -66,7 +74,7 @@ class Editor:
         self.text = text
         self.cursor = len(text)
 
-    # --- what keys do ---------------------------------------------------------------------
+    # --- key bindings ---------------------------------------------------------------------
 
     def _enter(self) -> None:
         line = self.text
@@ -175,7 +183,7 @@ _ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
 
 def window(text: str, cursor: int, width: int) -> tuple[str, int]:
     """The part of a line that fits, with the cursor in it; and how far that is from its end."""
-    room = max(0, width - 1)  # the cursor may stand after the text
+    room = max(0, width - 1)  # the cursor may be after the text
     start = max(0, cursor - room)
     shown = text[start : start + room]
     return shown, len(shown) - (cursor - start)
@@ -187,7 +195,7 @@ _USUAL_COLUMNS: Final = 80
 
 
 class Screen:
-    """Writes to one stream, until that is closed."""
+    """Writes lines to a stream until it is closed; on a terminal also a prompt, and colour."""
 
     def __init__(self, out: TextIO, environ: Mapping[str, str]) -> None:
         self._out = out
@@ -199,7 +207,7 @@ class Screen:
         self._broken = False
 
     def line(self, text: str = "") -> None:
-        """A line that stays; a prompt that was shown comes again below it."""
+        """Print a line; a visible prompt is redrawn below it."""
         prompted = self._prompted
         self._write((_CLEAR_LINE if prompted else "") + text + "\n")
         self._prompted = False
@@ -207,24 +215,24 @@ class Screen:
             self.prompt()
 
     def note(self, text: str) -> None:
-        """A line for a user who waits; only on a terminal."""
+        """Print a progress note, only on a terminal."""
         if self.terminal:
             self.line(self.dim(text))
 
     def prompt(self) -> None:
-        """Ask for a command, on a terminal; what was typed ahead stands there already."""
+        """Show the prompt, on a terminal, with whatever was typed ahead."""
         if self.terminal and not self._prompted:
             self._prompted = True
             self._write(self._input())
 
     def typed(self, text: str, cursor: int) -> None:
-        """The line after the prompt has changed, and the cursor stands at this character."""
+        """Redraw the line after the prompt, with the cursor at this character."""
         self._typed = (text, cursor)
         if self._prompted:
             self._write(_CLEAR_LINE + self._input())
 
     def entered(self, line: str) -> None:
-        """Keep a typed command above its answer; without an editor the terminal does so."""
+        """Keep a typed command above its result; without an editor the terminal does so."""
         if self.terminal:
             self._write((_CLEAR_LINE if self._prompted else "") + _PROMPT + line + "\n")
         self._prompted = False
@@ -264,7 +272,7 @@ class Screen:
             self._out.write(text)
             self._out.flush()
         except OSError:
-            self._broken = True  # the cluster goes on: it may have other users
+            self._broken = True  # the cluster keeps running: it may have other users
 
 
 FOREGROUND_POLL_S: Final = 0.5
@@ -273,7 +281,13 @@ _LOCAL_MODES: Final = 3  # where `tcgetattr` has them
 
 
 class Keyboard:
-    """Calls `on_line` for each line, and `on_end` when the user says that there are no more."""
+    """Reads from the terminal, but only while this process is in the foreground.
+
+    The kernel stops a background process that reads from its terminal, so this class polls until it
+    is in the foreground. A standard input that is not a terminal is left alone. For line editing
+    the terminal is in cbreak mode without echo; `stop` restores it. `on_end` is called at end of
+    input.
+    """
 
     def __init__(
         self,
@@ -309,7 +323,7 @@ class Keyboard:
             self._fd = self._stdin.fileno()
         except (OSError, ValueError):  # closed
             return
-        if self._on_keys is not None:  # a shell that goes on with a job may set modes of its own
+        if self._on_keys is not None:  # a shell that resumes a job may set its own modes
             self._loop.add_signal_handler(signal.SIGCONT, self._check_foreground)
         self._check_foreground()
 
@@ -338,7 +352,7 @@ class Keyboard:
             self._timer = self._loop.call_later(FOREGROUND_POLL_S, self._check_foreground)
 
     def _enter_cbreak_mode(self) -> None:
-        """Set the terminal to hand over every key, if `on_keys` wants them."""
+        """Have the terminal deliver every key at once, if there is an `on_keys`."""
         if self._on_keys is None:
             return
         with contextlib.suppress(termios.error):  # it is gone

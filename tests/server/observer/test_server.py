@@ -6,7 +6,7 @@ import shutil
 import signal
 import socket
 import urllib.request
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from urllib.parse import urlsplit
 
 import pytest
@@ -20,6 +20,21 @@ from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION, Hello, upg
 from tests.system.integration.test_proxy import initial
 
 KEYS = "/v2/keys"
+FIRST_RELEASE_WITH_OBSERVERS = "59d648a2"
+NO_REFRESH = "--proxy-refresh-interval=3600000"  # so that only the observer can notice a change
+
+
+@contextmanager
+def observing(directory, members, *flags, **options):
+    observer = Proxy(directory, members, "--proxy=observe", *flags, **options)
+    observer.start()
+    try:
+        wait_until("the observer is up to date", lambda: is_healthy(observer))
+        yield observer
+    finally:
+        print(observer.log_tail())
+        if observer.running:
+            observer.kill()
 
 
 @pytest.fixture
@@ -31,14 +46,8 @@ def cluster(tmp_path):
 
 @pytest.fixture
 def observer(cluster, tmp_path):
-    running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
-    running.start()
-    try:
-        wait_until("the observer is up to date", lambda: is_healthy(running))
+    with observing(tmp_path, initial(cluster)) as running:
         yield running
-    finally:
-        print(running.log_tail())
-        running.kill()
 
 
 def is_healthy(observer):
@@ -49,9 +58,9 @@ def is_healthy(observer):
 
 
 def put(observer, key, value):
-    answer = observer.call("PUT", KEYS + key, {"value": value})
-    assert answer.status in (200, 201), answer
-    return int(answer.body["node"]["modifiedIndex"])
+    response = observer.call("PUT", KEYS + key, {"value": value})
+    assert response.status in (200, 201), response
+    return int(response.body["node"]["modifiedIndex"])
 
 
 def value_of(observer, key):
@@ -67,8 +76,7 @@ def followed(observer):
 
 def observers_of(member):
     """All that follow a member, as it knows them."""
-    found = member.call("GET", "/v2/stats/observers").body["observers"]
-    return found
+    return member.call("GET", "/v2/stats/observers").body["observers"]
 
 
 def count_followers(observer):
@@ -145,9 +153,9 @@ def test_reads_go_on_when_all_members_are_away(cluster, observer):
     for member in cluster.members:
         os.kill(member.pid, signal.SIGSTOP)
     wait_until("it notices", lambda: not is_healthy(observer))
-    answer = observer.call("GET", f"{KEYS}/kept")
-    assert answer.body["node"]["value"] == "here"
-    assert int(answer.headers["x-kvraft-behind"]) >= 1
+    response = observer.call("GET", f"{KEYS}/kept")
+    assert response.body["node"]["value"] == "here"
+    assert int(response.headers["x-kvraft-behind"]) >= 1
     for member in cluster.members:
         os.kill(member.pid, signal.SIGCONT)
     wait_until("it is up to date again", lambda: is_healthy(observer))
@@ -156,18 +164,15 @@ def test_reads_go_on_when_all_members_are_away(cluster, observer):
 
 
 def test_an_observer_that_is_too_far_behind_refuses(cluster, tmp_path):
-    running = Proxy(tmp_path, initial(cluster), "--proxy=observe", "--max-behind=1")
-    running.start()
-    try:
-        wait_until("it is up to date", lambda: is_healthy(running))
+    with observing(tmp_path, initial(cluster), "--max-behind=1") as running:
         put(running, "/a", "1")
         for member in cluster.members:
             os.kill(member.pid, signal.SIGSTOP)
-        wait_until("it refuses", lambda: running.call("GET", f"{KEYS}/a").status == 503)
-    finally:
-        for member in cluster.members:
-            os.kill(member.pid, signal.SIGCONT)
-        running.kill()
+        try:
+            wait_until("it refuses", lambda: running.call("GET", f"{KEYS}/a").status == 503)
+        finally:
+            for member in cluster.members:
+                os.kill(member.pid, signal.SIGCONT)
 
 
 def test_it_begins_with_a_snapshot_if_the_log_is_short(tmp_path):
@@ -180,73 +185,52 @@ def test_it_begins_with_a_snapshot_if_the_log_is_short(tmp_path):
         member.terminate()  # the log in memory then begins at the last snapshot
         member.start()
         member.wait_ready()
-        running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
-        running.start()
-        try:
-            wait_until("the observer is up to date", lambda: is_healthy(running))
+        with observing(tmp_path, initial(cluster)) as running:
             listed = running.call("GET", f"{KEYS}/many").body["node"]["nodes"]
             assert len(listed) == 40
             put(running, "/many/last", "1")
-        finally:
-            running.kill()
 
 
 def test_it_ends_when_another_cluster_takes_the_place_of_its_own(tmp_path):
     """As after `kvraft restore`: it would else show the old keys for ever."""
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         member = cluster.start().members[0]
-        running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
-        running.start()
-        try:
-            wait_until("the observer is up to date", lambda: is_healthy(running))
-            member.terminate()
-            shutil.rmtree(member.data_dir)
-            member.extra_flags = ("--initial-cluster-token=another",)
-            member.start()
+        with observing(tmp_path, initial(cluster)) as running:
+            bootstrap_again(member, "--initial-cluster-token=another")
             wait_until("it has ended", lambda: not running.running)
             assert "another cluster has taken the place" in running.log_tail()
-        finally:
-            running.kill()
 
 
 def test_an_observer_without_a_place_follows_another_observer(tmp_path):
     started = []
-    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+    with Cluster(KVRAFT, 1, tmp_path) as cluster, ExitStack() as stack:
         cluster.members[0].extra_flags = ("--max-observers=1",)
         cluster.start()
-        try:
-            for number in range(3):
-                peer_url = f"http://127.0.0.1:{free_ports(1)[0]}"
-                flags = ("--proxy=observe", "--max-observers=1", f"--listen-peer-urls={peer_url}")
-                one = Proxy(tmp_path, initial(cluster), *flags, name=f"observer{number}")
-                started.append(one)
-                one.start()
-                wait_until("it is up to date", lambda one=one: is_healthy(one))
-            sources = [followed(one) for one in started]
-            assert sources[0] == cluster.members[0].peer_url
-            assert len(set(sources)) == 3, "each has room for one"
-            wait_until("the member knows all", lambda: len(observers_of(cluster.members[0])) == 3)
-            told = observers_of(cluster.members[0])
-            assert [each["level"] for each in told] == [1, 2, 3]
-            assert [each["clientURLs"] for each in told] == [[one.client_url] for one in started]
-            assert [count_followers(one) for one in started] == [1, 1, 0]
-            put(started[2], "/a", "far")
-            assert value_of(started[2], "/a") == "far"
-            started[1].kill()
-            wait_until("the last one finds another", lambda: followed(started[2]) == sources[1])
-        finally:
-            for one in started:
-                print(one.log_tail())
-                if one.running:
-                    one.kill()
+        for number in range(3):
+            peer_url = f"http://127.0.0.1:{free_ports(1)[0]}"
+            flags = ("--max-observers=1", f"--listen-peer-urls={peer_url}")
+            one = observing(tmp_path, initial(cluster), *flags, name=f"observer{number}")
+            started.append(stack.enter_context(one))
+        sources = [followed(one) for one in started]
+        assert sources[0] == cluster.members[0].peer_url
+        assert len(set(sources)) == 3, "each has room for one"
+        wait_until("the member knows all", lambda: len(observers_of(cluster.members[0])) == 3)
+        reported = observers_of(cluster.members[0])
+        assert [each["level"] for each in reported] == [1, 2, 3]
+        assert [each["clientURLs"] for each in reported] == [[one.client_url] for one in started]
+        assert [count_followers(one) for one in started] == [1, 1, 0]
+        put(started[2], "/a", "far")
+        assert value_of(started[2], "/a") == "far"
+        started[1].kill()
+        wait_until("the last one finds another", lambda: followed(started[2]) == sources[1])
 
 
 def test_a_report_that_makes_no_sense_ends_its_connection(cluster):
     member = cluster.members[0]
     place = urlsplit(member.peer_url)
     with socket.create_connection((place.hostname, place.port), timeout=60) as connection:
-        with urllib.request.urlopen(f"{member.peer_url}/members", timeout=60) as answer:
-            hello = Hello(int(answer.headers["X-Etcd-Cluster-Id"], 16), 1, 0)
+        with urllib.request.urlopen(f"{member.peer_url}/members", timeout=60) as response:
+            hello = Hello(int(response.headers["X-Etcd-Cluster-Id"], 16), 1, 0)
         connection.sendall(upgrade_request(OBSERVE_PATH, place.netloc, hello, f"{POSITION}: 0-0"))
         assert connection.recv(12) == b"HTTP/1.1 101"
         connection.sendall(record_header(b"{}") + b"{}")
@@ -266,33 +250,15 @@ def test_one_new_member_among_old_ones_is_enough(tmp_path):
         new = cluster.members[0]
         new.command = KVRAFT
         cluster.start()
-        running = Proxy(tmp_path, initial(cluster), "--proxy=observe")
-        running.start()
-        try:
-            wait_until("the observer is up to date", lambda: is_healthy(running))
+        with observing(tmp_path, initial(cluster)) as running:
             assert followed(running) == new.peer_url
             put(running, "/a", "1")
             assert value_of(running, "/a") == "1"
             new.kill()
             wait_until("it says why", lambda: "of an earlier version" in running.log_tail())
-        finally:
-            running.kill()
 
 
-FIRST_RELEASE_WITH_OBSERVERS = "59d648a2"
-NO_REFRESH = "--proxy-refresh-interval=3600000"  # so that only the observer can notice a change
-
-
-@contextmanager
-def observing(directory, members, *flags, **options):
-    observer = Proxy(directory, members, "--proxy=observe", *flags, **options)
-    observer.start()
-    try:
-        wait_until("the observer is up to date", lambda: is_healthy(observer))
-        yield observer
-    finally:
-        print(observer.log_tail())
-        observer.kill()
+# --- the members, or their history, are replaced ---------------------------------------------
 
 
 def bootstrap_again(member, *flags):

@@ -63,11 +63,11 @@ async def test_a_write_that_is_not_applied_is_acknowledged_in_time(observed, mon
     await observer._stop_following()
     observer.follower.search.url = source
     waits_s = []
-    patience_s = upstream._ReadYourWritesForwarding._patience_s
+    timeout_s = upstream._ReadYourWritesForwarding._timeout_s
     monkeypatch.setattr(
         upstream._ReadYourWritesForwarding,
-        "_patience_s",
-        lambda forwarding: waits_s.append(patience_s(forwarding)) or 0,
+        "_timeout_s",
+        lambda forwarding: waits_s.append(timeout_s(forwarding)) or 0,
     )
     async with Client(url) as client:
         await client.set("/a", "1")

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.testing.control import AsyncCluster
-from kvraft.tools.dev import console as keys
 from kvraft.tools.dev.console import COMMANDS, Console, Notify
 from tests.support.loops import until
 
@@ -27,11 +26,11 @@ async def console(size: int, notify: Notify | None = None) -> AsyncIterator[Cons
 
 
 async def test_a_tour() -> None:
-    async with console(3) as mended:
-        cluster = mended.cluster
+    async with console(3) as shell:
+        cluster = shell.cluster
 
         async def say(line: str) -> str:
-            return (await mended.execute(line)).text
+            return (await shell.execute(line)).text
 
         assert await say("wait") == "m1 leads."
         first = "m1"
@@ -70,12 +69,12 @@ async def test_a_tour() -> None:
 
 
 async def test_observers_take_the_commands_of_members() -> None:
-    async with console(1) as mended:
-        cluster = mended.cluster
+    async with console(1) as shell:
+        cluster = shell.cluster
         await cluster.add_observer()
 
         async def say(line: str) -> str:
-            return (await mended.execute(line)).text
+            return (await shell.execute(line)).text
 
         row = f"  o1  {cluster.url('o1'):<24}  "
         assert (await say("status")).endswith(f"{row}observer   term 2, index 3, follows m1")
@@ -86,7 +85,7 @@ async def test_observers_take_the_commands_of_members() -> None:
         assert await say("heal") == "All members reach each other."
         assert await say("set /a 1") == "1"
         assert await say("wait") == "m1 leads."
-        status = await mended.execute("status")
+        status = await shell.execute("status")
         assert status.fields is not None
         assert status.fields["observers"] == [
             {
@@ -105,13 +104,13 @@ async def test_observers_take_the_commands_of_members() -> None:
         assert await say("kill o1") == 'o1 is dead, as after kill -9; "start o1" brings it back.'
         assert (await say("status")).endswith(f"{row}stopped")
         assert await say("start o1") == f"o1 is back at {cluster.url('o1')}."
-        assert mended.complete("kill ") == ["m1", "o1"]
+        assert shell.complete("kill ") == ["m1", "o1"]
 
 
 async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keys, "TIMEOUT_S", 60.0)
-    told: asyncio.Queue[str] = asyncio.Queue()
-    async with console(1, told.put) as using, asyncio.timeout(60):
+    monkeypatch.setattr("kvraft.tools.dev.console.TIMEOUT_S", 60.0)
+    events: asyncio.Queue[str] = asyncio.Queue()
+    async with console(1, events.put) as using, asyncio.timeout(60):
         for line, answer in (
             ("watch", "Nothing is watched."),
             ("watch /a", 'It tells of changes at /a and below; "watch" alone ends that.'),
@@ -132,13 +131,13 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
             ("set /a 'b", "No closing quotation: set /a 'b"),
         ):
             assert (await using.execute(line)).text.startswith(answer), line
-        assert [await told.get(), await told.get()] == [
+        assert [await events.get(), await events.get()] == [
             "[set] /a/b two words",
             "[set] /a/c \\x1b[31m",
         ]
         assert (await using.execute("watch")).text == "It tells of no changes any more."
         await using.execute("set /a/b 3")
-        assert told.empty()
+        assert events.empty()
         status = await using.execute("status")
         assert status.text.endswith("index 7")
         assert status.fields is not None
@@ -196,7 +195,7 @@ async def test_words_are_completed() -> None:
 
 async def test_what_is_not_understood() -> None:
     examples = "expected a duration such as 500ms, 30s, 1h30m or 1d"
-    async with console(1) as asked:
+    async with console(1) as shell:
         for line, answer in (
             ("", ""),
             ("   ", ""),
@@ -210,11 +209,11 @@ async def test_what_is_not_understood() -> None:
             ("start m1", "m1 runs already"),
             ("partition m1,m1", "a member can be in one group only"),
         ):
-            assert (await asked.execute(line)).text == answer, line
+            assert (await shell.execute(line)).text == answer, line
 
 
 async def test_help_names_every_command() -> None:
-    async with console(1) as asked:
-        lines = (await asked.execute("help")).text.splitlines()
+    async with console(1) as shell:
+        lines = (await shell.execute("help")).text.splitlines()
     assert [line.split()[0] for line in lines] == [*COMMANDS, "quit"]
     assert all(len(line) < 80 for line in lines)

@@ -15,7 +15,7 @@ from typing import TextIO
 
 import pytest
 
-from kvraft.tools.dev import terminal as keyboard
+from kvraft.tools.dev import terminal
 from kvraft.tools.dev.terminal import HISTORY_LINES, Editor, Keyboard, Screen, window
 from tests.support.loops import until
 
@@ -185,10 +185,7 @@ def test_long_lines_are_shown_around_the_cursor(
     assert window("0123456789", cursor, width) == seen
 
 
-pytestmark = pytest.mark.asyncio
-
-
-class Heard:
+class Recorder:
     def __init__(self, stdin: TextIO | None, *, keys: bool = False) -> None:
         self.lines: list[str] = []
         self.ready = 0
@@ -235,88 +232,93 @@ def typist(monkeypatch: pytest.MonkeyPatch) -> Iterator[Typist]:
     typist.close()
 
 
+@pytest.mark.asyncio
 async def test_lines_arrive_whole(typist: Typist) -> None:
-    heard = Heard(typist.stdin)
-    heard.keyboard.start()
-    assert heard.ready == 1
+    recorder = Recorder(typist.stdin)
+    recorder.keyboard.start()
+    assert recorder.ready == 1
     typist.type(b"status\nhe")
-    await heard.until("status")
+    await recorder.until("status")
     typist.type(b"al\n\n")
-    await heard.until("status", "heal", "")
+    await recorder.until("status", "heal", "")
     typist.type(b"\x04")
-    await until(lambda: heard.ended)
-    heard.keyboard.stop()
+    await until(lambda: recorder.ended)
+    recorder.keyboard.stop()
 
 
+@pytest.mark.asyncio
 async def test_keys_are_taken_as_they_come_and_the_terminal_is_left_as_it_was(
     typist: Typist,
 ) -> None:
     before = termios.tcgetattr(typist.stdin)
-    heard = Heard(typist.stdin, keys=True)
-    heard.keyboard.start()
+    recorder = Recorder(typist.stdin, keys=True)
+    recorder.keyboard.start()
     typist.type("ü".encode()[:1])
     typist.type("ü".encode()[1:] + b"\x04")
-    await until(lambda: "".join(heard.lines) == "ü\x04")
+    await until(lambda: "".join(recorder.lines) == "ü\x04")
     # a shell that brings the job back has set its own modes
     termios.tcsetattr(typist.stdin, termios.TCSANOW, before)
     os.kill(os.getpid(), signal.SIGCONT)
-    await until(lambda: heard.ready >= 2)
+    await until(lambda: recorder.ready >= 2)
     assert termios.tcgetattr(typist.stdin) != before
-    heard.keyboard.stop()
+    recorder.keyboard.stop()
     assert termios.tcgetattr(typist.stdin) == before
-    assert not heard.ended
+    assert not recorder.ended
     assert select.select([typist.master], [], [], 0)[0] == []  # nothing was echoed
 
 
+@pytest.mark.asyncio
 async def test_nothing_is_read_in_the_background(
     typist: Typist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keyboard, "FOREGROUND_POLL_S", 0.005)
+    monkeypatch.setattr(terminal, "FOREGROUND_POLL_S", 0.005)
     foreground = [False]
     group = os.getpgrp()
     monkeypatch.setattr(os, "tcgetpgrp", lambda handle: group if foreground[0] else group + 1)
-    heard = Heard(typist.stdin)
-    heard.keyboard.start()
+    recorder = Recorder(typist.stdin)
+    recorder.keyboard.start()
     typist.type(b"one\n")
     await asyncio.sleep(0.02)
-    assert not heard.lines
-    assert not heard.ready
+    assert not recorder.lines
+    assert not recorder.ready
     foreground[0] = True
-    await heard.until("one")
+    await recorder.until("one")
     foreground[0] = False
     typist.type(b"two\n")
     await asyncio.sleep(0.02)
-    assert heard.lines == ["one"]
+    assert recorder.lines == ["one"]
     foreground[0] = True
-    await heard.until("one", "two")
-    heard.keyboard.stop()
+    await recorder.until("one", "two")
+    recorder.keyboard.stop()
 
 
+@pytest.mark.asyncio
 async def test_other_streams_are_left_alone() -> None:
-    heard = Heard(None)
-    heard.keyboard.start()
+    recorder = Recorder(None)
+    recorder.keyboard.start()
     read, write = os.pipe()
     os.write(write, b"status\n")
     os.close(write)
     with os.fdopen(read) as stream:
-        piped = Heard(stream)
+        piped = Recorder(stream)
         piped.keyboard.start()
         await asyncio.sleep(0.01)
         piped.keyboard.stop()
         assert stream.read() == "status\n"
-    closed = Heard(stream)
+    closed = Recorder(stream)
     closed.keyboard.start()
-    assert not heard.ready + piped.ready + closed.ready
-    heard.keyboard.stop()
+    assert not recorder.ready + piped.ready + closed.ready
+    recorder.keyboard.stop()
 
 
+@pytest.mark.asyncio
 async def test_a_terminal_without_a_foreground_process_is_not_read() -> None:
     typist = Typist()
     try:
-        heard = Heard(typist.stdin)
-        heard.keyboard.start()
-        assert not heard.ready
-        heard.keyboard.stop()
+        recorder = Recorder(typist.stdin)
+        recorder.keyboard.start()
+        assert not recorder.ready
+        recorder.keyboard.stop()
     finally:
         typist.close()
     assert sys.stdin is not typist.stdin
