@@ -142,7 +142,9 @@ class Peer:
             except (OSError, TimeoutError, HandshakeError) as error:
                 self._report_failure(f"{url}: {describe_failure(error)}")
                 if isinstance(error, HandshakeError):
-                    DNS_CACHE.doubt(server_address(url).host)  # it may be another machine's by now
+                    DNS_CACHE.mark_stale(
+                        server_address(url).host
+                    )  # it may be another machine's by now
                     if error.status == REMOVED:
                         self._on_removed(self.member_id)
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)

@@ -2,16 +2,16 @@
 
 import asyncio
 import resource
+import signal
 import socket
 
 import pytest
 
-from kvraft.lib.http.slots import connection_cap
-from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import StatusReporter
 from kvraft.lib.program.notify import Notifier
-from kvraft.lib.program.process import StartRefused, refused
+from kvraft.lib.program.process import refused
+from tests.support.loops import until
 
 
 class Manager(Notifier):
@@ -20,7 +20,6 @@ class Manager(Notifier):
     def __init__(self, connected=True):
         super().__init__({})
         self.heard = []
-        self.heard_more = asyncio.Event()
         self._there = connected
 
     @property
@@ -29,7 +28,6 @@ class Manager(Notifier):
 
     def _send(self, text):
         self.heard.append(text)
-        self.heard_more.set()
 
 
 class Server:
@@ -50,22 +48,15 @@ def _hurried(monkeypatch):
     monkeypatch.setattr(daemon, "_TICK_S", 0.001)
 
 
-async def _until(manager, text):
-    async with asyncio.timeout(10):
-        while text not in manager.heard:
-            manager.heard_more.clear()
-            await manager.heard_more.wait()
-
-
 @pytest.mark.asyncio
 async def test_ready_when_the_member_can_serve():
     manager, server = Manager(), Server()
     watched = StatusReporter(server, manager)
     watched.start()
-    await _until(manager, "STATUS=waiting")
+    await until(lambda: "STATUS=waiting" in manager.heard)
     assert manager.heard == ["EXTEND_TIMEOUT_USEC=120000000", "STATUS=waiting"]
     server.is_ready = True
-    await _until(manager, "STATUS=serving")
+    await until(lambda: "STATUS=serving" in manager.heard)
     assert manager.heard[2:] == ["READY=1", "STATUS=serving"]
     await asyncio.sleep(0.01)
     assert manager.heard.count("READY=1") == 1
@@ -107,47 +98,6 @@ async def test_many_descriptors_in_use(monkeypatch, caplog, used, warns):
     assert found == ([text] if warns else [])  # once, although it was checked many times
 
 
-@pytest.fixture
-def _same_limit():
-    before = resource.getrlimit(resource.RLIMIT_NOFILE)
-    yield
-    resource.setrlimit(resource.RLIMIT_NOFILE, before)
-
-
-@pytest.mark.usefixtures("_same_limit")
-def test_the_limit_is_raised_as_far_as_it_goes():
-    _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
-    process.raise_descriptor_limit()
-    wanted = MAX_CLIENT_CONNECTIONS + ACCEPT_SLACK + RESERVED_DESCRIPTORS
-    expected = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == (expected, hard)
-
-
-def test_the_raised_limit_has_room_for_all_clients(monkeypatch):
-    limit = [1024, 1 << 20]
-    monkeypatch.setattr(resource, "getrlimit", lambda _what: tuple(limit))
-    monkeypatch.setattr(resource, "setrlimit", lambda _what, new: limit.__setitem__(0, new[0]))
-    process.raise_descriptor_limit()
-    assert limit == [19606, 1 << 20]  # as docs/limits.md has it
-    assert connection_cap() == MAX_CLIENT_CONNECTIONS
-
-
-@pytest.mark.parametrize("limit", [0, 150, 151, resource.RLIM_INFINITY])
-def test_too_few_descriptors(monkeypatch, limit):
-    monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
-    if limit == resource.RLIM_INFINITY or limit > RESERVED_DESCRIPTORS:
-        process.check_descriptor_limit()
-        return
-    with pytest.raises(StartRefused) as caught:
-        process.check_descriptor_limit()
-    (line,) = caught.value.lines
-    assert line.text == (
-        f"file descriptor limit[{limit}] of etcd process is too low, and should be set higher "
-        "than 150 to ensure internal usage"
-    )
-
-
 def test_a_refusal_is_the_status(tmp_path, monkeypatch):
     async def start(shutdown):
         raise refused("port 2379 is taken")
@@ -159,3 +109,16 @@ def test_a_refusal_is_the_status(tmp_path, monkeypatch):
         manager.setblocking(False)
         assert manager.recv(1024).startswith(b"EXTEND_TIMEOUT_USEC=")
         assert manager.recv(1024) == b"STATUS=port 2379 is taken"
+
+
+@pytest.mark.asyncio
+async def test_a_second_signal_does_not_wait_for_the_first(monkeypatch):
+    killed = []
+    monkeypatch.setattr(process, "die_by", killed.append)
+    shutdown = daemon.Shutdown()
+    shutdown.begin(signal.SIGTERM)
+    shutdown.begin(1)
+    assert killed == []
+    shutdown.begin(signal.SIGINT)
+    assert killed == [signal.SIGINT]
+    assert await shutdown.future == signal.SIGTERM

@@ -36,6 +36,14 @@ def _restored():
     logging.logThreads, logging.logProcesses, logging.logMultiprocessing = flags
 
 
+@pytest.fixture
+def stream():
+    """Receives the log, in the default format."""
+    made = io.StringIO()
+    logs.configure(stream=made)
+    return made
+
+
 def _fail(package, text, *values, why="why"):
     """Log an exception."""
     try:
@@ -63,8 +71,7 @@ def test_form_of_a_line(monkeypatch):
         assert text == f"1970-01-01 {date} I | etcdserver: name = default"
 
 
-def test_every_level_has_its_letter():
-    stream = io.StringIO()
+def test_every_level_has_its_letter(stream):
     logs.configure(TRACE, stream=stream)
     log = logs.logger("raft")
     levels = (TRACE, logging.DEBUG, logging.INFO, NOTICE, logging.WARNING, logging.ERROR)
@@ -73,8 +80,7 @@ def test_every_level_has_its_letter():
     assert "".join(letter for letter, _package, _text in _lines(stream)) == "TDINWEC"
 
 
-def test_levels_of_packages():
-    stream = io.StringIO()
+def test_levels_of_packages(stream):
     logs.configure(logging.INFO, [("quiet", logging.ERROR), ("loud", logging.DEBUG)], stream)
     for package in ("quiet", "loud", "other"):
         for level in (logging.DEBUG, logging.INFO, logging.ERROR):
@@ -103,9 +109,7 @@ def test_configuring_twice_does_not_double_the_lines():
     assert len(_lines(new)) == 1
 
 
-def test_a_client_cannot_forge_a_line():
-    stream = io.StringIO()
-    logs.configure(stream=stream)
+def test_a_client_cannot_forge_a_line(stream):
     logs.logger("etcdhttp").info("no such user: %s", "x\n2026 C | raft: lost\r\x1b[2J\té")
     (line,) = _lines(stream)
     assert line[2] == "no such user: x\\n2026 C | raft: lost\\r\\x1b[2J\té"
@@ -115,8 +119,7 @@ UNSEEN = "\x9b2J \x85 \u2028 \u202e \u2066 \x7f \ufeff \U000e0041 \udc9b"
 
 
 @pytest.mark.parametrize("form", ["text", "journal", "json"])
-def test_control_characters_are_escaped(form):
-    stream = io.StringIO()
+def test_control_characters_are_escaped(stream, form):
     formatter = logs.formatter_for("json" if form == "json" else "text", form == "journal")
     logs.configure(stream=stream, formatter=formatter)
     _fail("etcdhttp", "no such user: %s", UNSEEN, why=UNSEEN)
@@ -131,8 +134,7 @@ def test_control_characters_are_escaped(form):
 
 
 @pytest.mark.parametrize("form", ["text", "journal", "json"])
-def test_passwords_in_urls_are_left_out(form):
-    stream = io.StringIO()
+def test_passwords_in_urls_are_left_out(stream, form):
     formatter = logs.formatter_for("json" if form == "json" else "text", form == "journal")
     logs.configure(stream=stream, formatter=formatter)
     url = "https://user:secret@d.example.com/token"
@@ -142,9 +144,7 @@ def test_passwords_in_urls_are_left_out(form):
     assert text.count("https://***@d.example.com/token") == 3
 
 
-def test_the_trace_of_an_exception_follows_its_line():
-    stream = io.StringIO()
-    logs.configure(stream=stream)
+def test_the_trace_of_an_exception_follows_its_line(stream):
     _fail("etcdserver", "failed")
     first, *rest = stream.getvalue().splitlines()
     assert first.endswith(" E | etcdserver: failed")
@@ -152,9 +152,7 @@ def test_the_trace_of_an_exception_follows_its_line():
     assert rest[-1] == "ValueError: why"
 
 
-def test_emit_logs_earlier_lines():
-    stream = io.StringIO()
-    logs.configure(stream=stream)
+def test_emit_logs_earlier_lines(stream):
     logs.emit([LogLine(logging.WARNING, "flags", "100% %s"), LogLine(logging.DEBUG, "x", "y")])
     assert _lines(stream) == [("W", "flags", "100% %s")]
 
@@ -194,8 +192,7 @@ def test_one_json_object_per_line():
     assert "\n" not in text
 
 
-def test_a_trace_is_a_field_of_the_object():
-    stream = io.StringIO()
+def test_a_trace_is_a_field_of_the_object(stream):
     logs.configure(stream=stream, formatter=JsonFormatter())
     _fail("etcdserver", "failed")
     (text,) = stream.getvalue().splitlines()
@@ -204,8 +201,7 @@ def test_a_trace_is_a_field_of_the_object():
     assert found["trace"].endswith("ValueError: why")
 
 
-def test_the_journal_gets_priorities_instead_of_dates():
-    stream = io.StringIO()
+def test_the_journal_gets_priorities_instead_of_dates(stream):
     logs.configure(TRACE, stream=stream, formatter=logs.formatter_for("text", to_journal=True))
     levels = (logging.CRITICAL, logging.ERROR, logging.WARNING, NOTICE, logging.INFO, TRACE)
     for level in levels:
@@ -216,9 +212,7 @@ def test_the_journal_gets_priorities_instead_of_dates():
     assert all(line.startswith("<3>") for line in stream.getvalue().strip("\0").splitlines())
 
 
-def test_complaints_of_libraries_have_the_form_too():
-    stream = io.StringIO()
-    logs.configure(stream=stream)
+def test_complaints_of_libraries_have_the_form_too(stream):
     logging.getLogger("asyncio").error("a task failed")
     assert _lines(stream) == [("E", "asyncio", "a task failed")]
 
@@ -267,10 +261,8 @@ def test_merging_keeps_few_lines_in_mind():
     assert not repeats.filter(_record("rafthttp", "line 0"))
 
 
-def test_summaries_reach_the_log(monkeypatch):
+def test_summaries_reach_the_log(stream, monkeypatch):
     monkeypatch.setattr(logs, "MERGE_SECONDS", 0.0)
-    stream = io.StringIO()
-    logs.configure(stream=stream)
     for _time in range(5):
         logs.logger("etcdhttp").error("failed")
     logs.flush_repeats()

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -10,8 +11,11 @@ import sys
 import pytest
 
 from kvraft.lib import files
+from kvraft.lib.http.slots import connection_cap
+from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program import process
 from kvraft.lib.program.logs import JournalFormatter, JsonFormatter, LineFormatter
+from kvraft.lib.program.process import StartRefused
 
 
 class Ended(BaseException):
@@ -79,3 +83,44 @@ def test_closed_standard_streams_are_filled():
         [sys.executable, "-c", script], stdout=subprocess.PIPE, text=True, check=True, timeout=30
     )
     assert done.stdout == "True True\n3\n"
+
+
+@pytest.fixture
+def _same_limit():
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, before)
+
+
+@pytest.mark.usefixtures("_same_limit")
+def test_the_limit_is_raised_as_far_as_it_goes():
+    _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
+    process.raise_descriptor_limit()
+    wanted = MAX_CLIENT_CONNECTIONS + ACCEPT_SLACK + RESERVED_DESCRIPTORS
+    expected = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    assert resource.getrlimit(resource.RLIMIT_NOFILE) == (expected, hard)
+
+
+def test_the_raised_limit_has_room_for_all_clients(monkeypatch):
+    limit = [1024, 1 << 20]
+    monkeypatch.setattr(resource, "getrlimit", lambda _what: tuple(limit))
+    monkeypatch.setattr(resource, "setrlimit", lambda _what, new: limit.__setitem__(0, new[0]))
+    process.raise_descriptor_limit()
+    assert limit == [19606, 1 << 20]  # as docs/limits.md has it
+    assert connection_cap() == MAX_CLIENT_CONNECTIONS
+
+
+@pytest.mark.parametrize("limit", [0, 150, 151, resource.RLIM_INFINITY])
+def test_too_few_descriptors(monkeypatch, limit):
+    monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
+    if limit == resource.RLIM_INFINITY or limit > RESERVED_DESCRIPTORS:
+        process.check_descriptor_limit()
+        return
+    with pytest.raises(StartRefused) as caught:
+        process.check_descriptor_limit()
+    (line,) = caught.value.lines
+    assert line.text == (
+        f"file descriptor limit[{limit}] of etcd process is too low, and should be set higher "
+        "than 150 to ensure internal usage"
+    )

@@ -8,11 +8,10 @@ import pytest
 
 from kvraft.lib.program import daemon, process
 from kvraft.lib.program.daemon import Hangup
+from tests.support.loops import until
 
-pytestmark = pytest.mark.asyncio
 
-
-class World:
+class Session:
     """The terminal and the shell of this process, and what became of it."""
 
     def __init__(self):
@@ -30,8 +29,8 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch):
-    made = World()
+def session(monkeypatch):
+    made = Session()
     monkeypatch.setattr(daemon, "has_terminal", lambda: made.terminal)
     monkeypatch.setattr(process, "die_by", made.die)
     monkeypatch.setattr(os, "getppid", lambda: made.shell)
@@ -41,45 +40,48 @@ def world(monkeypatch):
     signal.signal(signal.SIGHUP, before)
 
 
-async def heard(world, times=1):
+async def hang_up(session, times=1):
     """Send the signal, and wait until it has been noticed."""
     os.kill(os.getpid(), signal.SIGHUP)
-    while world.reloads < times:  # noqa: ASYNC110 - the loop calls back without an event
-        await asyncio.sleep(0.001)
+    await until(lambda: session.reloads >= times)
 
 
-async def test_a_terminal_that_is_gone(world):
-    Hangup().handle(world.reload)
-    world.terminal = False
-    await heard(world)
-    assert world.died.is_set()
+@pytest.mark.asyncio
+async def test_a_terminal_that_is_gone(session):
+    Hangup().handle(session.reload)
+    session.terminal = False
+    await hang_up(session)
+    assert session.died.is_set()
 
 
 @pytest.mark.parametrize("what", ["terminal", "shell"])
-async def test_a_terminal_that_goes_just_after_the_signal(world, what):
-    Hangup().handle(world.reload)
-    await heard(world)
-    assert not world.died.is_set()
-    setattr(world, what, 0)
-    await asyncio.wait_for(world.died.wait(), 10)
+@pytest.mark.asyncio
+async def test_a_terminal_that_goes_just_after_the_signal(session, what):
+    Hangup().handle(session.reload)
+    await hang_up(session)
+    assert not session.died.is_set()
+    setattr(session, what, 0)
+    await asyncio.wait_for(session.died.wait(), 10)
 
 
-async def test_files_are_read_while_the_terminal_is_there(world, monkeypatch):
+@pytest.mark.asyncio
+async def test_files_are_read_while_the_terminal_is_there(session, monkeypatch):
     monkeypatch.setattr("kvraft.lib.program.daemon.HANGUP_S", 0)
-    Hangup().handle(world.reload)
-    world.shell = 1  # the script that started it has ended long ago
-    await heard(world)
-    await heard(world, 2)
-    assert not world.died.is_set()
+    Hangup().handle(session.reload)
+    session.shell = 1  # the script that started it has ended long ago
+    await hang_up(session)
+    await hang_up(session, 2)
+    assert not session.died.is_set()
 
 
-async def test_nohup_and_services_have_no_terminal_to_lose(world):
+@pytest.mark.asyncio
+async def test_nohup_and_services_have_no_terminal_to_lose(session):
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     ignoring = Hangup()
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
-    world.terminal = False
+    session.terminal = False
     service = Hangup()
     for times, each in enumerate((ignoring, service), 1):
-        each.handle(world.reload)
-        await heard(world, times)
-        assert not world.died.is_set()
+        each.handle(session.reload)
+        await hang_up(session, times)
+        assert not session.died.is_set()

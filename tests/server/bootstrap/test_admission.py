@@ -8,13 +8,13 @@ from urllib.parse import parse_qs
 import pytest
 
 from kvraft.client.http import basic
-from kvraft.server.bootstrap import admission, limits, settings
+from kvraft.server.bootstrap import admission, limits
 from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_S
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
 from kvraft.server.bootstrap.running_cluster import JoinError
-from kvraft.server.bootstrap.settings import ServerSettings
 from tests.cli.conftest import closed_url
+from tests.server.bootstrap.helpers import no_context, parsed
 from tests.support.scripted import Scripted, answer, sends
 
 CLUSTER = 0xC1
@@ -28,13 +28,13 @@ pytestmark = pytest.mark.asyncio
 
 
 class FakeCluster(Scripted):
-    """Both ports of a leader. `trouble` sees each change before it is made, and may answer it."""
+    """Both ports of a leader. `intercept` sees each change before it is made, and may answer it."""
 
     def __init__(self, *others):
         super().__init__(sends(self.answer))
         self.others = others
         self.members = []
-        self.trouble = lambda method: None
+        self.intercept = lambda method: None
         self.has_leader = True
         self.reserved_by = None  # the value of the key that reserves the name
         self.cut_off = 0  # so many changes are made without an answer
@@ -65,7 +65,7 @@ class FakeCluster(Scripted):
             return answer(404)
         if seen.target.startswith("/v2/keys/"):
             return self.reserve(seen)
-        if (refusal := self.trouble(seen.method)) is not None:
+        if (refusal := self.intercept(seen.method)) is not None:
             return refusal
         said = self.change(seen)
         if self.cut_off:
@@ -99,17 +99,11 @@ class FakeCluster(Scripted):
 
 def _settings(*join, flags=()):
     words = ["--name=own", f"--initial-advertise-peer-urls={OWN_URL}", f"--join={','.join(join)}"]
-    found = settings.parse([*words, *flags], {})
-    assert isinstance(found, ServerSettings), found
-    return found
-
-
-def _no_context():
-    raise AssertionError("nothing is encrypted here")
+    return parsed(*words, *flags)
 
 
 async def _admit(*join, flags=()):
-    return await admission.admit(_settings(*join, flags=flags), _no_context)
+    return await admission.admit(_settings(*join, flags=flags), no_context)
 
 
 @pytest.fixture(autouse=True)
@@ -141,7 +135,7 @@ async def test_it_waits_while_others_join(caplog):
     async with FakeCluster() as cluster:
         count = 2 * ADMISSION_ATTEMPTS
         refusals = [answer(500, {"message": "Internal Server Error"})] * count
-        cluster.trouble = lambda _: refusals.pop() if refusals else None
+        cluster.intercept = lambda _: refusals.pop() if refusals else None
         await _admit(cluster.url)
         assert cluster.changes() == ["POST"] * (count + 1)
     (said,) = [text for text in caplog.messages if "waiting to be added" in text]
@@ -166,7 +160,7 @@ def _one_round(monkeypatch):
 @pytest.mark.usefixtures("_one_round")
 async def test_joining_a_cluster_that_adds_no_member_fails():
     async with FakeCluster() as cluster:
-        cluster.trouble = lambda _: answer(500, {"message": "Internal Server Error"})
+        cluster.intercept = lambda _: answer(500, {"message": "Internal Server Error"})
         with pytest.raises(JoinError, match=r"not added within 60 s: .*Internal Server Error"):
             await _admit(cluster.url)
 
@@ -200,11 +194,11 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
     async with FakeCluster() as cluster:
         root = basic("root", "secret")
 
-        def judge(_):
+        def authorize(_):
             given = cluster.seen[-1].headers.get("authorization")
             return None if given == root else answer(401, {"message": "Insufficient credentials"})
 
-        cluster.trouble = judge
+        cluster.intercept = authorize
         with pytest.raises(
             JoinError, match="Insufficient credentials: .* --join-password-file FILE"
         ):
@@ -233,10 +227,10 @@ async def test_a_member_without_a_log_finds_the_others_again(tmp_path):
     """If it was removed meanwhile, only they can tell it."""
     async with FakeCluster() as cluster:
         settings = _settings(cluster.url)._replace(data_dir=str(tmp_path / "data"))
-        first = await open_member(settings, _no_context)
+        first = await open_member(settings, no_context)
         first.storage.close()
         del cluster.members[1]
-        again = await open_member(settings, _no_context)
+        again = await open_member(settings, no_context)
         again.storage.close()
         assert again.recovered.identity == first.recovered.identity
         assert [one.id for one in again.known_members] == [5]
@@ -254,7 +248,7 @@ async def test_it_waits_for_the_first_member(monkeypatch):
 
 async def test_an_unreachable_cluster_is_no_reason_to_give_up():
     assert "connection refused" in await admission.check_admission(
-        _settings(closed_url()), _no_context
+        _settings(closed_url()), no_context
     )
 
 

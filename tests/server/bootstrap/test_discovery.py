@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import itertools
-import logging
 
 import pytest
 import pytest_asyncio
@@ -12,8 +11,6 @@ from hypothesis import strategies as st
 
 from kvraft.core import ids
 from kvraft.core.store import limits as store_limits
-from kvraft.lib.program import logs
-from kvraft.lib.program.logs import LineFormatter
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap.discovery import (
     DISCOVERY_EMPTY_WAIT_PAUSE_S,
@@ -30,11 +27,13 @@ from kvraft.server.bootstrap.discovery_errors import (
     DuplicateId,
 )
 from kvraft.server.discovery import limits as discovery_limits
+from tests.server.bootstrap.helpers import shown
 from tests.server.discovery.world import World
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Scripted, answer, sends
 
 pytestmark = pytest.mark.asyncio
+FORWARD = object()
 TOKEN_PATH = "/fd7b48053b2e6c963956eb38abaa4b58"
 
 
@@ -70,34 +69,26 @@ def http_answer(status, body=b"", index=7):
     return answer(status, body, X_Etcd_Index=index)
 
 
-async def handed_on(world, asked):
+async def forwarded(world, request):
     """The answer of the service to a request."""
-    reply = await world.ask(asked.method, asked.target, asked.body.decode() or None)
+    reply = await world.ask(request.method, request.target, request.body.decode() or None)
     return http_answer(reply.status, reply.body, int(reply.headers["X-Etcd-Index"]))
+
+
+def intercepting(world, fault):
+    """A front for the service that responds with `fault(request)`, unless that is FORWARD."""
+
+    async def script(request):
+        response = fault(request)
+        return await forwarded(world, request) if response is FORWARD else response
+
+    return scripted(script)
 
 
 @pytest_asyncio.fixture
 async def world():
     async with World() as running:
         yield running
-
-
-@pytest.fixture
-def said(caplog):
-    """The lines of the log: level letter and text."""
-    logs.configure()
-    logging.getLogger(logs.ROOT).propagate = True
-    caplog.set_level(logging.INFO)
-    formatter = LineFormatter()
-
-    def lines():
-        return [
-            formatter.format(record).split(" ", 2)[2]
-            for record in caplog.records
-            if record.name == "kvraft.discovery" and "cluster created" not in record.getMessage()
-        ]
-
-    return lines
 
 
 def peer(number):
@@ -120,20 +111,12 @@ async def error_of(joining):
     return raised.value
 
 
-def shown(error):
-    formatter = LineFormatter()
-    return [formatter.format_line(line, 0).split(" ", 2)[2] for line in error.lines]
-
-
-def trailer(url):
+def failed(url, text):
     return [
+        f"E | etcdmain: failed to join discovery cluster ({text})",
         f"I | etcdmain: discovery token {url} was used, but failed to bootstrap the cluster.",
         "I | etcdmain: please generate a new discovery token and try to bootstrap again.",
     ]
-
-
-def failed(url, text):
-    return [f"E | etcdmain: failed to join discovery cluster ({text})", *trailer(url)]
 
 
 async def registered(world, path, count):
@@ -149,7 +132,7 @@ async def registered(world, path, count):
 # --- the usual way ---------------------------------------------------------------------
 
 
-async def test_three_members_find_each_other(world, said):
+async def test_three_members_find_each_other(world, logged):
     path = await world.new(3)
     url = world.url + path
     own = [ids.format_id(ids.member_id([peer(number)], url)) for number in range(3)]
@@ -161,7 +144,7 @@ async def test_three_members_find_each_other(world, said):
     expected = ",".join(f"m{number}={peer(number)}" for number in range(3))
     assert set(await asyncio.gather(first, second, third)) == {expected}
     assert await get_cluster(url, "") == expected
-    lines = said()
+    lines = logged()
     assert lines[:2] == [
         f"N | discovery: found self {own[0]} in the cluster",
         "N | discovery: found 1 peer(s), waiting for 2 more",
@@ -175,26 +158,25 @@ async def test_the_requests_are_those_of_etcd(world):
     """Act like etcd 2.3's members: three members, one after the other."""
     path = await world.new(3)
     traces = {0: [], 1: [], 2: []}
-    tasks = []
     heads = []
     bodies = []
 
     async with asyncio.TaskGroup() as group:
         for number in range(3):
 
-            async def script(asked, number=number):
-                traces[number].append(str(asked))
-                heads.append(asked.headers)
-                if asked.body:
-                    bodies.append(asked.body.decode())
-                return await handed_on(world, asked)
+            async def script(request, number=number):
+                traces[number].append(str(request))
+                heads.append(request.headers)
+                if request.body:
+                    bodies.append(request.body.decode())
+                return await forwarded(world, request)
 
             async def run(number=number):
                 async with scripted(script) as url:
                     # the ids have to differ between members only, not to be those of one token
                     await join(url + path, number)
 
-            tasks.append(group.create_task(run()))
+            group.create_task(run())
             await registered(world, path, number + 1)
 
     read = "quorum=false&recursive=false&sorted=false"
@@ -248,11 +230,11 @@ async def test_a_trailing_slash_is_harmless_if_all_have_it(world):
     assert await join(f"{world.url}{path}/", 0) == f"m0={peer(0)}"
 
 
-async def test_another_spelling_of_the_url_is_pointed_out(world, said):
+async def test_another_spelling_of_the_url_is_pointed_out(world, logged):
     path = await world.new(2)
     both = [join(world.url + path, 0), join(f"{world.url}{path}/", 1)]
     await asyncio.gather(*both)
-    assert sum("another spelling of the discovery URL" in line for line in said()) == 2
+    assert sum("another spelling of the discovery URL" in line for line in logged()) == 2
 
 
 async def test_the_vector_of_the_reference():
@@ -396,26 +378,24 @@ async def test_no_discovery_service(world, path):
     ],
 )
 async def test_answers_of_no_use(body):
-    async def script(asked):
-        return http_answer(200, body)
-
-    async with scripted(script) as url:
+    async with Scripted(sends(http_answer(200, body))) as server:
+        url = server.url
         lines = shown(await error_of(join(url, 0)))
     bad_size = "discovery: size key is bad"
     assert lines in (failed(url, "discovery: bad discovery endpoint"), failed(url, bad_size))
 
 
 async def test_an_answer_without_end():
-    async def script(asked):
-        return http_answer(200, b"x" * (start_limits.DISCOVERY_MAX_ANSWER_BYTES + 1))
-
-    async with scripted(script) as url:
+    async with Scripted(
+        sends(http_answer(200, b"x" * (start_limits.DISCOVERY_MAX_ANSWER_BYTES + 1)))
+    ) as server:
+        url = server.url
         error = await error_of(join(url, 0))
     assert error.text == "discovery: bad discovery endpoint"
 
 
 async def test_no_answer_in_time():
-    async def script(asked):
+    async def script(request):
         await asyncio.sleep(60)
         return None
 
@@ -438,13 +418,10 @@ async def test_a_registration_is_tried_once(world, answer):
     path = await world.new(1)
     puts = []
 
-    async def script(asked):
-        if asked.method == "PUT":
-            puts.append(asked)
-            return answer
-        return await handed_on(world, asked)
+    def fail_put(request):
+        return (puts.append(request) or answer) if request.method == "PUT" else FORWARD
 
-    async with scripted(script) as base:
+    async with intercepting(world, fail_put) as base:
         url = base + path
         error = await error_of(join(url, 0))
     text = "client: etcd cluster is unavailable or misconfigured"
@@ -456,8 +433,8 @@ async def test_a_get_may_be_redirected(world):
     path = await world.new(1)
     await join(world.url + path, 0)
 
-    async def script(asked):
-        location = f"Location: {world.url}{asked.target}\r\nContent-Length: 0\r\n\r\n"
+    async def script(request):
+        location = f"Location: {world.url}{request.target}\r\nContent-Length: 0\r\n\r\n"
         return f"HTTP/1.1 302 Found\r\n{location}".encode()
 
     async with scripted(script) as base:
@@ -481,20 +458,13 @@ async def test_urls_of_no_use(url, text):
 # --- trouble on the way ----------------------------------------------------------------
 
 
-async def test_a_service_that_is_down_is_asked_again(world, said):
+async def test_a_service_that_is_down_is_asked_again(world, logged):
     path = await world.new(1)
-    down = {"left": 8}
-
-    async def script(asked):
-        if down["left"]:
-            down["left"] -= 1
-            return [http_answer(503), http_answer(500), http_answer(502), None][down["left"] % 4]
-        return await handed_on(world, asked)
-
+    failures = iter([None, http_answer(502), http_answer(500), http_answer(503)] * 2)
     sleeps = Sleeps()
-    async with scripted(script) as base:
+    async with intercepting(world, lambda _: next(failures, FORWARD)) as base:
         assert await join(base + path, 0, timing=sleeps.timing) == f"m0={peer(0)}"
-    lines = said()
+    lines = logged()
     doubled = [2, 4, 8, 16, 32, 64, 64, 64]
     assert sleeps.slept_s == doubled[: len(sleeps.slept_s)]
     assert len(sleeps.slept_s) > 5
@@ -506,7 +476,7 @@ async def test_a_service_that_is_down_is_asked_again(world, said):
     assert f"{retrying} 1m4s" in lines
 
 
-async def test_nobody_listens(said, unused_tcp_port):
+async def test_nobody_listens(logged, unused_tcp_port):
     class Enough(Exception):
         pass
 
@@ -520,33 +490,29 @@ async def test_nobody_listens(said, unused_tcp_port):
         await join(base + TOKEN_PATH, 0, timing=sleeps.timing)
     assert sleeps.slept_s == [2, 4, 8]
     refused = f"dial tcp 127.0.0.1:{unused_tcp_port}: connect: connection refused"
-    assert said()[:2] == [
+    assert logged()[:2] == [
         f"E | discovery: error #0: {refused}",
         f"I | discovery: cluster status check: error connecting to {base}, retrying in 2s",
     ]
 
 
-async def test_a_service_that_is_cut_off_while_waiting(world, said):
+async def test_a_service_that_is_cut_off_while_waiting(world, logged):
     path = await world.new(2)
-    cut = {"waits": 0}
+    cuts = iter([None])
 
-    async def script(asked):
-        if "recursive=true&wait=true" in asked.target:
-            cut["waits"] += 1
-            if cut["waits"] == 1:
-                return None
-        return await handed_on(world, asked)
+    def cut_once(request):
+        return next(cuts, FORWARD) if "recursive=true&wait=true" in request.target else FORWARD
 
     async def second_member_comes():
         world.put(f"{path}/other", "other=http://h:1")
 
     sleeps = Sleeps(second_member_comes)
-    async with scripted(script) as base:
+    async with intercepting(world, cut_once) as base:
         found = await join(base + path, 0, timing=sleeps.timing)
     assert found == f"m0={peer(0)},other=http://h:1"
     assert sleeps.slept_s == [2]
     retry = f"waiting for other nodes: error connecting to {base}, retrying in 2s"
-    assert f"I | discovery: {retry}" in said()
+    assert f"I | discovery: {retry}" in logged()
 
 
 async def test_noise_under_the_token(world):
@@ -608,13 +574,13 @@ async def test_an_index_that_is_too_old(world):
     path = await world.new(2)
     late = {"done": False}
 
-    async def script(asked):
-        if "recursive=true&wait=true" in asked.target and not late["done"]:
+    async def script(request):
+        if "recursive=true&wait=true" in request.target and not late["done"]:
             late["done"] = True
             world.put(f"{path}/other", "other=http://h:1")
             for _ in range(store_limits.HISTORY_EVENTS + 1):
                 world.put("/elsewhere", "x")
-        return await handed_on(world, asked)
+        return await forwarded(world, request)
 
     sleeps = Sleeps()
     async with scripted(script) as base:
@@ -638,50 +604,46 @@ async def test_waits_that_end_without_an_event(world, monkeypatch):
 
 
 async def test_a_registration_that_cannot_be_confirmed(world):
-    path = await world.new(1)
-
-    async def script(asked):
-        if "recursive=false&wait=true" in asked.target:
-            return None
-        return await handed_on(world, asked)
-
-    async with scripted(script) as base:
+    path, wait = await world.new(1), "recursive=false&wait=true"
+    async with intercepting(world, lambda seen: None if wait in seen.target else FORWARD) as base:
         assert await join(base + path, 0) == f"m0={peer(0)}"
 
 
 # --- a forward proxy -------------------------------------------------------------------
 
 
-async def test_through_a_forward_proxy(world, said):
+async def test_through_a_forward_proxy(world, logged):
     path = await world.new(1)
     seen = []
 
-    async def script(asked):
-        seen.append(asked.target)
-        target = asked.target.removeprefix("http://service.example.com:8087")
-        return await handed_on(world, asked._replace(target=target))
+    async def script(request):
+        seen.append(request.target)
+        target = request.target.removeprefix("http://service.example.com:8087")
+        return await forwarded(world, request._replace(target=target))
 
     url = f"http://service.example.com:8087{path}"
     async with scripted(script) as base:
         found = await join_cluster(url, base.removeprefix("http://"), "m0", 1, [peer(0)])
     assert found == f"m0={peer(0)}"
     assert all(target.startswith(url) for target in seen)
-    assert said()[0] == f'I | discovery: using proxy "{base}"'
+    assert logged()[0] == f'I | discovery: using proxy "{base}"'
 
 
 async def test_through_a_forward_proxy_to_a_service_with_tls(world, tmp_path, monkeypatch):
     path = await world.new(1)
     authority = Authority(tmp_path)
-    monkeypatch.setattr("kvraft.server.bootstrap.discovery_client.usual_context", authority.context)
+    monkeypatch.setattr(
+        "kvraft.server.bootstrap.discovery_client.default_context", authority.context
+    )
 
-    async def script(asked, writer):
-        writer.write(await handed_on(world, asked) or b"")
+    async def script(request, writer):
+        writer.write(await forwarded(world, request) or b"")
 
     async with Scripted(script, tls=authority.server_context()) as service:
-        asked = []
+        request = []
 
         async def relay(reader, writer):
-            asked.append(await reader.readuntil(b"\r\n\r\n"))
+            request.append(await reader.readuntil(b"\r\n\r\n"))
             there, back = await asyncio.open_connection("127.0.0.1", service.port)
             writer.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
             await asyncio.gather(copy(reader, back), copy(there, writer))
@@ -697,7 +659,7 @@ async def test_through_a_forward_proxy_to_a_service_with_tls(world, tmp_path, mo
             assert await join_cluster(url, address, "m0", 1, [peer(0)]) == f"m0={peer(0)}"
     host = f"localhost:{service.port}"
     login = "Proxy-Authorization: Basic dTpw"
-    assert {*asked} == {f"CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n{login}\r\n\r\n".encode()}
+    assert {*request} == {f"CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n{login}\r\n\r\n".encode()}
 
 
 @pytest.mark.parametrize("proxy", ["http://", "host:port", "http://[::1"])
@@ -729,7 +691,7 @@ _JSON = st.recursive(
 async def test_no_answer_is_worse_than_a_failure(answers, status):
     turns = itertools.cycle(answers)
 
-    async def script(asked):
+    async def script(request):
         return http_answer(status, next(turns))
 
     async with scripted(script) as url, DiscoveryClient(url) as client:

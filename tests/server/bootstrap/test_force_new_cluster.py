@@ -31,6 +31,7 @@ from kvraft.server.bootstrap.force_new_cluster import (
 )
 from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 from tests.core.replica.replicas import infos
+from tests.server.bootstrap.helpers import no_context
 from tests.server.inprocess import Cluster, running
 
 FALLBACK = ("http://localhost:2380", "http://localhost:7001")
@@ -160,7 +161,7 @@ def test_the_log_of_a_lone_voter_is_committed():
 # --- durable, and only if the others are gone ----------------------------------------------
 
 
-def founded(path):
+def opened(path):
     recovered = log(3, [b"", put("a")])
     Storage.create(
         PosixFiles(), str(path), recovered.identity, recovered.entries, recovered.hard_state
@@ -168,7 +169,7 @@ def founded(path):
     return Storage.open(PosixFiles(), str(path))
 
 
-def answering(*found):
+def probe_finding(*found):
     async def probe(cluster_id, others):
         assert cluster_id == 9
         assert [info.id for info in others] == [2, 3]
@@ -179,9 +180,9 @@ def answering(*found):
 
 @pytest.mark.asyncio
 async def test_a_forced_log_is_durable(tmp_path, caplog):
-    storage, recovered = founded(tmp_path / "a")
+    storage, recovered = opened(tmp_path / "a")
     caplog.set_level("INFO", "kvraft")
-    forced = await force_new_cluster(storage, recovered, Store(), FALLBACK, answering())
+    forced = await force_new_cluster(storage, recovered, Store(), FALLBACK, probe_finding())
     storage.close()
     assert "forcing restart of member 1 in cluster 9 at commit index 7" in caplog.text
     again, found = Storage.open(PosixFiles(), str(tmp_path / "a"))
@@ -191,8 +192,8 @@ async def test_a_forced_log_is_durable(tmp_path, caplog):
 
 @pytest.mark.asyncio
 async def test_a_living_cluster_is_not_parted_in_two(tmp_path):
-    storage, recovered = founded(tmp_path / "a")
-    probe = answering(ActiveMember(2, "http://two:1", 3))
+    storage, recovered = opened(tmp_path / "a")
+    probe = probe_finding(ActiveMember(2, "http://two:1", 3))
     with pytest.raises(ClusterNotLost, match=r"2 \(http://two:1\) answered and follow leader 3"):
         await force_new_cluster(storage, recovered, Store(), FALLBACK, probe)
     storage.close()
@@ -206,11 +207,11 @@ async def test_the_probe_hears_members_that_follow_a_leader(tmp_path):
     async with running(3, tmp_path) as cluster:
         await cluster.leader()
         await cluster.settled()
-        found = await ask(cluster)
+        found = await probe_cluster(cluster)
         leader = (await cluster.leader()).member.member_id
         assert {item.leader for item in found} == {leader}
         assert len(found) == 3
-        assert await ask(cluster, cluster_id=1) == []
+        assert await probe_cluster(cluster, cluster_id=1) == []
 
 
 @pytest.mark.asyncio
@@ -219,18 +220,15 @@ async def test_a_member_without_a_leader_does_not_count(tmp_path):
     only = cluster.members[0]
     await only.start()
     try:
-        assert await ask(cluster, cluster_id=only.member.cluster_id) == []
+        assert await probe_cluster(cluster, cluster_id=only.member.cluster_id) == []
     finally:
         await only.stop()
         await asyncio.sleep(0.005)
 
 
-async def ask(cluster, cluster_id=None):
+async def probe_cluster(cluster, cluster_id=None):
     own = cluster.members[0].member
     others = [MemberInfo(n, name, urls, ()) for n, (name, urls) in enumerate(cluster.urls.items())]
 
-    def context():
-        raise AssertionError("no https here")
-
     number = own.cluster_id if cluster_id is None else cluster_id
-    return await probe_members(number, others, context)
+    return await probe_members(number, others, no_context)

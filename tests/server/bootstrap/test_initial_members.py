@@ -8,10 +8,10 @@ from kvraft.core import ids
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import discovery as client
-from kvraft.server.bootstrap import settings, srv
+from kvraft.server.bootstrap import srv
 from kvraft.server.bootstrap.discovery_errors import ClusterFull, DiscoveryFailed, SrvFailed
 from kvraft.server.bootstrap.initial_members import initial_peer_urls, with_initial_members
-from kvraft.server.bootstrap.settings import ServerSettings
+from tests.server.bootstrap.helpers import parsed
 
 pytestmark = pytest.mark.asyncio
 
@@ -20,24 +20,20 @@ LINES = (LogLine(logging.ERROR, "etcdmain", "why"),)
 
 
 def _settings(*words):
-    peer = ("--initial-advertise-peer-urls", "http://a:1", "--name", "a", "--data-dir", "/d")
-    found = settings.parse([*peer, *words], {})
-    assert isinstance(found, ServerSettings), found
-    return found
+    return parsed("--initial-advertise-peer-urls=http://a:1", "--name=a", "--data-dir=/d", *words)
 
 
-class Answer:
-    """Stands for a call; says or raises what it was given, and keeps how it was called."""
+class FakeCall:
+    """Returns or raises `outcome`, and records its arguments."""
 
-    def __init__(self, answer):
-        self.answer = answer
-        self.called = None
+    def __init__(self, outcome):
+        self.outcome = outcome
 
     async def __call__(self, *arguments, **named):
-        self.called = arguments, named
-        if isinstance(self.answer, Exception):
-            raise self.answer
-        return self.answer
+        self.arguments = arguments, named
+        if isinstance(self.outcome, Exception):
+            raise self.outcome
+        return self.outcome
 
 
 async def test_the_flags_say_it_all():
@@ -47,38 +43,38 @@ async def test_the_flags_say_it_all():
 
 
 async def test_discovery(monkeypatch):
-    answer = Answer("b=http://b:1,a=http://a:1")
-    monkeypatch.setattr(client, "join_cluster", answer)
+    call = FakeCall("b=http://b:1,a=http://a:1")
+    monkeypatch.setattr(client, "join_cluster", call)
     found = await with_initial_members(_settings("--discovery", URL, "--discovery-proxy", "p:1"))
     assert found.initial_cluster == {"a": ("http://a:1",), "b": ("http://b:1",)}
     assert found.initial_cluster_token == URL
     own_id = ids.member_id(("http://a:1",), URL)
-    assert answer.called == ((URL, "p:1", "a", own_id, ("http://a:1",)), {"data_dir": "/d"})
+    assert call.arguments == ((URL, "p:1", "a", own_id, ("http://a:1",)), {"data_dir": "/d"})
 
 
 async def test_discovery_fails(monkeypatch):
-    monkeypatch.setattr(client, "join_cluster", Answer(DiscoveryFailed("x", LINES)))
+    monkeypatch.setattr(client, "join_cluster", FakeCall(DiscoveryFailed("x", LINES)))
     with pytest.raises(StartRefused) as caught:
         await with_initial_members(_settings("--discovery", URL))
     assert caught.value.lines == LINES
-    monkeypatch.setattr(client, "join_cluster", Answer(ClusterFull(URL)))
+    monkeypatch.setattr(client, "join_cluster", FakeCall(ClusterFull(URL)))
     with pytest.raises(ClusterFull):
         await with_initial_members(_settings("--discovery", URL))
 
 
 async def test_discovery_for_a_proxy(monkeypatch):
-    monkeypatch.setattr(client, "get_cluster", Answer("b=http://b:1,c=http://a:1"))
+    monkeypatch.setattr(client, "get_cluster", FakeCall("b=http://b:1,c=http://a:1"))
     given = _settings("--discovery", URL, "--proxy", "on")
     assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
-    monkeypatch.setattr(client, "get_cluster", Answer(DiscoveryFailed("x", LINES)))
+    monkeypatch.setattr(client, "get_cluster", FakeCall(DiscoveryFailed("x", LINES)))
     with pytest.raises(StartRefused):
         await initial_peer_urls(given)
 
 
 @pytest.mark.parametrize("proxy", [False, True])
 async def test_dns(monkeypatch, proxy):
-    answer = Answer("a=http://a:1,0=http://b:1")
-    monkeypatch.setattr(srv, "srv_cluster", answer)
+    call = FakeCall("a=http://a:1,0=http://b:1")
+    monkeypatch.setattr(srv, "srv_cluster", call)
     given = _settings("--discovery-srv", "e.com", "--initial-cluster-token", "t")
     if proxy:
         assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
@@ -86,8 +82,8 @@ async def test_dns(monkeypatch, proxy):
         found = await with_initial_members(given)
         assert found.initial_cluster == {"a": ("http://a:1",), "0": ("http://b:1",)}
         assert found.initial_cluster_token == "t"
-    assert answer.called == (("e.com", "a", ("http://a:1",)), {"proxy": proxy})
-    monkeypatch.setattr(srv, "srv_cluster", Answer(SrvFailed("x", LINES)))
+    assert call.arguments == (("e.com", "a", ("http://a:1",)), {"proxy": proxy})
+    monkeypatch.setattr(srv, "srv_cluster", FakeCall(SrvFailed("x", LINES)))
     with pytest.raises(StartRefused) as caught:
         await with_initial_members(given)
     assert [line.text for line in caught.value.lines] == [

@@ -2,17 +2,13 @@
 
 import asyncio
 import logging
-import signal
 
 import pytest
 
 from kvraft.core.storage import PosixFiles
-from kvraft.lib.program import process
-from kvraft.lib.program.daemon import Shutdown
 from kvraft.lib.program.process import StartRefused
-from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initial_state import open_member
-from kvraft.server.bootstrap.settings import ServerSettings
+from tests.server.bootstrap.helpers import no_context, parsed
 from tests.server.inprocess import FaultyFiles
 from tests.support.loops import until
 
@@ -25,17 +21,11 @@ def _settings(directory, *more):
     words = ["--data-dir", str(directory / "data"), "--initial-advertise-peer-urls", PEER]
     if not {"--discovery", "--discovery-srv"} & {*more}:
         words += ["--initial-cluster", f"default={PEER}"]
-    outcome = settings.parse([*words, *more], {})
-    assert isinstance(outcome, ServerSettings), outcome
-    return outcome
-
-
-def _no_context():
-    raise AssertionError("nobody is asked")
+    return parsed(*words, *more)
 
 
 async def _open(given):
-    opened = await open_member(given, _no_context)
+    opened = await open_member(given, no_context)
     opened.storage.close()
     return opened
 
@@ -46,21 +36,17 @@ async def _refusal(given):
     return [line.text for line in caught.value.lines]
 
 
-def _texts(records):
-    return [record.getMessage() for record in records]
-
-
 async def test_a_founder_and_its_restart(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     first = await _open(_settings(tmp_path))
     assert first.founders == (first.recovered.identity.member_id,)
-    assert any(text.startswith("starting member") for text in _texts(caplog.records))
+    assert any(text.startswith("starting member") for text in caplog.messages)
     caplog.clear()
     again = await _open(_settings(tmp_path))
     assert again.founders == ()
     assert again.recovered.identity == first.recovered.identity
     assert again.start > first.start
-    texts = _texts(caplog.records)
+    texts = caplog.messages
     assert any(text.startswith("restarting member") for text in texts)
     assert not any(text.startswith("initial cluster =") for text in texts)
 
@@ -69,7 +55,7 @@ async def test_a_directory_that_lets_others_in_is_warned_of(tmp_path, caplog):
     (tmp_path / "data").mkdir()
     (tmp_path / "data").chmod(0o755)
     await _open(_settings(tmp_path))
-    (warning,) = [text for text in _texts(caplog.records) if "lets other users in" in text]
+    (warning,) = [text for text in caplog.messages if "lets other users in" in text]
     assert "mode 0755" in warning
 
 
@@ -80,7 +66,7 @@ async def test_discovery_is_over_once_there_is_a_log(tmp_path, caplog):
     assert (
         "discovery token ignored since a cluster has already been initialized. "
         f'Valid log found at "{wal}"'
-    ) in _texts(caplog.records)
+    ) in caplog.messages
 
 
 async def test_mistakes_are_told_before_anything_is_created(tmp_path):
@@ -117,7 +103,7 @@ async def test_flags_that_describe_another_cluster_are_warned_of(tmp_path, caplo
     """A discovery service, say, has founded this one, so that its ids follow from a URL."""
     await _open(_settings(tmp_path, "--initial-cluster-token", "http://127.0.0.1:1/token"))
     await _open(_settings(tmp_path, "--initial-cluster-token", "other"))
-    (text,) = [text for text in _texts(caplog.records) if "which is not the one" in text]
+    (text,) = [text for text in caplog.messages if "which is not the one" in text]
     assert text.endswith("these flags are ignored, as the cluster has been founded")
 
 
@@ -126,14 +112,14 @@ async def test_a_start_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, cap
     first = await _open(_settings(tmp_path))
     files = FaultyFiles()
     files.full = ".wal"
-    starting = asyncio.ensure_future(open_member(_settings(tmp_path), _no_context, files))
+    starting = asyncio.ensure_future(open_member(_settings(tmp_path), no_context, files))
     await until(lambda: "once there is space" in caplog.text)
     assert not starting.done()
     files.full = ""
     opened = await starting
     opened.storage.close()
     assert opened.recovered.identity == first.recovered.identity
-    assert len([text for text in _texts(caplog.records) if "once there is space" in text]) == 1
+    assert len([text for text in caplog.messages if "once there is space" in text]) == 1
 
 
 async def test_data_in_use(tmp_path):
@@ -154,15 +140,3 @@ async def test_a_refused_start_lets_the_data_go(tmp_path):
     assert "not a number" in text
     starts.unlink()
     await _open(_settings(tmp_path))
-
-
-async def test_a_second_signal_does_not_wait_for_the_first(monkeypatch):
-    killed = []
-    monkeypatch.setattr(process, "die_by", killed.append)
-    shutdown = Shutdown()
-    shutdown.begin(signal.SIGTERM)
-    shutdown.begin(1)
-    assert killed == []
-    shutdown.begin(signal.SIGINT)
-    assert killed == [signal.SIGINT]
-    assert await shutdown.future == signal.SIGTERM

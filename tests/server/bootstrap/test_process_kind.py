@@ -8,33 +8,25 @@ import pytest
 
 from kvraft.core.storage import PosixFiles
 from kvraft.lib.program.logs import NOTICE, LogLine
-from kvraft.lib.program.process import StartRefused
-from kvraft.server.bootstrap import process_kind
-from kvraft.server.bootstrap.process_kind import ProcessKind
+from kvraft.server.bootstrap.process_kind import (
+    ProcessKind,
+    check_writable,
+    detect_kind,
+    make_data_dir,
+    make_wal_dir,
+)
+from tests.server.bootstrap.helpers import refusal, shown
 
 
-class Broken(PosixFiles):
+def broken(call):
     """A disk on which one kind of call fails."""
 
-    def __init__(self, call, number):
-        self.call = call
-        self.number = number
+    def fail(path):
+        raise OSError(errno.EACCES, os.strerror(errno.EACCES), path)
 
-    def _fail(self, call, path):
-        if call == self.call:
-            raise OSError(self.number, os.strerror(self.number), path)
-
-    def create(self, path):
-        self._fail("create", path)
-        return super().create(path)
-
-    def make_dir(self, path):
-        self._fail("make_dir", path)
-        super().make_dir(path)
-
-    def list_dir(self, path):
-        self._fail("list_dir", path)
-        return super().list_dir(path)
+    files = PosixFiles()
+    setattr(files, call, fail)
+    return files
 
 
 def _make(directory, *names):
@@ -53,18 +45,18 @@ def _make(directory, *names):
     ],
 )
 def test_the_data_directory_decides(tmp_path, names, mode, word):
-    found, lines = process_kind.detect_kind(PosixFiles(), _make(tmp_path, *names))
+    found, lines = detect_kind(PosixFiles(), _make(tmp_path, *names))
     assert found is mode
     text = f"the server is already initialized as {word} before, starting as etcd {word}..."
     assert lines == ([LogLine(NOTICE, "etcdmain", text)] if word else [])
 
 
 def test_nothing_is_there(tmp_path):
-    assert process_kind.detect_kind(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
+    assert detect_kind(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
 
 
 def test_other_names_are_junk(tmp_path):
-    _found, lines = process_kind.detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
+    _found, lines = detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
     texts = [line.text for line in lines if line.level == logging.WARNING]
     assert texts == [
         f"found invalid file/dir {name} under data dir {tmp_path} "
@@ -74,61 +66,45 @@ def test_other_names_are_junk(tmp_path):
 
 
 def test_both_kinds_are_refused(tmp_path):
-    with pytest.raises(StartRefused) as caught:
-        process_kind.detect_kind(PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
-    junk, both = caught.value.lines
+    refused = refusal(detect_kind, PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
+    junk, both = refused.lines
     assert "junk" in junk.text
     text = "invalid datadir. Both member and proxy directories exist."
     assert both == LogLine(logging.CRITICAL, "etcdmain", text)
-    assert caught.value.code == 1
-
-
-def test_a_directory_that_cannot_be_listed(tmp_path):
-    (line,) = _refusal(
-        lambda: process_kind.detect_kind(Broken("list_dir", errno.EIO), str(tmp_path))
-    )
-    assert line.text == f"error listing data dir: {tmp_path}"
-
-
-def _refusal(call):
-    with pytest.raises(StartRefused) as caught:
-        call()
-    return caught.value.lines
+    assert refused.code == 1
 
 
 def test_the_directory_is_made_with_its_parents(tmp_path):
     path = tmp_path / "a" / "b"
-    process_kind.make_data_dir(PosixFiles(), f"{path}/")
+    make_data_dir(PosixFiles(), f"{path}/")
     assert path.stat().st_mode & 0o777 == 0o700
     assert list(path.iterdir()) == []
-    process_kind.make_data_dir(PosixFiles(), str(path))
+    make_data_dir(PosixFiles(), str(path))
 
 
-def test_a_directory_that_cannot_be_made(tmp_path):
-    path = f"{tmp_path}/new"
-    (line,) = _refusal(lambda: process_kind.make_data_dir(Broken("make_dir", errno.EACCES), path))
-    assert line.text == f"cannot access data directory: mkdir {path}: permission denied"
-    assert (line.level, line.package) == (logging.CRITICAL, "etcdmain")
-
-
-def test_a_directory_that_cannot_be_written(tmp_path):
-    path = str(tmp_path)
-    (line,) = _refusal(lambda: process_kind.make_data_dir(Broken("create", errno.EROFS), path))
-    text = f"cannot access data directory: open {path}/.touch: read-only file system"
-    assert line.text == text
-
-
-def test_a_log_directory_of_its_own_that_cannot_be_made(tmp_path):
-    path = str(tmp_path / "wal")
-    (line,) = _refusal(lambda: process_kind.make_wal_dir(Broken("make_dir", errno.EACCES), path))
-    assert line.text == f"cannot write to WAL directory: mkdir {path}: permission denied"
-    process_kind.make_wal_dir(PosixFiles(), path)
-    assert (tmp_path / "wal").is_dir()
+@pytest.mark.parametrize(
+    ("action", "call", "text"),
+    [
+        (detect_kind, "list_dir", "error listing data dir: {}"),
+        (make_data_dir, "make_dir", "cannot access data directory: mkdir {}: permission denied"),
+        (
+            make_data_dir,
+            "create",
+            "cannot access data directory: open {}/.touch: permission denied",
+        ),
+        (make_wal_dir, "make_dir", "cannot write to WAL directory: mkdir {}: permission denied"),
+    ],
+)
+def test_a_directory_that_cannot_be_used(tmp_path, action, call, text):
+    path = str(tmp_path / "new" if call == "make_dir" else tmp_path)
+    assert shown(refusal(action, broken(call), path)) == [f"C | etcdmain: {text.format(path)}"]
+    action(PosixFiles(), path)
+    assert os.path.isdir(path)
 
 
 def test_a_file_in_the_place_of_a_directory(tmp_path):
     (tmp_path / "file").touch()
-    (line,) = _refusal(lambda: process_kind.make_data_dir(PosixFiles(), f"{tmp_path}/file"))
+    (line,) = refusal(make_data_dir, PosixFiles(), f"{tmp_path}/file").lines
     assert line.text.endswith("/file/.touch: not a directory")
 
 
@@ -145,8 +121,8 @@ def test_the_directories_of_a_member(tmp_path, missing, complaint):
         _make(tmp_path, "member")
     if not missing:
         _make(tmp_path / "member", "wal")
-        process_kind.check_writable(PosixFiles(), str(tmp_path), None)
-        process_kind.check_writable(PosixFiles(), str(tmp_path), str(tmp_path))
+        check_writable(PosixFiles(), str(tmp_path), None)
+        check_writable(PosixFiles(), str(tmp_path), str(tmp_path))
         return
-    (line,) = _refusal(lambda: process_kind.check_writable(PosixFiles(), str(tmp_path), None))
+    (line,) = refusal(check_writable, PosixFiles(), str(tmp_path), None).lines
     assert line.text.startswith(complaint.format(tmp_path))

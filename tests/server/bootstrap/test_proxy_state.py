@@ -16,6 +16,7 @@ def test_saved_urls_are_loaded(tmp_path):
     proxy_state.prepare(data_dir)
     assert proxy_state.load(data_dir) is None
     proxy_state.save(data_dir, URLS)
+    proxy_state.prepare(data_dir)  # leaves an existing directory alone
     assert proxy_state.load(data_dir) == URLS
     proxy_state.save(data_dir, URLS[:1])
     assert proxy_state.load(data_dir) == URLS[:1]
@@ -36,13 +37,6 @@ def test_a_relative_directory(tmp_path, monkeypatch):
     proxy_state.prepare("p.etcd")
     proxy_state.save("p.etcd", URLS)
     assert (tmp_path / "p.etcd" / "proxy" / "cluster").exists()
-
-
-def test_an_existing_directory_is_left_alone(tmp_path):
-    proxy_state.prepare(str(tmp_path))
-    proxy_state.save(str(tmp_path), URLS)
-    proxy_state.prepare(str(tmp_path))
-    assert proxy_state.load(str(tmp_path)) == URLS
 
 
 @pytest.mark.parametrize(

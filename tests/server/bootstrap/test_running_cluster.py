@@ -1,19 +1,26 @@
 """The questions of a member before it takes part, with good and bad answers over real sockets."""
 
-import asyncio
-import contextlib
 import json
 import time
 
 import pytest
+import pytest_asyncio
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.server.bootstrap import running_cluster
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
-from kvraft.server.bootstrap.running_cluster import JoinError, RemoteCluster, RemovedError
+from kvraft.server.bootstrap.running_cluster import (
+    JoinError,
+    RemoteCluster,
+    RemovedError,
+    already_bootstrapped,
+    members_to_dial,
+)
 from kvraft.server.transport.handshake import ACCEPTANCE
 from tests.support.scripted import Scripted, answer, sends
+
+pytestmark = pytest.mark.asyncio
 
 CLUSTER = 0xC1
 OWN_URL = "http://127.0.0.1:1"
@@ -32,6 +39,13 @@ class FakePeer(Scripted):
         self.is_kvraft = True
         self.raw = None
 
+    async def listen(self):
+        await super().listen()
+        self.members = [
+            {"id": 5, "peerURLs": [self.url], "name": "a", "clientURLs": ["http://a:2"]},
+            {"id": 2**63, "peerURLs": [OWN_URL]},
+        ]
+
     def answer(self, seen):
         if self.silent:
             return b""
@@ -47,39 +61,23 @@ class FakePeer(Scripted):
         return answer(200, document if self.raw is None else self.raw, X_Etcd_Cluster_Id="c1")
 
 
-@contextlib.asynccontextmanager
-async def listening(peer):
-    async with peer:
-        peer.members = [
-            {"id": 5, "peerURLs": [peer.url], "name": "a", "clientURLs": ["http://a:2"]},
-            {"id": 2**63, "peerURLs": [OWN_URL]},
-        ]
-        yield peer.url
-
-
-def with_peer(work):
-    async def main():
-        peer = FakePeer()
-        async with listening(peer) as url:
-            await work(peer, url)
-
-    asyncio.run(main())
+@pytest_asyncio.fixture
+async def peer():
+    async with FakePeer() as running:
+        yield running
 
 
 def flags(url):
     return {"a": (url,), "own": (OWN_URL,)}
 
 
-def test_a_member_takes_its_id_from_the_others():
-    async def work(peer, url):
-        (down,) = free_ports(1)
-        peer.members.append({"id": 7, "peerURLs": [f"http://127.0.0.1:{down}"]})
-        cluster = {**flags(url), "b": (f"http://127.0.0.1:{down}",)}
-        joined = await running_cluster.join(cluster, "own", None)
-        assert joined.identity == (2**63, CLUSTER)
-        assert [member.id for member in joined.members] == [5, 7, 2**63]
-
-    with_peer(work)
+async def test_a_member_takes_its_id_from_the_others(peer):
+    (down,) = free_ports(1)
+    peer.members.append({"id": 7, "peerURLs": [f"http://127.0.0.1:{down}"]})
+    cluster = {**flags(peer.url), "b": (f"http://127.0.0.1:{down}",)}
+    joined = await running_cluster.join(cluster, "own", None)
+    assert joined.identity == (2**63, CLUSTER)
+    assert [member.id for member in joined.members] == [5, 7, 2**63]
 
 
 @pytest.mark.parametrize(
@@ -109,52 +107,38 @@ def test_a_member_takes_its_id_from_the_others():
         (lambda peer: setattr(peer, "raw", b"[" * 10_000), "could not retrieve cluster"),
     ],
 )
-def test_why_not(change, text):
-    async def work(peer, url):
-        change(peer)
-        with pytest.raises(JoinError, match=text):
-            await running_cluster.join(flags(url), "own", None)
-
-    with_peer(work)
+async def test_why_not(peer, change, text):
+    change(peer)
+    with pytest.raises(JoinError, match=text):
+        await running_cluster.join(flags(peer.url), "own", None)
 
 
-def test_a_removed_member_is_told_so():
-    async def work(peer, url):
-        peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
-        with pytest.raises(RemovedError):
-            await running_cluster.join(flags(url), "own", None)
-
-    with_peer(work)
+async def test_a_removed_member_is_told_so(peer):
+    peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
+    with pytest.raises(RemovedError):
+        await running_cluster.join(flags(peer.url), "own", None)
 
 
-def test_of_two_peers_the_one_that_knows_of_it_counts():
-    async def main():
-        peers = FakePeer(), FakePeer()
-        async with listening(peers[0]) as one, listening(peers[1]) as two:
-            known = [{"id": 5, "peerURLs": [one]}, {"id": 6, "peerURLs": [two]}]
-            cluster = {"a": (one,), "b": (two,), "own": (OWN_URL,)}
-            for behind, ahead in (peers, peers[::-1]):
-                behind.members = [*known]
-                ahead.members = [*known, {"id": 7, "peerURLs": [OWN_URL]}]
-                assert (await running_cluster.join(cluster, "own", None)).identity == (7, CLUSTER)
-
-    asyncio.run(main())
+async def test_of_two_peers_the_one_that_knows_of_it_counts():
+    async with FakePeer() as first, FakePeer() as second:
+        one, two = first.url, second.url
+        known = [{"id": 5, "peerURLs": [one]}, {"id": 6, "peerURLs": [two]}]
+        cluster = {"a": (one,), "b": (two,), "own": (OWN_URL,)}
+        for behind, ahead in ((first, second), (second, first)):
+            behind.members = [*known]
+            ahead.members = [*known, {"id": 7, "peerURLs": [OWN_URL]}]
+            assert (await running_cluster.join(cluster, "own", None)).identity == (7, CLUSTER)
 
 
-def test_a_member_without_a_log_asks_for_the_others_again():
-    async def work(peer, url):
-        del peer.members[1]  # it has been removed, and can only be told if it calls
-        found = await running_cluster.members_to_dial(flags(url), "own", CLUSTER, None)
-        assert found == (MemberInfo(5, "a", (url,), ("http://a:2",)),)
-        assert await running_cluster.members_to_dial(flags(url), "own", CLUSTER + 1, None) == ()
-        assert (
-            await running_cluster.members_to_dial({"own": (OWN_URL,)}, "own", CLUSTER, None) == ()
-        )
-
-    with_peer(work)
+async def test_a_member_without_a_log_asks_for_the_others_again(peer):
+    del peer.members[1]  # it has been removed, and can only be told if it calls
+    found = await members_to_dial(flags(peer.url), "own", CLUSTER, None)
+    assert found == (MemberInfo(5, "a", (peer.url,), ("http://a:2",)),)
+    assert await members_to_dial(flags(peer.url), "own", CLUSTER + 1, None) == ()
+    assert await members_to_dial({"own": (OWN_URL,)}, "own", CLUSTER, None) == ()
 
 
-def test_the_refusal_shows_what_the_cluster_looks_like():
+async def test_the_refusal_shows_what_the_cluster_looks_like():
     members = (
         MemberInfo(0xAB, "a", ("http://a:1", "http://a:3"), ("http://a:2",)),
         MemberInfo(0xCD, "", ("http://b:1",), ()),
@@ -170,51 +154,38 @@ def test_the_refusal_shows_what_the_cluster_looks_like():
     )
 
 
-def test_the_probe_of_a_founder():
-    async def work(peer, url):
-        (down,) = free_ports(1)
-        urls = [f"http://127.0.0.1:{down}", url]
-        assert await running_cluster.already_bootstrapped(5, urls, 5, None)
-        assert not await running_cluster.already_bootstrapped(2**63, urls, 5, None), "never started"
-        assert not await running_cluster.already_bootstrapped(99, urls, 5, None)
-
-    with_peer(work)
+async def test_the_probe_of_a_founder(peer):
+    (down,) = free_ports(1)
+    urls = [f"http://127.0.0.1:{down}", peer.url]
+    assert await already_bootstrapped(5, urls, 5, None)
+    assert not await already_bootstrapped(2**63, urls, 5, None), "never started"
+    assert not await already_bootstrapped(99, urls, 5, None)
 
 
-def test_one_peer_that_has_seen_the_founder_is_enough():
+async def test_one_peer_that_has_seen_the_founder_is_enough(peer):
     """Its record may not say so yet, and another peer may not have heard of it."""
 
-    async def work(peer, url):
-        behind = FakePeer()
-        async with listening(behind) as other:
-            peer.callers = [f"{2**63:x}"]
-            assert await running_cluster.already_bootstrapped(2**63, [url, other], 5, None)
-            peer.callers = ["63"]  # 99 in figures of 16, who is no member
-            assert not await running_cluster.already_bootstrapped(99, [url, other], 5, None)
-
-    with_peer(work)
+    async with FakePeer() as behind:
+        peer.callers = [f"{2**63:x}"]
+        assert await already_bootstrapped(2**63, [peer.url, behind.url], 5, None)
+        peer.callers = ["63"]  # 99 in figures of 16, who is no member
+        assert not await already_bootstrapped(99, [peer.url, behind.url], 5, None)
 
 
-def test_peers_that_are_down_cost_nothing():
-    async def main():
-        urls = [f"http://127.0.0.1:{port}" for port in free_ports(4)]
-        began = time.monotonic()
-        assert not await running_cluster.already_bootstrapped(5, urls, 60, None)
-        assert time.monotonic() - began < 5
-
-    asyncio.run(main())
+async def test_peers_that_are_down_cost_nothing():
+    urls = [f"http://127.0.0.1:{port}" for port in free_ports(4)]
+    began = time.monotonic()
+    assert not await already_bootstrapped(5, urls, 60, None)
+    assert time.monotonic() - began < 5
 
 
-def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
+async def test_silent_peers_cost_no_more_than_allowed(peer, monkeypatch):
     monkeypatch.setattr("kvraft.server.bootstrap.running_cluster.MEMBERS_RESPONSE_S", 0.05)
 
-    async def work(peer, url):
-        peer.silent = True
-        assert not await running_cluster.already_bootstrapped(5, [url], 0.05, None)
-        with pytest.raises(JoinError):
-            await running_cluster.fetch_members([url], 0.05, None)
-
-    with_peer(work)
+    peer.silent = True
+    assert not await already_bootstrapped(5, [peer.url], 0.05, None)
+    with pytest.raises(JoinError):
+        await running_cluster.fetch_members([peer.url], 0.05, None)
 
 
 @pytest.mark.parametrize(
@@ -233,7 +204,7 @@ def test_silent_peers_cost_no_more_than_allowed(monkeypatch):
         [{"id": 5, "clientURLs": [1]}],
     ],
 )
-def test_lists_that_are_none(document):
+async def test_lists_that_are_none(document):
     with pytest.raises(ValueError, match=r"."):
         running_cluster.read_members(json.dumps(document).encode())
 
@@ -247,5 +218,5 @@ def test_lists_that_are_none(document):
         ({}, None),
     ],
 )
-def test_versions(document, version):
+async def test_versions(document, version):
     assert running_cluster.read_version(json.dumps(document).encode()) == version

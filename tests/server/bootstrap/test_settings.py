@@ -6,44 +6,29 @@ import re
 
 import pytest
 
-from kvraft.lib.program.logs import NOTICE
 from kvraft.server.bootstrap import server_flags, settings
 from kvraft.server.bootstrap.server_flags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
-from kvraft.server.bootstrap.settings import Exit, ServerSettings
+from kvraft.server.bootstrap.settings import Exit
 from kvraft.server.transport.tls import TlsFiles
-from tests.server.bootstrap.helpers import refusal
+from tests.server.bootstrap.helpers import parsed, refusal, shown
 
 HINT = " See 'etcd --help'."
-MUST_ADVERTISE = (
-    "-advertise-client-urls is required when -listen-client-urls is set explicitly." + HINT
-)
+MUST_ADVERTISE = "-advertise-client-urls is required when -listen-client-urls is set explicitly."
+LEAVE_OUT = "--join finds the others by itself: leave out"
 MULTIPLE = (
     "multiple discovery or bootstrap flags are set. "
-    'Choose one of "initial-cluster", "discovery" or "discovery-srv".' + HINT
+    'Choose one of "initial-cluster", "discovery" or "discovery-srv".'
 )
 
 
 def _good(argv, environ=None):
-    outcome = settings.parse(argv, environ or {})
-    assert isinstance(outcome, ServerSettings), outcome
-    return outcome
+    return parsed(*argv, environ=environ)
 
 
 def _bad(argv, environ=None):
     outcome = settings.parse(argv, environ or {})
     assert isinstance(outcome, Exit), outcome
     return outcome
-
-
-def _texts(outcome):
-    letters = {
-        logging.CRITICAL: "C",
-        logging.ERROR: "E",
-        logging.WARNING: "W",
-        NOTICE: "N",
-        logging.INFO: "I",
-    }
-    return [f"{letters[line.level]} {line.package}: {line.text}" for line in outcome.lines]
 
 
 def _no_lookup(host):
@@ -66,9 +51,18 @@ def test_defaults():
     assert (found.cors, found.host_whitelist) == ((), ())
     assert found.strict_reconfig_check
     assert (found.debug, found.log_level, found.log_package_levels) == (False, logging.INFO, ())
+    assert found.client_tls == found.peer_tls == TlsFiles()
+    assert (found.discovery, found.discovery_proxy, found.discovery_srv) == ("", "", "")
+    assert (found.proxy, found.discovery_fallback) == ("off", "proxy")
+    assert found.proxy_failure_wait_ms == found.proxy_write_timeout_ms == 5000
+    assert found.proxy_refresh_interval_ms == 30000
+    assert (found.proxy_dial_timeout_ms, found.proxy_read_timeout_ms) == (1000, 0)
+    assert not any((found.force_new_cluster, found.enable_pprof, found.check))
+    assert (found.log_format, found.slow_request_ms) == ("text", 500)
+    assert found.corrupt_check_interval_s == 600
     settings.check_new_cluster(found, _no_lookup)
-    assert _texts(found) == [
-        "W etcdmain: no data-dir provided, using default data-dir ./default.etcd"
+    assert shown(found) == [
+        "W | etcdmain: no data-dir provided, using default data-dir ./default.etcd"
     ]
 
 
@@ -114,139 +108,76 @@ def test_everything_given():
 
 
 @pytest.mark.parametrize(
-    ("argv", "line"),
+    ("word", "line"),
     [
-        (["--nope"], "flag provided but not defined: -nope"),
-        (["--quota-backend-bytes=1"], "flag provided but not defined: -quota-backend-bytes"),
-        (
-            ["--snapshot-count", "x"],
-            'invalid value "x" for flag -snapshot-count: parse error',
-        ),
-        (
-            ["--force-new-cluster=maybe"],
-            'invalid boolean value "maybe" for -force-new-cluster: parse error',
-        ),
-        (
-            ["--initial-cluster-state", "foo"],
-            'invalid value "foo" for flag -initial-cluster-state: invalid value',
-        ),
-        (["--proxy", "maybe"], 'invalid value "maybe" for flag -proxy: invalid value'),
-        (
-            ["--discovery-fallback", "x"],
-            'invalid value "x" for flag -discovery-fallback: invalid value',
-        ),
-        (
-            ["--listen-peer-urls", "ftp://1:1"],
-            (
-                'invalid value "ftp://1:1" for flag -listen-peer-urls: '
-                "URL scheme must be http or https: ftp://1:1"
-            ),
-        ),
-        (
-            ["--listen-client-urls", "http://127.0.0.1"],
-            (
-                'invalid value "http://127.0.0.1" for flag -listen-client-urls: '
-                'URL address does not have the form "host:port": http://127.0.0.1'
-            ),
-        ),
-        (
-            ["--listen-client-urls", "http://127.0.0.1:1/x"],
-            (
-                'invalid value "http://127.0.0.1:1/x" for flag -listen-client-urls: '
-                "URL must not contain a path: http://127.0.0.1:1/x"
-            ),
-        ),
-        (
-            ["--listen-client-urls", "http://127.0.0.1:1/"],
-            (
-                'invalid value "http://127.0.0.1:1/" for flag -listen-client-urls: '
-                "URL must not contain a path: http://127.0.0.1:1/"
-            ),
-        ),
-        (
-            ["--cors", "http://%zz"],
-            (
-                'invalid value "http://%zz" for flag -cors: '
-                'Invalid CORS origin: parse "http://%zz": invalid URL escape "%zz"'
-            ),
-        ),
-        (
-            ["--peers", "x"],
-            'invalid value "x" for flag -peers: flag "-peers" is no longer supported.',
-        ),
-        (
-            ["--peers-file", "x"],
-            'invalid value "x" for flag -peers-file: flag "-peers-file" is no longer supported.',
-        ),
-        (
-            ["--addr", "foo:1"],
-            'invalid value "foo:1" for flag -addr: bad IP in address specification',
-        ),
-        (
-            ["--addr", "127.0.0.1"],
-            'invalid value "127.0.0.1" for flag -addr: address 127.0.0.1: missing port in address',
-        ),
+        ("--nope", "flag provided but not defined: -nope"),
+        ("--quota-backend-bytes=1", "flag provided but not defined: -quota-backend-bytes"),
+        ("--debug=maybe", 'invalid boolean value "maybe" for -debug: parse error'),
     ],
 )
-def test_flags_that_cannot_be_read(argv, line):
-    outcome = _bad(argv)
-    assert outcome.code == 2
-    assert outcome.stdout == ""
-    assert outcome.stderr == f"{line}\n{server_flags.USAGE}"
-    assert outcome.lines == ()
+def test_flags_that_cannot_be_read(word, line):
+    assert _bad([word]) == Exit(2, stderr=f"{line}\n{server_flags.USAGE}")
 
 
 @pytest.mark.parametrize(
-    ("argv", "reasons"),
+    ("flag", "value", "reason"),
     [
-        (["foo", "--version"], ["'foo' is not a valid flag." + HINT]),
-        (["--debug", "false"], ["'false' is not a valid flag." + HINT]),
-        (["--initial-cluster", "a=b", "--discovery", "x"], [MULTIPLE]),
-        (["--discovery-srv", "a", "--discovery", "x"], [MULTIPLE]),
-        (
-            ["--join", "http://a:1", "--initial-cluster", "a=http://a:1"],
-            ["--join finds the others by itself: leave out --initial-cluster." + HINT],
-        ),
-        (
-            ["--join", "http://a:1", "--proxy", "on"],
-            ["--join finds the others by itself: leave out --proxy." + HINT],
-        ),
-        (
-            ["--join", "http://a:1"],
-            ["--join needs --initial-advertise-peer-urls: the others call there." + HINT],
-        ),
-        (["--listen-client-urls", "http://127.0.0.1:1"], [MUST_ADVERTISE]),
-        (
-            ["--election-timeout", "400"],
-            [
-                "-election-timeout[400ms] should be at least as 5 times as "
-                "-heartbeat-interval[100ms]." + HINT
-            ],
-        ),
-        (
-            ["--election-timeout", "50001"],
-            ["-election-timeout[50001ms] is too long, and should be set less than 50000ms." + HINT],
-        ),
-        (
-            ["--addr", "127.0.0.1:1", "--listen-client-urls", "http://127.0.0.1:1"],
-            ["Set only one of flags -listen-client-urls and -bind-addr." + HINT],
-        ),
-        (
-            ["--heartbeat-interval", "0"],
-            ["-heartbeat-interval[0ms] should be greater than 0ms." + HINT],
-        ),
+        ("snapshot-count", "x", "parse error"),
+        ("initial-cluster-state", "foo", "invalid value"),
+        ("proxy", "maybe", "invalid value"),
+        ("discovery-fallback", "x", "invalid value"),
+        ("listen-peer-urls", "ftp://1:1", "URL scheme must be http or https: {}"),
+        ("listen-client-urls", "http://h", 'URL address does not have the form "host:port": {}'),
+        ("listen-client-urls", "http://127.0.0.1:1/x", "URL must not contain a path: {}"),
+        ("listen-client-urls", "http://127.0.0.1:1/", "URL must not contain a path: {}"),
+        ("cors", "http://%zz", 'Invalid CORS origin: parse "{}": invalid URL escape "%zz"'),
+        ("peers", "x", 'flag "-peers" is no longer supported.'),
+        ("peers-file", "x", 'flag "-peers-file" is no longer supported.'),
+        ("addr", "foo:1", "bad IP in address specification"),
+        ("addr", "127.0.0.1", "address {}: missing port in address"),
     ],
 )
-def test_settings_that_make_no_sense(argv, reasons):
-    outcome = _bad(argv)
+def test_values_that_cannot_be_read(flag, value, reason):
+    line = f'invalid value "{value}" for flag -{flag}: {reason.format(value)}'
+    assert _bad([f"--{flag}", value]) == Exit(2, stderr=f"{line}\n{server_flags.USAGE}")
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("foo --version", "'foo' is not a valid flag."),
+        ("--debug false", "'false' is not a valid flag."),
+        ("--initial-cluster a=b --discovery x", MULTIPLE),
+        ("--discovery-srv a --discovery x", MULTIPLE),
+        ("--join http://a:1 --initial-cluster a=http://a:1", f"{LEAVE_OUT} --initial-cluster."),
+        ("--join http://a:1 --proxy on", f"{LEAVE_OUT} --proxy."),
+        ("--join http://a:1", "--join needs --initial-advertise-peer-urls: the others call there."),
+        ("--listen-client-urls http://127.0.0.1:1", MUST_ADVERTISE),
+        (
+            "--election-timeout 400",
+            "-election-timeout[400ms] should be at least as 5 times as -heartbeat-interval[100ms].",
+        ),
+        (
+            "--election-timeout 50001",
+            "-election-timeout[50001ms] is too long, and should be set less than 50000ms.",
+        ),
+        (
+            "--addr 127.0.0.1:1 --listen-client-urls http://127.0.0.1:1",
+            "Set only one of flags -listen-client-urls and -bind-addr.",
+        ),
+        ("--heartbeat-interval 0", "-heartbeat-interval[0ms] should be greater than 0ms."),
+    ],
+)
+def test_settings_that_make_no_sense(line, reason):
+    outcome = _bad(line.split())
     assert (outcome.code, outcome.stdout, outcome.stderr) == (1, "", "")
-    wanted = [f"E etcdmain: error verifying flags, {reason}" for reason in reasons]
-    if reasons == [MUST_ADVERTISE]:
+    wanted = [f"E | etcdmain: error verifying flags, {reason}{HINT}"]
+    if reason == MUST_ADVERTISE:
         wanted.append(
-            "E etcdmain: When listening on specific address(es), this etcd process must "
+            "E | etcdmain: When listening on specific address(es), this etcd process must "
             "advertise accessible url(s) to each connected client."
         )
-    assert _texts(outcome) == wanted
+    assert shown(outcome) == wanted
 
 
 def test_the_longest_election_timeout():
@@ -268,20 +199,7 @@ def test_the_longest_election_timeout():
 def test_fatal_settings(argv, reason):
     outcome = _bad(argv)
     assert outcome.code == 1
-    assert _texts(outcome)[-1].startswith(f"C etcdmain: {reason}")
-
-
-def test_defaults_of_further_settings():
-    found = _good([])
-    assert found.client_tls == found.peer_tls == TlsFiles()
-    assert (found.discovery, found.discovery_proxy, found.discovery_srv) == ("", "", "")
-    assert (found.proxy, found.discovery_fallback) == ("off", "proxy")
-    assert found.proxy_failure_wait_ms == found.proxy_write_timeout_ms == 5000
-    assert found.proxy_refresh_interval_ms == 30000
-    assert (found.proxy_dial_timeout_ms, found.proxy_read_timeout_ms) == (1000, 0)
-    assert not any((found.force_new_cluster, found.enable_pprof, found.check))
-    assert (found.log_format, found.slow_request_ms) == ("text", 500)
-    assert found.corrupt_check_interval_s == 600
+    assert shown(outcome)[-1].startswith(f"C | etcdmain: {reason}")
 
 
 def test_every_further_setting():
@@ -330,28 +248,28 @@ def test_the_old_flag_for_a_ca_asks_for_certificates_too(prefix):
 def test_environment():
     found = _good(["--name", "x"], {"ETCD_NAME": "y", "ETCD_DATA_DIR": "/d", "ETCD_FOO": "1"})
     assert (found.name, found.data_dir) == ("x", "/d")
-    assert _texts(found) == [
-        "I flags: recognized and used environment variable ETCD_DATA_DIR=/d",
+    assert shown(found) == [
+        "I | flags: recognized and used environment variable ETCD_DATA_DIR=/d",
         (
-            "I flags: recognized environment variable ETCD_NAME, but unused: "
+            "I | flags: recognized environment variable ETCD_NAME, but unused: "
             "shadowed by corresponding flag "
         ),
-        "W flags: unrecognized environment variable ETCD_FOO",
+        "W | flags: unrecognized environment variable ETCD_FOO",
     ]
 
 
 def test_bad_value_in_the_environment():
     outcome = _bad([], {"ETCD_SNAPSHOT_COUNT": "x"})
     assert (outcome.code, outcome.stderr) == (1, "")
-    assert _texts(outcome) == [
-        "I flags: recognized and used environment variable ETCD_SNAPSHOT_COUNT=x",
-        'C etcdmain: invalid value "x" for ETCD_SNAPSHOT_COUNT: parse error',
+    assert shown(outcome) == [
+        "I | flags: recognized and used environment variable ETCD_SNAPSHOT_COUNT=x",
+        'C | etcdmain: invalid value "x" for ETCD_SNAPSHOT_COUNT: parse error',
     ]
 
 
 def test_bootstrap_flags_from_both_places_conflict():
     outcome = _bad(["--initial-cluster", "a=http://a:1"], {"ETCD_DISCOVERY": "http://d:1"})
-    assert _texts(outcome)[-1] == f"E etcdmain: error verifying flags, {MULTIPLE}"
+    assert shown(outcome)[-1] == f"E | etcdmain: error verifying flags, {MULTIPLE}{HINT}"
 
 
 @pytest.mark.parametrize("order", ["VERSION", "CHECK", "HELP"])
@@ -359,7 +277,7 @@ def test_bootstrap_flags_from_both_places_conflict():
 def test_orders_count_on_the_command_line_only(order, text):
     found = _good([], {f"ETCD_{order}": text})
     assert not found.check
-    assert f"W flags: unrecognized environment variable ETCD_{order}" in _texts(found)
+    assert f"W | flags: unrecognized environment variable ETCD_{order}" in shown(found)
 
 
 def test_a_refusal_keeps_the_form_of_the_log():
@@ -443,8 +361,8 @@ def test_the_examples_of_the_help_are_right():
 
 def test_ignored_flags():
     found = _good(["-v", "-vv", "-snapshot", "--cluster-active-size=9", "--data-dir", "d"])
-    assert _texts(found) == [
-        f'W flags: flag "-{name}" is no longer supported - ignoring.'
+    assert shown(found) == [
+        f'W | flags: flag "-{name}" is no longer supported - ignoring.'
         for name in ("v", "vv", "snapshot", "cluster-active-size")
     ]
 
@@ -452,7 +370,7 @@ def test_ignored_flags():
 def test_snapshot_count_0_is_the_default():
     found = _good(["--snapshot-count", "0", "--data-dir", "d"])
     assert found.snapshot_count == 10000
-    assert _texts(found) == ["I etcdserver: set snapshot count to default 10000"]
+    assert shown(found) == ["I | etcdserver: set snapshot count to default 10000"]
 
 
 @pytest.mark.parametrize(
@@ -466,8 +384,8 @@ def test_snapshot_count_0_is_the_default():
 def test_bad_log_levels_only_warn(text, reason):
     found = _good(["--log-package-levels", text, "--data-dir", "d"])
     assert found.log_package_levels == ()
-    assert _texts(found) == [
-        f"W etcdmain: couldn't parse log level string: {reason}, continuing with default levels"
+    assert shown(found) == [
+        f"W | etcdmain: couldn't parse log level string: {reason}, continuing with default levels"
     ]
 
 
@@ -501,36 +419,33 @@ def test_another_name_changes_the_default_cluster():
 def test_the_cluster_has_the_own_name_and_no_url_twice(check, cluster, text):
     words = ["--name=a", "--initial-advertise-peer-urls=http://a:1", "--initial-cluster", cluster]
     refused = refusal(check, _good(words))
-    assert (refused.code, _texts(refused)) == (1, [f"C etcdmain: {text}"])
+    assert (refused.code, shown(refused)) == (1, [f"C | etcdmain: {text}"])
 
 
 def test_own_urls_must_be_in_the_cluster():
     found = _good(["--initial-advertise-peer-urls", "http://127.0.0.1:32003"])
-    assert _texts(refusal(settings.check_new_cluster, found, str)) == [
+    assert shown(refusal(settings.check_new_cluster, found, str)) == [
         (
-            "I etcdmain: --initial-cluster must include default=http://127.0.0.1:32003 "
+            "I | etcdmain: --initial-cluster must include default=http://127.0.0.1:32003 "
             "given --initial-advertise-peer-urls=http://127.0.0.1:32003"
         ),
-        "I etcdmain: forgot to set --initial-cluster flag?",
+        "I | etcdmain: forgot to set --initial-cluster flag?",
     ]
     found = _good(["--initial-cluster", "default=http://127.0.0.1:1"])
-    assert _texts(refusal(settings.check_new_cluster, found, str)) == [
+    assert shown(refusal(settings.check_new_cluster, found, str)) == [
         (
-            "I etcdmain: --initial-cluster must include "
+            "I | etcdmain: --initial-cluster must include "
             "default=http://localhost:2380,default=http://localhost:7001 "
             "given --initial-advertise-peer-urls=http://localhost:2380,http://localhost:7001"
         ),
-        "I etcdmain: forgot to set --initial-advertise-peer-urls flag?",
+        "I | etcdmain: forgot to set --initial-advertise-peer-urls flag?",
     ]
     settings.check_joining(found)
 
 
 def test_own_urls_may_be_other_names_of_the_same_place():
-    found = _good(
-        [
-            *("--initial-advertise-peer-urls", "http://one:1"),
-            *("--initial-cluster", "default=http://10.0.0.1:1"),
-        ]
+    found = parsed(
+        "--initial-advertise-peer-urls=http://one:1", "--initial-cluster=default=http://10.0.0.1:1"
     )
     places = {"one": "10.0.0.1", "10.0.0.1": "10.0.0.1"}
     settings.check_new_cluster(found, places.__getitem__)

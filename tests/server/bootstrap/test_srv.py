@@ -1,14 +1,10 @@
 """Clusters out of DNS: names, errors and their lines; the system's resolver on a fake server."""
 
-import logging
-
 import pytest
 
 from kvraft.core import ids
 from kvraft.lib.net import srv as services
 from kvraft.lib.net.srv import Service, ServicesUnknown
-from kvraft.lib.program import logs
-from kvraft.lib.program.logs import LineFormatter
 from kvraft.server.bootstrap.discovery_errors import SrvFailed
 from kvraft.server.bootstrap.settings import parse_cluster
 from kvraft.server.bootstrap.srv import (
@@ -18,6 +14,7 @@ from kvraft.server.bootstrap.srv import (
     SystemResolver,
     srv_cluster,
 )
+from tests.server.bootstrap.helpers import shown
 
 pytestmark = pytest.mark.asyncio
 SSL = "_etcd-server-ssl._tcp.example.com"
@@ -50,21 +47,7 @@ def three(scheme=PLAIN):
     return Names({scheme: targets}, hosts | {"10.0.0.0": "10.0.0.0", "me.local": "10.0.0.2"})
 
 
-@pytest.fixture
-def said(caplog):
-    """The lines of the log: level letter and text."""
-    logs.configure()
-    logging.getLogger(logs.ROOT).propagate = True
-    formatter = LineFormatter()
-    return lambda: [formatter.format(record).split(" ", 2)[2] for record in caplog.records]
-
-
-def shown(error):
-    formatter = LineFormatter()
-    return [formatter.format_line(line, 0).split(" ", 2)[2] for line in error.lines]
-
-
-async def test_three_members(said):
+async def test_three_members(logged):
     names = three()
     cluster = await srv_cluster("example.com", "infra0", ["http://infra0.example.com:2380"], names)
     assert cluster == (
@@ -73,7 +56,7 @@ async def test_three_members(said):
     )
     assert names.asked == [SSL, PLAIN]
     got = "N | discovery: got bootstrap from DNS for etcd-server at"
-    assert said() == [
+    assert logged() == [
         (
             "W | discovery: error querying DNS SRV records for _etcd-server-ssl "
             f"lookup {SSL} on 127.0.0.1:53: no such host"
@@ -116,10 +99,10 @@ async def test_both_services_count():
     assert cluster == "0=https://a:1,x=http://b:2,1=http://[::1]:3"
 
 
-async def test_a_target_without_an_address_is_passed_over(said):
+async def test_a_target_without_an_address_is_passed_over(logged):
     names = Names({PLAIN: [SrvTarget("gone", 1), SrvTarget("b", 2)]}, {"b": "10.0.0.2"})
     assert await srv_cluster("example.com", "x", ["http://b:2"], names) == "x=http://b:2"
-    assert "W | discovery: couldn't resolve host gone:1 during SRV discovery" in said()
+    assert "W | discovery: couldn't resolve host gone:1 during SRV discovery" in logged()
 
 
 async def test_not_listed():
@@ -131,11 +114,11 @@ async def test_not_listed():
     assert cluster.startswith("0=http://infra1.example.com:2380,1=")
 
 
-async def test_no_records(said):
+async def test_no_records(logged):
     with pytest.raises(SrvFailed) as raised:
         await srv_cluster("nosuch.com", "x", ["http://b:2"], Names({}, {"b": "10.0.0.2"}))
     where = "_tcp.nosuch.com on 127.0.0.1:53: no such host"
-    assert said() == [
+    assert logged() == [
         f"W | discovery: error querying DNS SRV records for {service} lookup {service}.{where}"
         for service in ("_etcd-server-ssl", "_etcd-server")
     ]

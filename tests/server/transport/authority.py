@@ -15,6 +15,7 @@ HOSTS = ("localhost", "127.0.0.1", "::1")
 LONG_AGO = datetime.datetime(2019, 1, 1, tzinfo=datetime.UTC)
 EXPIRED = datetime.datetime(2020, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
 FAR = datetime.datetime(2900, 1, 1, tzinfo=datetime.UTC)
+OUTDATED = {"not_before": LONG_AGO, "not_after": EXPIRED}
 
 
 class Authority:

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
+from kvraft.core.raft.message import Heartbeat
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.transport.codec import FrameEncoder, record_header
@@ -21,6 +22,7 @@ from tests.support.sockets import sockets_at
 CLUSTER = 0xC1
 SELF, PEER = 1, 2
 HELLO = Hello(CLUSTER, PEER, SELF)
+BEAT = Heartbeat(SELF, PEER, 7, 1, 1, 9)
 
 
 class FakeMember:
@@ -93,6 +95,9 @@ class Port:
 
     def close(self) -> None:
         self.listener.close()
+        self.cut()
+
+    def cut(self) -> None:
         for connection in list(self.connections):
             connection.abort()
 
@@ -155,6 +160,11 @@ def encoder() -> FrameEncoder:
 
 def encode(*frames: Any) -> bytes:
     return encoder().encode(frames)
+
+
+async def stream(*chunks: bytes) -> AsyncIterator[bytes]:
+    for chunk in chunks:
+        yield chunk
 
 
 def sealed(body: bytes) -> bytes:

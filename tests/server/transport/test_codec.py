@@ -111,14 +111,12 @@ def test_other_values_are_refused(value: Any) -> None:
         decode(sealed(msgpack.packb(value)))
 
 
-def test_lists_in_lists_without_end_are_refused() -> None:
+@pytest.mark.parametrize(
+    "body", [b"\x91" * 100_000, b"\x92\x01\xdd" + b"\xff" * 4], ids=["too deep", "too long"]
+)
+def test_oversized_arrays_are_refused_at_once(body: bytes) -> None:
     with pytest.raises(MalformedFrame):
-        decode(sealed(b"\x91" * 100_000))
-
-
-def test_an_array_that_promises_too_much_is_refused_at_once() -> None:
-    with pytest.raises(MalformedFrame):
-        decode(sealed(b"\x92\x01\xdd" + b"\xff" * 4))
+        decode(sealed(body))
 
 
 def test_a_frame_that_is_too_long_is_refused_at_its_head() -> None:

@@ -3,38 +3,25 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
 
 import pytest
-import pytest_asyncio
 
-from kvraft.core.raft.message import Heartbeat
 from kvraft.lib import limits as shared_limits
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH, Hello, upgrade_request
 from tests.server.transport.members import (
+    BEAT,
     CLUSTER,
     HELLO,
     PEER,
-    SELF,
-    FakeMember,
     Port,
     calling,
     encode,
-    listening,
     sealed,
 )
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
-
-BEAT = Heartbeat(SELF, PEER, 7, 1, 1, 9)
-
-
-@pytest_asyncio.fixture
-async def port() -> AsyncIterator[Port]:
-    async with listening(FakeMember()) as opened:
-        yield opened
 
 
 async def refused(port: Port, path: str, hello: Hello) -> tuple[int, str]:
@@ -48,14 +35,10 @@ async def refused(port: Port, path: str, hello: Hello) -> tuple[int, str]:
 
 @pytest.mark.parametrize("path", [STREAM_PATH, SNAPSHOT_PATH])
 async def test_callers_are_refused_with_a_reason(port: Port, path: str) -> None:
-    assert await refused(port, path, HELLO._replace(cluster_id=0xBAD)) == (
-        412,
-        "request cluster ID mismatch (got bad want c1)",
-    )
-    assert await refused(port, path, HELLO._replace(to=3)) == (
-        412,
-        "to field mismatch (got 3 want 1)",
-    )
+    mismatch = "request cluster ID mismatch (got bad want c1)"
+    assert await refused(port, path, HELLO._replace(cluster_id=0xBAD)) == (412, mismatch)
+    mismatch = "to field mismatch (got 3 want 1)"
+    assert await refused(port, path, HELLO._replace(to=3)) == (412, mismatch)
     port.member.removed.add(PEER)
     assert await refused(port, path, HELLO) == (410, "removed member")
     assert len(port.member.warnings) == 3

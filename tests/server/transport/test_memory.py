@@ -13,6 +13,8 @@ from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.memory import FRAME_BYTES, MemoryLinks, MemoryNetwork
+from tests.server.transport.members import stream
+from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -24,13 +26,13 @@ class FakeMember:
         self.received_bytes = 0
         self.removed: set[int] = set()
         self.unreachable: list[int] = []
-        self.told_by: list[int] = []
+        self.removed_by: list[int] = []
         self.parts: list[InstallSnapshot | bytes] = []
         self.takes = True
         self.stuck: asyncio.Event | None = None
         self.taking: asyncio.Task[Any] | None = None
         self.links: MemoryLinks = network.join(
-            self, on_unreachable=self.unreachable.append, on_removed=self.told_by.append
+            self, on_unreachable=self.unreachable.append, on_removed=self.removed_by.append
         )
 
     def receive_frames(self, frames: list[Any]) -> None:
@@ -101,19 +103,19 @@ async def test_a_removed_member_is_told_when_it_sends() -> None:
     two.removed.add(1)
     one.links.send([beat(2, 1)])
     await asyncio.sleep(0)
-    assert (one.told_by, two.frames) == ([2], [])
+    assert (one.removed_by, two.frames) == ([2], [])
 
 
 async def test_a_removed_member_that_sends_nothing_is_turned_away() -> None:
     network, (one, two) = await members()
     network.notify_removed(one.member_id, [2, 3])
-    assert two.told_by == []
+    assert two.removed_by == []
     await asyncio.sleep(0)
-    assert two.told_by == [1]
+    assert two.removed_by == [1]
     network.block(1, 2)
     network.notify_removed(one.member_id, [2])
     await asyncio.sleep(0)
-    assert two.told_by == [1]
+    assert two.removed_by == [1]
 
 
 async def test_too_much_under_way_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,27 +135,22 @@ def snapshot() -> InstallSnapshot:
     return InstallSnapshot(2, 1, 1, SnapshotMeta(10, 1, Membership((1, 2), ())))
 
 
-async def chunks(*given: bytes) -> AsyncIterator[bytes]:
-    for chunk in given:
-        yield chunk
-
-
 async def test_a_snapshot_is_handed_over_in_pieces() -> None:
     network, (one, two) = await members()
     message = snapshot()
-    assert await one.links.send_snapshot(message, chunks(b"a", b"b"))
+    assert await one.links.send_snapshot(message, stream(b"a", b"b"))
     assert two.parts == [message, b"a", b"b"]
     two.takes = False
     with pytest.raises(HandshakeError):
-        await one.links.send_snapshot(message, chunks())
+        await one.links.send_snapshot(message, stream())
     network.block(1, 2)
-    assert not await one.links.send_snapshot(message, chunks())
+    assert not await one.links.send_snapshot(message, stream())
 
 
 async def test_a_snapshot_breaks_off_with_the_link() -> None:
     network, (one, two) = await members()
     two.stuck = asyncio.Event()
-    sending = asyncio.ensure_future(one.links.send_snapshot(snapshot(), chunks(b"a", b"b")))
+    sending = asyncio.ensure_future(one.links.send_snapshot(snapshot(), stream(b"a", b"b")))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     network.block(1, 2)
@@ -168,9 +165,8 @@ async def test_a_receiver_that_gives_up_cancels_no_sender_and_a_sender_leaves_no
 ) -> None:
     _, (one, two) = await members()
     two.stuck = asyncio.Event()
-    sending = asyncio.ensure_future(one.links.send_snapshot(snapshot(), chunks(b"a")))
-    while two.taking is None:  # noqa: ASYNC110 - a turn or two
-        await asyncio.sleep(0)
+    sending = asyncio.ensure_future(one.links.send_snapshot(snapshot(), stream(b"a")))
+    await until(lambda: two.taking)
     (two.taking if error is HandshakeError else sending).cancel()
     with pytest.raises(error):
         await sending

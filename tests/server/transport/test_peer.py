@@ -7,42 +7,44 @@ import gc
 
 import pytest
 
-from kvraft.core.raft.message import Heartbeat
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import STREAM_PATH
 from kvraft.server.transport.peer import _StreamProtocol, dial
-from tests.server.transport.members import HELLO, PEER, SELF, FakeMember, dialling, listening
+from tests.server.transport.members import (
+    BEAT,
+    HELLO,
+    PEER,
+    SELF,
+    FakeMember,
+    Port,
+    dialling,
+    listening,
+)
 from tests.support.loops import until
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
-
-BEAT = Heartbeat(SELF, PEER, 7, 1, 1, 9)
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 1)
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.timeout(20),
+    pytest.mark.usefixtures("fast_reconnect"),
+]
 
 
-async def test_frames_arrive_in_order() -> None:
-    member = FakeMember()
-    async with listening(member) as port, dialling(port.url) as dialler:
+async def test_frames_arrive_in_order(port: Port) -> None:
+    async with dialling(port.url) as dialler:
         await until(lambda: dialler.peer.connected)
         for number in range(50):
             dialler.peer.send([BEAT._replace(read_round=number)] * 2)
-        await until(lambda: len(member.frames) == 100)
-        assert [frame.read_round for frame in member.frames[::2]] == list(range(50))
+        await until(lambda: len(port.member.frames) == 100)
+        assert [frame.read_round for frame in port.member.frames[::2]] == list(range(50))
         assert dialler.states == [(True, port.url)]
         assert dialler.unreachable == 0
 
 
-async def test_closing_sends_what_was_written() -> None:
-    member = FakeMember()
-    async with listening(member) as port:
-        async with dialling(port.url) as dialler:
-            await until(lambda: dialler.peer.connected)
-            dialler.peer.send([BEAT] * 1000)
-        await until(lambda: len(member.frames) == 1000)
+async def test_closing_sends_what_was_written(port: Port) -> None:
+    async with dialling(port.url) as dialler:
+        await until(lambda: dialler.peer.connected)
+        dialler.peer.send([BEAT] * 1000)
+    await until(lambda: len(port.member.frames) == 1000)
 
 
 async def test_without_a_connection_frames_are_dropped_and_reported() -> None:
@@ -65,17 +67,15 @@ async def test_without_a_connection_frames_are_dropped_and_reported() -> None:
     assert len(member.frames) == 1, "what was dropped stays dropped"
 
 
-async def test_a_connection_that_is_cut_is_opened_again() -> None:
-    member = FakeMember()
-    async with listening(member) as port, dialling(port.url) as dialler:
+async def test_a_connection_that_is_cut_is_opened_again(port: Port) -> None:
+    async with dialling(port.url) as dialler:
         for round_ in range(1, 4):
             await until(lambda: dialler.peer.connected)
             dialler.peer.send([BEAT])
-            await member.arrived.wait()
-            member.arrived.clear()
-            assert len(member.frames) == round_
-            for connection in list(port.connections):
-                connection.abort()
+            await port.member.arrived.wait()
+            port.member.arrived.clear()
+            assert len(port.member.frames) == round_
+            port.cut()
             await until(lambda: not dialler.peer.connected)
 
 
@@ -154,25 +154,22 @@ async def test_beyond_the_backlog_frames_are_dropped(monkeypatch: pytest.MonkeyP
         before = dialler.unreachable
         dialler.peer.send([BEAT])
         assert dialler.unreachable == before + 1
-        for connection in list(port.connections):
-            connection.abort()
+        port.cut()
         await until(lambda: not dialler.peer.connected)
 
 
-async def test_a_removed_member_learns_which_member_refused_it() -> None:
-    member = FakeMember()
-    member.removed.add(PEER)
-    async with listening(member) as port, dialling(port.url) as dialler:
+async def test_a_removed_member_learns_which_member_refused_it(port: Port) -> None:
+    port.member.removed.add(PEER)
+    async with dialling(port.url) as dialler:
         await until(lambda: len(dialler.removals) > 1)
         assert set(dialler.removals) == {SELF}
 
 
-async def test_a_caller_says_where_it_can_be_called() -> None:
-    member = FakeMember()
-    async with listening(member) as port, dialling(port.url) as dialler:
-        await until(lambda: len(member.callers) == 1)
+async def test_a_caller_says_where_it_can_be_called(port: Port) -> None:
+    async with dialling(port.url) as dialler:
+        await until(lambda: len(port.member.callers) == 1)
         dialler.peer.hello = HELLO._replace(peer_urls=("http://a:1", "https://b:2"))
-        for connection in list(port.connections):
-            connection.abort()
-        await until(lambda: len(member.callers) == 2)
-    assert [caller.peer_urls for caller in member.callers] == [(), ("http://a:1", "https://b:2")]
+        port.cut()
+        await until(lambda: len(port.member.callers) == 2)
+    urls = [caller.peer_urls for caller in port.member.callers]
+    assert urls == [(), ("http://a:1", "https://b:2")]

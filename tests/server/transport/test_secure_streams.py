@@ -3,45 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
-from kvraft.core.raft.message import Heartbeat
 from kvraft.lib.net.dns_cache import DNS_CACHE, resolve_with_system
-from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError
 from kvraft.server.transport.peer import _StreamProtocol, dial
 from kvraft.server.transport.snapshot import send_snapshot
 from kvraft.server.transport.tls import Tls
-from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
+from tests.server.transport.authority import OUTDATED, Authority
 from tests.server.transport.members import (
+    BEAT,
     HELLO,
-    PEER,
-    SELF,
     FakeMember,
     dialling,
     encoder,
     listening,
+    stream,
 )
 from tests.support.loops import each_loop, until
 
-pytestmark = [each_loop, pytest.mark.timeout(30)]
-
-BEAT = Heartbeat(SELF, PEER, 7, 1, 1, 9)
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 1)
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+pytestmark = [each_loop, pytest.mark.timeout(30), pytest.mark.usefixtures("fast_reconnect")]
 
 
 def load(authority: Authority, name: str, *hosts: str, **when: Any) -> Tls:
@@ -62,14 +47,9 @@ async def test_frames_arrive_in_order(authority: Authority) -> None:
 async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
     member = FakeMember()
     chunks = [bytes([number]) * 300_000 for number in range(20)]
-
-    async def read() -> AsyncIterator[bytes]:
-        for chunk in chunks:
-            yield chunk
-
     async with listening(member, tls=load(authority, "a")) as port:
         source = load(authority, "b").client_context
-        await send_snapshot(urlsplit(port.url), HELLO, BEAT, read(), encoder(), source)
+        await send_snapshot(urlsplit(port.url), HELLO, BEAT, stream(*chunks), encoder(), source)
         assert member.snapshot[1:] == [*chunks, None]
         await asyncio.sleep(0.05)
 
@@ -77,7 +57,7 @@ async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
 async def test_a_dot_at_the_end_is_no_part_of_a_certified_name(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(DNS_CACHE, "_ask", lambda _: resolve_with_system("127.0.0.1"))
+    monkeypatch.setattr(DNS_CACHE, "_resolve", lambda _: resolve_with_system("127.0.0.1"))
 
     named = load(authority, "a", "m0.example.test")
     async with listening(FakeMember(), tls=named) as port:
@@ -92,7 +72,7 @@ async def test_a_dot_at_the_end_is_no_part_of_a_certified_name(
     [
         (("127.0.0.2",), {}, "IP address mismatch"),
         (("localhost",), {}, "IP address mismatch"),
-        ((), {"not_before": LONG_AGO, "not_after": EXPIRED}, "certificate has expired"),
+        ((), OUTDATED, "certificate has expired"),
     ],
     ids=["address", "name", "expired"],
 )

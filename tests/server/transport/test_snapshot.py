@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from urllib.parse import urlsplit
 
 import pytest
@@ -28,17 +28,13 @@ from tests.server.transport.members import (
     encoder,
     listening,
     sealed,
+    stream,
 )
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
 MESSAGE = InstallSnapshot(SELF, PEER, 7, SnapshotMeta(100, 6, Membership((1, 2), ())))
-
-
-async def stream(chunks: Sequence[bytes]) -> AsyncIterator[bytes]:
-    for chunk in chunks:
-        yield chunk
 
 
 async def send(port: Port, chunks: AsyncIterator[bytes], hello: Hello = HELLO) -> None:
@@ -52,12 +48,10 @@ def taking(receive: Callable[..., Awaitable[object]]) -> FakeMember:
     return member
 
 
-async def test_all_chunks_arrive_as_they_were() -> None:
-    member = FakeMember()
+async def test_all_chunks_arrive_as_they_were(port: Port) -> None:
     chunks = [b"a", bytes(1 << 20), b"z" * 300_000]
-    async with listening(member) as port:
-        await send(port, stream([b"", *chunks, b""]))
-    first, *received, last = member.snapshot
+    await send(port, stream(b"", *chunks, b""))
+    first, *received, last = port.member.snapshot
     assert first is not None
     assert frame_of(first, frame_from_wire) == MESSAGE
     assert received == chunks, "an empty one carries nothing, and is not sent"
@@ -80,29 +74,25 @@ async def test_the_sender_holds_no_more_than_the_connection_takes() -> None:
     assert asked < 64
 
 
-@pytest.mark.parametrize(
-    ("hello", "reason"), [(HELLO._replace(cluster_id=1), "412"), (HELLO._replace(to=5), "412")]
-)
-async def test_a_stranger_is_refused(hello: Hello, reason: str) -> None:
-    member = FakeMember()
-    async with listening(member) as port:
-        with pytest.raises(HandshakeError, match=reason):
-            await send(port, stream([b"a"]), hello)
-    assert member.snapshot == []
+@pytest.mark.parametrize("hello", [HELLO._replace(cluster_id=1), HELLO._replace(to=5)])
+async def test_a_stranger_is_refused(port: Port, hello: Hello) -> None:
+    with pytest.raises(HandshakeError, match="412"):
+        await send(port, stream(b"a"), hello)
+    assert port.member.snapshot == []
 
 
 async def test_a_member_that_does_not_listen() -> None:
     async with listening(FakeMember()) as port:
         url = port.url
     with pytest.raises(OSError, match=r"[Cc]onnect"):
-        await send_snapshot(urlsplit(url), HELLO, MESSAGE, stream([]), encoder())
+        await send_snapshot(urlsplit(url), HELLO, MESSAGE, stream(), encoder())
 
 
 async def test_a_receiver_that_cannot_take_it_shows() -> None:
     """It returns without a confirmation, as for a full disk."""
     async with listening(taking(lambda *_: asyncio.sleep(0))) as port:
         with pytest.raises((HandshakeError, ConnectionError)):
-            await send(port, stream([b"a"]))
+            await send(port, stream(b"a"))
 
 
 async def test_a_receiver_that_is_killed_meanwhile_shows() -> None:
@@ -127,31 +117,28 @@ async def test_a_receiver_that_says_nothing_is_given_up(monkeypatch: pytest.Monk
 
     async with listening(taking(lambda *_: released.wait())) as port:
         with pytest.raises(TimeoutError):
-            await send(port, stream([b"a"]))
+            await send(port, stream(b"a"))
         released.set()
 
 
-async def test_a_snapshot_that_breaks_off_is_no_snapshot() -> None:
-    member = FakeMember()
-    async with listening(member) as port:
-        async with calling(port) as caller:
-            await caller.upgrade(SNAPSHOT_PATH)
-            caller.send(encode(MESSAGE) + sealed(b"abc")[:-1])
-        await member.arrived.wait()
-    assert len(member.snapshot) == 1
-    assert isinstance(member.snapshot_error, ConnectionError)
+async def test_a_snapshot_that_breaks_off_is_no_snapshot(port: Port) -> None:
+    async with calling(port) as caller:
+        await caller.upgrade(SNAPSHOT_PATH)
+        caller.send(encode(MESSAGE) + sealed(b"abc")[:-1])
+    await port.member.arrived.wait()
+    assert len(port.member.snapshot) == 1
+    assert isinstance(port.member.snapshot_error, ConnectionError)
 
 
 @pytest.mark.parametrize("bad", [bytes(12), b"GET / HTTP/1.1\r\n\r\n", sealed(b"a")[:-1] + b"b"])
-async def test_other_bytes_are_malformed(bad: bytes) -> None:
-    member = FakeMember()
-    async with listening(member) as port, calling(port) as caller:
+async def test_other_bytes_are_malformed(port: Port, bad: bytes) -> None:
+    async with calling(port) as caller:
         await caller.upgrade(SNAPSHOT_PATH)
         caller.send(encode(MESSAGE) + sealed(b"a") + bad)
-        await member.arrived.wait()
+        await port.member.arrived.wait()
         assert await caller.rest() == b"", "no confirmation"
-    assert isinstance(member.snapshot_error, MalformedFrame)
-    assert None not in member.snapshot
+    assert isinstance(port.member.snapshot_error, MalformedFrame)
+    assert None not in port.member.snapshot
 
 
 async def test_a_chunk_beyond_the_bound_is_malformed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -185,11 +172,9 @@ async def received(data: bytes) -> list[bytes]:
     return [piece async for piece in read_records(reader)]
 
 
-async def test_two_snapshots_at_once_do_not_mix() -> None:
-    member = FakeMember()
-    async with listening(member) as port:
-        await asyncio.gather(*(send(port, stream([b"%d" % n] * 10)) for n in range(3)))
-        await until(lambda: member.snapshot.count(None) == 3)
-    assert sorted(piece for piece in member.snapshot if piece in (b"0", b"1", b"2")) == sorted(
+async def test_two_snapshots_at_once_do_not_mix(port: Port) -> None:
+    await asyncio.gather(*(send(port, stream(*[b"%d" % n] * 10)) for n in range(3)))
+    await until(lambda: port.member.snapshot.count(None) == 3)
+    assert sorted(piece for piece in port.member.snapshot if piece in (b"0", b"1", b"2")) == sorted(
         [b"0", b"1", b"2"] * 10
     )

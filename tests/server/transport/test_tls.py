@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import datetime
 import logging
 import os
 import ssl
 import time
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 import trustme
@@ -20,14 +19,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvraft.lib.net.tls import TlsError
 from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
-from tests.server.transport.authority import EXPIRED, FAR, LONG_AGO, Authority
+from tests.server.transport.authority import EXPIRED, FAR, LONG_AGO, OUTDATED, Authority
 
 URL = "https://127.0.0.1:2379"
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
 
 
 def load(files: TlsFiles, *, peer: bool = False) -> Tls:
@@ -38,6 +32,23 @@ def refusal(files: TlsFiles, *, peer: bool = False) -> str:
     with pytest.raises(TlsError) as caught:
         prepare(files, [URL], peer=peer)
     return str(caught.value)
+
+
+def self_signed(path, key, end=FAR, usage=None, *, is_ca=False) -> TlsFiles:
+    """One file with a certificate that trustme cannot make, and with its key."""
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test")])
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 7)
+    builder = builder.not_valid_before(LONG_AGO).not_valid_after(end)
+    builder = builder.add_extension(x509.BasicConstraints(is_ca, None), critical=True)
+    if usage:
+        builder = builder.add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
+    pem = serialization.Encoding.PEM
+    path.touch(0o600)
+    path.write_bytes(
+        builder.sign(key, hashes.SHA256()).public_bytes(pem)
+        + key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    )
+    return TlsFiles(str(path), str(path))
 
 
 # --- what is refused ------------------------------------------------------------------------
@@ -72,25 +83,11 @@ def test_files_that_cannot_be_read_are_named(authority: Authority, field: str) -
         ("/no/x", "open /no/x: no such file or directory"),
         (directory, f"read {directory}: is a directory"),
     ):
-        fields: dict[str, Any] = {field: path}
-        assert refusal(files._replace(**fields)) == reason
+        assert refusal(files._replace(**{field: path})) == reason
 
 
 def test_a_key_that_proves_nothing(tmp_path: Path) -> None:
-    key = rsa.generate_private_key(65537, 1024)
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "weak")])
-    certificate = (
-        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
-        .not_valid_before(LONG_AGO)
-        .not_valid_after(FAR)
-        .sign(key, hashes.SHA256())
-    )
-    pem = serialization.Encoding.PEM
-    files = TlsFiles(str(tmp_path / "cert.pem"), str(tmp_path / "key.pem"))
-    Path(files.cert_file).write_bytes(certificate.public_bytes(pem))
-    Path(files.key_file).write_bytes(
-        key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    )
+    files = self_signed(tmp_path / "weak.pem", rsa.generate_private_key(65537, 1024))
     assert "its key is too short: renew it" in refusal(files)
 
 
@@ -184,7 +181,7 @@ def test_good_files_are_no_problem(authority: Authority) -> None:
 
 
 def test_dates_that_do_not_fit(authority: Authority) -> None:
-    files = authority.issue("a", not_before=LONG_AGO, not_after=EXPIRED)
+    files = authority.issue("a", **OUTDATED)
     tls = load(files)
     what = f"the certificate in {files.cert_file}"
     end = EXPIRED.timestamp()
@@ -199,10 +196,8 @@ def test_dates_that_do_not_fit(authority: Authority) -> None:
 
 
 def test_an_expired_authority(tmp_path: Path, authority: Authority) -> None:
-    key = ec.generate_private_key(ec.SECP256R1())
-    pem = certificate(key, LONG_AGO, EXPIRED, is_ca=True)
     old = tmp_path / "old.pem"
-    old.write_bytes(pem)
+    self_signed(old, ec.generate_private_key(ec.SECP256R1()), EXPIRED, is_ca=True)
     tls = load(authority.issue("a")._replace(trusted_ca_file=str(old)))
     assert tls.problems(time.time()) == [
         f"a certificate in {old} expired on 2020-01-02 03:04:05 UTC: others refuse it"
@@ -215,30 +210,6 @@ def test_a_key_that_all_users_may_read(authority: Authority) -> None:
     assert load(files).problems(0)[0].endswith(f"run chmod 600 {files.key_file}")
 
 
-def certificate(
-    key: ec.EllipticCurvePrivateKey,
-    begin: datetime.datetime,
-    end: datetime.datetime,
-    *usages: x509.ObjectIdentifier,
-    is_ca: bool = False,
-) -> bytes:
-    """A self-signed one, as trustme does not make it."""
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test")])
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(7)
-        .not_valid_before(begin)
-        .not_valid_after(end)
-        .add_extension(x509.BasicConstraints(is_ca, None), critical=True)
-    )
-    if usages:
-        builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
-
-
 @pytest.mark.parametrize(
     ("usage", "client_side", "peer_side"),
     [(ExtendedKeyUsageOID.SERVER_AUTH, 0, 1), (ExtendedKeyUsageOID.CLIENT_AUTH, 1, 1)],
@@ -246,18 +217,7 @@ def certificate(
 def test_a_member_needs_a_certificate_for_both_roles(
     tmp_path: Path, usage: x509.ObjectIdentifier, client_side: int, peer_side: int
 ) -> None:
-    key = ec.generate_private_key(ec.SECP256R1())
-    path = tmp_path / "both.pem"
-    path.touch(0o600)
-    path.write_bytes(
-        certificate(key, LONG_AGO, FAR, usage)
-        + key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
-    )
-    files = TlsFiles(str(path), str(path))
+    files = self_signed(tmp_path / "both.pem", ec.generate_private_key(ec.SECP256R1()), FAR, usage)
     for peer, count in ((False, client_side), (True, peer_side)):
         problems = load(files, peer=peer).problems(time.time())
         assert len(problems) == count
@@ -268,7 +228,7 @@ def test_a_member_needs_a_certificate_for_both_roles(
 # --- handshakes -----------------------------------------------------------------------------
 
 
-class Shaken(NamedTuple):
+class Handshake(NamedTuple):
     """Both ends of a connection."""
 
     client: ssl.SSLObject
@@ -277,12 +237,12 @@ class Shaken(NamedTuple):
     """Why the server does not want the client; what the client objects to is raised."""
 
 
-def shake(
+def handshake(
     server: ssl.SSLContext,
     client: ssl.SSLContext,
     host: str = "localhost",
     session: ssl.SSLSession | None = None,
-) -> Shaken:
+) -> Handshake:
     """A handshake in memory."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     ours = client.wrap_bio(back, there, server_hostname=host, session=session)
@@ -297,37 +257,34 @@ def shake(
             except ssl.SSLError as error:
                 if side is ours:
                     raise
-                return Shaken(ours, theirs, error.reason)
+                return Handshake(ours, theirs, error.reason)
             waiting.remove(side)
-    return Shaken(ours, theirs, "")
+    return Handshake(ours, theirs, "")
 
 
 def test_client_certificates(authority: Authority, tmp_path: Path) -> None:
     stranger = Authority(tmp_path, "stranger").issue("stranger")
     server = load(authority.issue("server")).server_context()
-    assert server is not None
-    expired = authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
+    expired = authority.issue("old", **OUTDATED)
     for files, refusal in (
         (authority.issue("good"), ""),
         (None, "PEER_DID_NOT_RETURN_A_CERTIFICATE"),
         (stranger, "CERTIFICATE_VERIFY_FAILED"),
         (expired, "CERTIFICATE_VERIFY_FAILED"),
     ):
-        assert shake(server, authority.context(files)).refusal == refusal
+        assert handshake(server, authority.context(files)).refusal == refusal
 
 
 def test_a_ca_without_client_cert_auth_asks_for_nothing(authority: Authority) -> None:
     server = load(authority.issue("server", auth=False)).server_context()
-    assert server is not None
-    assert not shake(server, authority.context()).refusal
+    assert not handshake(server, authority.context()).refusal
 
 
 def test_client_cert_auth_without_a_ca_asks_the_systems_roots(authority: Authority) -> None:
     files = authority.issue("server")._replace(trusted_ca_file="")
     server = load(files).server_context()
-    assert server is not None
-    assert shake(server, authority.context()).refusal == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
-    assert shake(server, authority.context(files)).refusal == "CERTIFICATE_VERIFY_FAILED"
+    assert handshake(server, authority.context()).refusal == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
+    assert handshake(server, authority.context(files)).refusal == "CERTIFICATE_VERIFY_FAILED"
 
 
 @pytest.mark.parametrize(
@@ -337,32 +294,30 @@ def test_client_cert_auth_without_a_ca_asks_the_systems_roots(authority: Authori
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion:DeprecationWarning")
 def test_versions(authority: Authority, version: ssl.TLSVersion | None, taken: bool) -> None:
     server = load(authority.issue("server", auth=False)).server_context()
-    assert server is not None
     client = authority.context()
     if version is not None:
         client.minimum_version = client.maximum_version = version
     if version is ssl.TLSVersion.TLSv1_1:
         client.set_ciphers("ALL:@SECLEVEL=0")
     if taken:
-        shaken = shake(server, client)
-        assert not shaken.refusal
-        assert shaken.client.selected_alpn_protocol() is None
+        done = handshake(server, client)
+        assert not done.refusal
+        assert done.client.selected_alpn_protocol() is None
     else:
-        assert shake(server, client).refusal == "UNSUPPORTED_PROTOCOL"
+        assert handshake(server, client).refusal == "UNSUPPORTED_PROTOCOL"
 
 
 @pytest.mark.parametrize("ticket", [True, False])
 def test_no_session_is_resumed(authority: Authority, ticket: bool) -> None:
     """Below TLS 1.3 a client may ask for one by a ticket, or by the id of what the server keeps."""
     server = load(authority.issue("server")).server_context()
-    assert server is not None
     client = authority.context(authority.issue("client"))
     client.maximum_version = ssl.TLSVersion.TLSv1_2
     if not ticket:
         client.options |= ssl.OP_NO_TICKET
     session = None
     for _ in range(3):
-        ours, theirs, _ = shake(server, client, session=session)
+        ours, theirs, _ = handshake(server, client, session=session)
         assert (ours.session_reused, theirs.session_reused) == (False, False)
         assert theirs.getpeercert(), "the certificate has been looked at"
         ours.write(b"hello")
@@ -376,14 +331,13 @@ def test_no_session_is_resumed(authority: Authority, ticket: bool) -> None:
 def test_members_check_each_other(authority: Authority, tmp_path: Path) -> None:
     one = load(authority.issue("one", "127.0.0.1"), peer=True)
     server = one.server_context()
-    assert server is not None
     two = load(authority.issue("two", "10.0.0.2"), peer=True).client_context()
-    assert not shake(server, two, "127.0.0.1").refusal
+    assert not handshake(server, two, "127.0.0.1").refusal
     with pytest.raises(ssl.SSLCertVerificationError, match="IP address mismatch"):
-        shake(server, two, "10.0.0.9")
+        handshake(server, two, "10.0.0.9")
     stranger = load(Authority(tmp_path, "stranger").issue("three"), peer=True).client_context()
     with pytest.raises(ssl.SSLCertVerificationError, match="certificate verify failed"):
-        shake(server, stranger, "127.0.0.1")
+        handshake(server, stranger, "127.0.0.1")
 
 
 # --- renewal --------------------------------------------------------------------------------
@@ -391,10 +345,7 @@ def test_members_check_each_other(authority: Authority, tmp_path: Path) -> None:
 
 def serial(tls: Tls, authority: Authority) -> int:
     """Of the certificate that a new connection gets to see."""
-    context = tls.server_context()
-    assert context is not None
-    der = shake(context, authority.context()).client.getpeercert(binary_form=True)
-    assert der is not None
+    der = handshake(tls.server_context(), authority.context()).client.getpeercert(binary_form=True)
     return x509.load_der_x509_certificate(der).serial_number
 
 
@@ -403,7 +354,6 @@ def test_renewed_files_are_used(authority: Authority, caplog: pytest.LogCaptureF
     files = authority.issue("server", auth=False)
     tls = load(files)
     source = tls.listener(URL)
-    assert source is not None
     before, first = serial(tls, authority), source()
     tls.reload_if_changed()
     assert source() is first, "nothing has changed"
@@ -455,19 +405,14 @@ def test_a_changed_authority_lets_others_in_and_the_old_ones_out(
     tls = load(authority.issue("server"))
     other = Authority(tmp_path, "other")
     old, new = authority.issue("old"), other.issue("new")
-    both_trusted = authority.context(new)
+    both_trusted, context = authority.context(new), authority.context(old)
     first = tls.server_context()
-    assert first is not None
-    assert shake(first, both_trusted).refusal == "CERTIFICATE_VERIFY_FAILED"
+    assert handshake(first, both_trusted).refusal == "CERTIFICATE_VERIFY_FAILED"
     authority.file.write_bytes(other.file.read_bytes())
     tls.reload_if_changed()
     second = tls.server_context()
-    assert second is not None
-    assert not shake(second, both_trusted).refusal
-    context = ssl.create_default_context()
-    context.load_verify_locations(cadata=authority.ca.cert_pem.bytes().decode())
-    context.load_cert_chain(old.cert_file, old.key_file)
-    assert shake(second, context).refusal == "CERTIFICATE_VERIFY_FAILED"
+    assert not handshake(second, both_trusted).refusal
+    assert handshake(second, context).refusal == "CERTIFICATE_VERIFY_FAILED"
 
 
 def test_without_files_a_member_can_still_dial_with_the_systems_roots() -> None:

@@ -18,15 +18,16 @@ import pytest
 from jepsen_like.cluster.members import free_ports
 from kvraft.core.raft.entry import HardState
 from kvraft.core.storage import PosixFiles, Storage
-from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
-from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.tools.admin import check
 from kvraft.tools.admin.check import Severity
 from tests.cli.conftest import closed_url
-from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
+from tests.server.bootstrap.helpers import parsed
+from tests.server.transport.authority import OUTDATED, Authority
+
+OK, WARNING, ERROR = Severity.OK, Severity.WARNING, Severity.ERROR
 
 
 class Place:
@@ -46,9 +47,7 @@ class Place:
         ]
         if not {"--initial-cluster", "--discovery", "--discovery-srv", "--join"} & set(more):
             words += ("--initial-cluster", f"default={self.peer}")
-        outcome = settings.parse([*words, *more], {})
-        assert isinstance(outcome, ServerSettings), outcome
-        return outcome
+        return parsed(*words, *more)
 
     def found(self):
         """Leave a member in the directory."""
@@ -89,11 +88,11 @@ def _the(mark, found, part):
 
 def test_all_is_well_and_nothing_is_changed(place):
     found = _examine(place)
-    assert _of(Severity.ERROR, found) == []
-    _the(Severity.OK, found, "This will be a member.")
-    _the(Severity.OK, found, f"{place.client} can be listened at.")
-    _the(Severity.OK, found, "founds cluster")
-    _the(Severity.OK, found, "a start makes a new one")
+    assert _of(ERROR, found) == []
+    _the(OK, found, "This will be a member.")
+    _the(OK, found, f"{place.client} can be listened at.")
+    _the(OK, found, "founds cluster")
+    _the(OK, found, "a start makes a new one")
     assert os.listdir(place.directory) == []
 
 
@@ -124,7 +123,7 @@ def test_colours_and_counts():
     out = io.StringIO()
     some = [check.ok("a  b\nc"), check.error("d"), check.warning("e"), check.error("f")]
     counts = check.write_findings(some, out, colour=True)
-    assert counts == {Severity.OK: 1, Severity.WARNING: 1, Severity.ERROR: 2}
+    assert counts == {OK: 1, WARNING: 1, ERROR: 2}
     assert out.getvalue().splitlines()[:2] == [
         "\x1b[32mok     \x1b[0m  a b c",
         "\x1b[31merror  \x1b[0m  d",
@@ -140,39 +139,23 @@ UNKNOWN = "http://no.such.host.invalid:1"
 @pytest.mark.parametrize(
     ("flags", "mark", "said"),
     [
-        (
-            "--listen-peer-urls http://192.0.2.7:1",
-            Severity.ERROR,
-            "192.0.2.7.*machine does not have",
-        ),
-        (
-            f"--listen-client-urls {UNKNOWN}",
-            Severity.ERROR,
-            f"{UNKNOWN}.*correct --listen-client-urls",
-        ),
-        (f"--advertise-client-urls {UNKNOWN}", Severity.WARNING, f"{UNKNOWN}.*cannot be looked up"),
+        ("--listen-peer-urls http://192.0.2.7:1", ERROR, "192.0.2.7.*machine does not have"),
+        (f"--listen-client-urls {UNKNOWN}", ERROR, f"{UNKNOWN}.*correct --listen-client-urls"),
+        (f"--advertise-client-urls {UNKNOWN}", WARNING, f"{UNKNOWN}.*cannot be looked up"),
         (
             "--advertise-client-urls http://0.0.0.0:2379",
-            Severity.WARNING,
+            WARNING,
             "http://0.0.0.0:2379 in --advertise-client-urls is no address",
         ),
         (
             "--initial-cluster default=PEER,b=http://b.invalid:2380",
-            Severity.WARNING,
+            WARNING,
             "PEER in --initial-advertise-peer-urls leads every machine",
         ),
-        (
-            "--initial-cluster default=http://127.0.0.1:9",
-            Severity.ERROR,
-            "must include default=PEER",
-        ),
-        ("--name x", Severity.ERROR, 'couldn\'t find local name "x"'),
-        (
-            "--discovery http://127.0.0.1:1/token",
-            Severity.OK,
-            "http://127.0.0.1:1/token.*registers",
-        ),
-        (f"--discovery {UNKNOWN}", Severity.ERROR, f"--discovery {UNKNOWN} cannot be looked up"),
+        ("--initial-cluster default=http://127.0.0.1:9", ERROR, "must include default=PEER"),
+        ("--name x", ERROR, 'couldn\'t find local name "x"'),
+        ("--discovery http://127.0.0.1:1/token", OK, "http://127.0.0.1:1/token.*registers"),
+        (f"--discovery {UNKNOWN}", ERROR, f"--discovery {UNKNOWN} cannot be looked up"),
     ],
 )
 def test_what_flags_say(place, flags, mark, said):
@@ -182,14 +165,14 @@ def test_what_flags_say(place, flags, mark, said):
 
 def test_an_address_that_is_taken(place):
     with socket.create_server(("127.0.0.1", int(place.peer.rpartition(":")[2]))):
-        text = _the(Severity.ERROR, _examine(place), "Cannot listen at")
+        text = _the(ERROR, _examine(place), "Cannot listen at")
     assert place.peer in text
     assert "choose another port in --listen-peer-urls" in text
 
 
 def test_one_address_for_two_purposes(place):
     found = _examine(place, "--listen-peer-urls", place.client)
-    assert "another of these flags" in _the(Severity.ERROR, found, "Cannot listen at")
+    assert "another of these flags" in _the(ERROR, found, "Cannot listen at")
 
 
 # --- certificates -----------------------------------------------------------------------
@@ -200,37 +183,27 @@ def _https(place):
     return ["--listen-client-urls", url, "--advertise-client-urls", url]
 
 
-def _certified(place, host, **dates):
+@pytest.mark.parametrize(
+    ("host", "dates", "mark", "pattern"),
+    [
+        ("127.0.0.1", {}, OK, "cert.pem.* days"),
+        ("elsewhere.example", {}, WARNING, "is not for https://127.0.0.1.*add the name or address"),
+        ("127.0.0.1", OUTDATED, WARNING, "expired on 2020-01-02.*others refuse it"),
+    ],
+)
+def test_the_name_and_the_dates_of_a_certificate(place, host, dates, mark, pattern):
     files = Authority(place.directory).issue("server", host, **dates)
-    return [*_https(place), "--cert-file", files.cert_file, "--key-file", files.key_file]
-
-
-def test_a_certificate_for_the_right_name(place):
-    words = _certified(place, "127.0.0.1")
-    found = _examine(place, *words)
-    assert _of(Severity.ERROR, found) == []
-    assert "days" in _the(Severity.OK, found, "cert.pem")
-
-
-def test_a_certificate_for_another_name(place):
-    words = _certified(place, "elsewhere.example")
-    found = _examine(place, *words)
-    assert "add the name or address" in _the(
-        Severity.WARNING, found, "is not for https://127.0.0.1"
-    )
-
-
-def test_a_certificate_that_is_over(place):
-    words = _certified(place, "127.0.0.1", not_before=LONG_AGO, not_after=EXPIRED)
-    found = _examine(place, *words)
-    assert "others refuse it" in _the(Severity.WARNING, found, "expired on 2020-01-02")
+    words = ["--cert-file", files.cert_file, "--key-file", files.key_file]
+    found = _examine(place, *_https(place), *words)
+    assert _of(ERROR, found) == []
+    assert len(re.findall(pattern, "\n".join(_of(mark, found)))) == 1
 
 
 def test_certificates_that_cannot_be_used(place):
-    text = _the(Severity.ERROR, _examine(place, *_https(place)), "TLS of the client side")
+    text = _the(ERROR, _examine(place, *_https(place)), "TLS of the client side")
     assert "KeyFile and CertFile are not presented" in text
     words = ["--peer-cert-file", "/no/such", "--peer-key-file", "/no/such"]
-    text = _the(Severity.ERROR, _examine(place, *words), "TLS of the peer side")
+    text = _the(ERROR, _examine(place, *words), "TLS of the peer side")
     assert "open /no/such: no such file or directory" in text
 
 
@@ -255,11 +228,11 @@ def test_one_authority_for_clients_and_members(place):
     members = Authority(place.directory, "members")
     words = [*_secure(place, clients, members), "--peer-client-cert-auth"]
     text = "can speak as a member"
-    assert not [found for found in _of(Severity.WARNING, _examine(place, *words)) if text in found]
-    _the(Severity.WARNING, _examine(place, *words, "--trusted-ca-file", str(members.file)), text)
+    assert not [found for found in _of(WARNING, _examine(place, *words)) if text in found]
+    _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(members.file)), text)
     bundle = place.directory / "bundle.pem"
     bundle.write_bytes(clients.file.read_bytes() + members.file.read_bytes())
-    _the(Severity.WARNING, _examine(place, *words, "--trusted-ca-file", str(bundle)), text)
+    _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(bundle)), text)
 
 
 def test_members_that_ask_for_no_certificates(place):
@@ -267,29 +240,29 @@ def test_members_that_ask_for_no_certificates(place):
     members = Authority(place.directory, "members")
     words = _secure(place, clients, members)
     found = _examine(place, *words)
-    assert "set --peer-client-cert-auth" in _the(Severity.WARNING, found, "asks nobody")
+    assert "set --peer-client-cert-auth" in _the(WARNING, found, "asks nobody")
     found = _examine(place, *words, "--peer-client-cert-auth", "--peer-trusted-ca-file", "")
-    _the(Severity.WARNING, found, "any authority that this system trusts")
+    _the(WARNING, found, "any authority that this system trusts")
 
 
 def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
     members = Authority(place.directory, "members")
     words = [*_secure(place, Authority(place.directory, "clients"), members), "--proxy", "observe"]
-    _the(Severity.WARNING, _examine(place, *words), "copy all keys")
-    Certificates(settings.parse(words, {}))
+    _the(WARNING, _examine(place, *words), "copy all keys")
+    Certificates(parsed(*words))
     assert "copy all keys" in caplog.text, "also at the start"
     found = _examine(place, *words, "--peer-client-cert-auth")
-    assert not [text for text in _of(Severity.WARNING, found) if "copy all keys" in text]
+    assert not [text for text in _of(WARNING, found) if "copy all keys" in text]
     found = _examine(place, *words, "--listen-peer-urls", place.peer)
-    _the(Severity.WARNING, found, f"The scheme of peer url {place.peer} is http")
-    _the(Severity.OK, found, f"{place.peer} can be listened at")
-    assert place.peer in _the(Severity.WARNING, found, "copy all keys")
+    _the(WARNING, found, f"The scheme of peer url {place.peer} is http")
+    _the(OK, found, f"{place.peer} can be listened at")
+    assert place.peer in _the(WARNING, found, "copy all keys")
 
 
 def test_a_proxy_that_lends_its_certificate(place):
     ours = Authority(place.directory).issue("proxy")
     words = ["--proxy", "on", "--peer-cert-file", ours.cert_file, "--peer-key-file", ours.key_file]
-    text = _the(Severity.WARNING, _examine(place, *words), "needs no certificate")
+    text = _the(WARNING, _examine(place, *words), "needs no certificate")
     assert f"{place.client} needs no certificate" in text
 
 
@@ -300,29 +273,29 @@ def test_an_even_cluster(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     found = _examine(place, "--initial-cluster", cluster)
-    _the(Severity.WARNING, found, "A cluster of 2 survives no more failures than one of 1")
+    _the(WARNING, found, "A cluster of 2 survives no more failures than one of 1")
 
 
 def test_a_cluster_to_join_that_does_not_answer(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     words = ["--initial-cluster", cluster, "--initial-cluster-state", "existing"]
-    text = _the(Severity.ERROR, _examine(place, *words), "would not take this member")
+    text = _the(ERROR, _examine(place, *words), "would not take this member")
     assert "cannot fetch cluster info from peer urls" in text
 
 
 def test_a_member_that_is_to_join_by_itself(place):
     found = _examine(place, "--join", closed_url())
-    assert "connection refused" in _the(Severity.WARNING, found, "cannot add this member now")
-    assert _of(Severity.ERROR, found) == []
+    assert "connection refused" in _the(WARNING, found, "cannot add this member now")
+    assert _of(ERROR, found) == []
 
 
 def test_a_proxy(place):
     found = _examine(place, "--proxy", "on", "--initial-cluster", "b=http://127.0.0.1:2")
-    assert _of(Severity.ERROR, found) == []
-    _the(Severity.OK, found, "This will be a proxy.")
-    _the(Severity.OK, found, "looks for members at http://127.0.0.1:2")
-    assert not any(place.peer in text for text in _of(Severity.OK, found))
+    assert _of(ERROR, found) == []
+    _the(OK, found, "This will be a proxy.")
+    _the(OK, found, "looks for members at http://127.0.0.1:2")
+    assert not any(place.peer in text for text in _of(OK, found))
 
 
 # --- the data directory -----------------------------------------------------------------
@@ -332,9 +305,9 @@ def test_a_member_that_was_here_before(place):
     place.found()
     before = sorted(path for path in place.data.rglob("*"))
     found = _examine(place, "--initial-cluster", "other=http://127.0.0.1:9", "--proxy", "on")
-    assert _of(Severity.ERROR, found) == []
-    _the(Severity.OK, found, "belongs to member")
-    _the(Severity.WARNING, found, "so --proxy has no effect")
+    assert _of(ERROR, found) == []
+    _the(OK, found, "belongs to member")
+    _the(WARNING, found, "so --proxy has no effect")
     assert sorted(path for path in place.data.rglob("*")) == before
 
 
@@ -342,7 +315,7 @@ def test_a_directory_in_use(place):
     place.found()
     lock = PosixFiles().lock(f"{place.data}/member/lock")
     try:
-        _the(Severity.ERROR, _examine(place), "Another process works on")
+        _the(ERROR, _examine(place), "Another process works on")
     finally:
         os.close(lock)
 
@@ -350,14 +323,12 @@ def test_a_directory_in_use(place):
 def test_a_directory_that_others_may_read(place):
     place.data.mkdir(mode=0o755)
     place.data.chmod(0o755)
-    _the(Severity.WARNING, _examine(place), f"run: chmod 700 {place.data}")
+    _the(WARNING, _examine(place), f"run: chmod 700 {place.data}")
 
 
 def test_a_directory_is_shown_with_its_whole_path(place, monkeypatch):
     monkeypatch.chdir(place.directory)
-    _the(
-        Severity.OK, _examine(place, "--data-dir", "here"), f"{place.directory}/here does not exist"
-    )
+    _the(OK, _examine(place, "--data-dir", "here"), f"{place.directory}/here does not exist")
 
 
 @pytest.mark.parametrize(
@@ -372,7 +343,7 @@ def test_a_directory_is_shown_with_its_whole_path(place, monkeypatch):
 )
 def test_suspicious_names_of_directories(place, monkeypatch, name, part):
     monkeypatch.chdir(place.directory)
-    _the(Severity.WARNING, _examine(place, "--data-dir", name), part)
+    _the(WARNING, _examine(place, "--data-dir", name), part)
 
 
 def test_a_damaged_log(place):
@@ -381,13 +352,13 @@ def test_a_damaged_log(place):
     data = bytearray(segment.read_bytes())
     data[40] ^= 1
     segment.write_bytes(data + data)
-    _the(Severity.ERROR, _examine(place), "The data directory cannot be used")
+    _the(ERROR, _examine(place), "The data directory cannot be used")
 
 
 def test_both_kinds_of_data(place):
     (place.data / "member").mkdir(parents=True, mode=0o700)
     (place.data / "proxy").mkdir(mode=0o700)
-    _the(Severity.ERROR, _examine(place), "Both member and proxy directories exist")
+    _the(ERROR, _examine(place), "Both member and proxy directories exist")
 
 
 def test_the_clock_is_behind_the_log(place):
@@ -395,15 +366,15 @@ def test_the_clock_is_behind_the_log(place):
     (segment,) = (place.data / "member" / "wal").glob("*.wal")
     future_s = time.time() + 7200
     os.utime(segment, (future_s, future_s))
-    _the(Severity.WARNING, _examine(place), "behind the newest file of the log")
+    _the(WARNING, _examine(place), "behind the newest file of the log")
 
 
 @pytest.mark.parametrize(
     ("sync_ms", "mark", "part"),
     [
-        (5, Severity.OK, "at most 5.0 ms: fine"),
-        (50, Severity.WARNING, "slow, each write waits"),
-        (150, Severity.WARNING, "too slow for a heartbeat every 100 ms"),
+        (5, OK, "at most 5.0 ms: fine"),
+        (50, WARNING, "slow, each write waits"),
+        (150, WARNING, "too slow for a heartbeat every 100 ms"),
     ],
 )
 def test_the_speed_of_the_disk(place, sync_ms, mark, part):
@@ -421,7 +392,7 @@ def test_a_log_on_a_disk_of_its_own(place):
 def test_the_owner(place):
     place.found()
     found = list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid() + 1))
-    assert any("belongs to user" in text for text in _of(Severity.WARNING, found))
+    assert any("belongs to user" in text for text in _of(WARNING, found))
 
 
 @dataclass
@@ -458,11 +429,11 @@ def _on(place, disk, monkeypatch):
 @pytest.mark.parametrize(
     ("disk", "mark", "part"),
     [
-        (_Disk(free=100 << 20), Severity.ERROR, "Only 0.1 GiB are free"),
-        (_Disk(free=1 << 30), Severity.WARNING, "Only 1.0 GiB are free"),
-        (_Disk(writable=False), Severity.ERROR, "This user may not create files in"),
-        (_Disk(writable=False, read_only=True), Severity.ERROR, "is mounted read-only"),
-        (_Disk(syncs_directories=False), Severity.WARNING, "cannot sync directories"),
+        (_Disk(free=100 << 20), ERROR, "Only 0.1 GiB are free"),
+        (_Disk(free=1 << 30), WARNING, "Only 1.0 GiB are free"),
+        (_Disk(writable=False), ERROR, "This user may not create files in"),
+        (_Disk(writable=False, read_only=True), ERROR, "is mounted read-only"),
+        (_Disk(syncs_directories=False), WARNING, "cannot sync directories"),
     ],
 )
 def test_the_disk(place, monkeypatch, disk, mark, part):
@@ -472,12 +443,12 @@ def test_the_disk(place, monkeypatch, disk, mark, part):
 @pytest.mark.parametrize(
     ("kind", "mark", "part"),
     [
-        ("ext4", Severity.OK, "is on ext4"),
-        ("tmpfs", Severity.WARNING, "in memory"),
-        ("nfs4", Severity.WARNING, "over a network"),
-        ("fuse.sshfs", Severity.WARNING, "over a network"),
-        ("fuseblk", Severity.OK, "is on fuseblk"),
-        ("overlay", Severity.WARNING, "mount a volume there"),
+        ("ext4", OK, "is on ext4"),
+        ("tmpfs", WARNING, "in memory"),
+        ("nfs4", WARNING, "over a network"),
+        ("fuse.sshfs", WARNING, "over a network"),
+        ("fuseblk", OK, "is on fuseblk"),
+        ("overlay", WARNING, "mount a volume there"),
     ],
 )
 def test_the_file_system(place, monkeypatch, kind, mark, part):
@@ -496,16 +467,16 @@ def test_the_file_system(place, monkeypatch, kind, mark, part):
 
 def test_a_clock_that_was_never_set():
     (found,) = check._clock(0.0)
-    assert found.severity is Severity.WARNING
+    assert found.severity is WARNING
     assert "1970-01-01" in found.text
 
 
 @pytest.mark.parametrize(
     ("limit", "mark", "part"),
     [
-        (150, Severity.ERROR, "file descriptor limit[150] of etcd process is too low"),
-        (500, Severity.WARNING, "leaves room for"),
-        (20000, Severity.OK, "leaves room for"),
+        (150, ERROR, "file descriptor limit[150] of etcd process is too low"),
+        (500, WARNING, "leaves room for"),
+        (20000, OK, "leaves room for"),
     ],
 )
 def test_open_files(monkeypatch, limit, mark, part):

@@ -1,0 +1,24 @@
+"""Fixtures for the tests of peer connections."""
+
+import pytest
+import pytest_asyncio
+
+from kvraft.server.transport import limits
+from tests.server.transport.authority import Authority
+from tests.server.transport.members import FakeMember, listening
+
+
+@pytest.fixture
+def fast_reconnect(monkeypatch):
+    monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 1)
+
+
+@pytest.fixture
+def authority(tmp_path):
+    return Authority(tmp_path)
+
+
+@pytest_asyncio.fixture
+async def port():
+    async with listening(FakeMember()) as opened:
+        yield opened
