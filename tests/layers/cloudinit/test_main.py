@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 import pytest
 
+from kvraft.layers.cloudinit.cloud_config import substitute, updated, with_value
 from kvraft.layers.cloudinit.main import main
 
 GUIDE = Path(__file__).with_name("guide.yml")
@@ -168,8 +169,7 @@ def test_each_section_has_its_file(tmp_path, section, path, content):
 
 def test_the_order_of_the_commands(capsys):
     assert run("--from-file", GUIDE, "--dry-run") == 0
-    ran = re.findall("run (.*)", capsys.readouterr().out)
-    assert ran == [
+    assert re.findall("run (.*)", capsys.readouterr().out) == [
         "hostnamectl set-hostname node01",
         "systemctl daemon-reload",
         "systemctl start etcd2.service",
@@ -487,3 +487,35 @@ def test_the_work_goes_on_if_its_output_is_closed(tmp_path):
     os.close(writing)
     assert (ran.returncode, ran.stderr) == (0, b"")
     assert (tmp_path / "opt" / "b").read_text() == "b"
+
+
+ENVIRON = {
+    "COREOS_PRIVATE_IPV4": "192.168.50.14",
+    "COREOS_PUBLIC_IPV4": "203.0.113.29",
+    "HOME": "/",
+}
+
+
+@pytest.mark.parametrize(
+    ("text", "result"),
+    [
+        ("$private_ipv4", "192.168.50.14"),
+        ("a: http://$private_ipv4:2379\n", "a: http://192.168.50.14:2379\n"),
+        ("x$private_ipv4y", "x192.168.50.14y"),
+        (r"\$private_ipv4", "$private_ipv4"),
+        ("${private_ipv4} $PRIVATE_IPV4", "${private_ipv4} $PRIVATE_IPV4"),
+        ("$private_ipv4$private_ipv4", "192.168.50.14$private_ipv4"),
+        ("$private_ipv4 $public_ipv4", "192.168.50.14 203.0.113.29"),
+        ("[$public_ipv6]", "[]"),
+    ],
+)
+def test_substitution(text, result):
+    assert substitute(text, ENVIRON) == result
+
+
+def test_the_environment_file_is_brought_up_to_date():
+    before = "FOO=bar\nCOREOS_PUBLIC_IPV4=10.0.0.1\nLAST=x"
+    after = "FOO=bar\nCOREOS_PUBLIC_IPV4=203.0.113.29\nLAST=x\nCOREOS_PRIVATE_IPV4=192.168.50.14\n"
+    assert updated(before, with_value(ENVIRON)) == after
+    assert updated(after, with_value(ENVIRON)) == after
+    assert updated("# no end", {}) == "# no end"

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import base64
 import signal
-import ssl
 import threading
 
 import pytest
 
 from kvraft.errors import CallerError
 from kvraft.layers.confd import main, settings, toml
-from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.main import open_backend
+from kvraft.layers.confd.preview import difference, explain
 from kvraft.layers.confd.settings import ConfdSettings
-from kvraft.layers.confd.update import RunSettings, Updater
 from kvraft.lib.net.srv import Service, ServicesUnknown
-from tests.layers.confd.fakes import FakeStore
+from tests.layers.confd.fakes import FakeStore, resource, updater_for
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer
 
@@ -83,7 +81,7 @@ def test_a_missing_directory_or_a_skipped_key_does_not_delay_exec(tmp_path, valu
     text = f'[template]\nsrc = "a"\neach = "/sites/*"\ndest = "{tmp_path}/{{{{.name}}}}"'
     (tmp_path / "conf.d" / "a.toml").write_text(text)
     store, confdir = FakeStore(values), f"-confdir={tmp_path}"
-    updater = Updater(store, None, Commands(), RunSettings())
+    updater = updater_for(store)
     assert main._run_each(parse(confdir, "-watch", "-exec=true"), store, updater) is None
     assert bool(main._run_each(parse(confdir, "-onetime"), store, updater)) == bool(values)
 
@@ -98,17 +96,13 @@ def strict(seen):
 @pytest.fixture
 def port(tmp_path):
     """The port of a store that wants a certificate, too."""
-    files = Authority(tmp_path).issue("member")
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tmp_path / "ca.pem"))
-    context.load_cert_chain(files.cert_file, files.key_file)
-    context.verify_mode = ssl.CERT_REQUIRED
-    with Stub(strict, context) as server:
+    with Stub(strict, Authority(tmp_path).server_context(ask=True)) as server:
         yield server.port
 
 
 def secure(directory, *words):
     """The settings for that store."""
-    certificates = {"cert": "member.cert.pem", "key": "member.key.pem", "ca-keys": "ca.pem"}
+    certificates = {"cert": "server.cert.pem", "key": "server.key.pem", "ca-keys": "ca.pem"}
     flags = [f"-client-{name}={directory / file}" for name, file in certificates.items()]
     return parse(*flags, "-basic-auth", "-username=me", "-password=word", *words)
 
@@ -132,3 +126,34 @@ def test_the_members_that_the_dns_names(port, tmp_path, monkeypatch):
     backend.close()
     with pytest.raises(CallerError, match=r"^Cannot get nodes from SRV records lookup .*refused"):
         open_backend(secure(tmp_path, "-srv-record=_none._tcp.example.com"), {})
+
+
+def test_a_unified_difference(tmp_path):
+    old, new = tmp_path / "old", tmp_path / "new"
+    new.write_text("a\nc")
+    shown = f"--- {old}\n+++ {old} (new)\n"
+    assert difference(str(old), str(new)) == (
+        shown + "@@ -0,0 +1,2 @@\n+a\n+c\n\\ No newline at end of file\n"
+    )
+    old.write_text("a\nb\n")
+    assert difference(str(old), str(new)) == (
+        shown + "@@ -1,2 +1,2 @@\n a\n-b\n+c\n\\ No newline at end of file\n"
+    )
+
+
+def test_the_keys_of_a_template(tmp_path):
+    store = FakeStore({"/a/name": "x", "/a/port": "1", "/b": "2"})
+    wanted = resource(tmp_path, '{{getv "/a/name"}}')
+    text, is_complete = explain(wanted, store)
+    assert is_complete
+    assert text.splitlines()[1:] == ["  /a/name", "  /a/port"]
+
+
+def test_a_missing_key_has_a_neighbour(tmp_path):
+    store = FakeStore({"/a/name": "x", "/a/port": "1"})
+    text, is_complete = explain(resource(tmp_path, '{{getv "/a/nmae"}}'), store)
+    assert not is_complete
+    assert text.endswith("key does not exist: /a/nmae: is it /a/name?\n")
+    text, is_complete = explain(resource(tmp_path, keys=("/a/prot",)), store)
+    assert not is_complete
+    assert "100: Key not found (/a/prot) [1]: is it /a/port?\n" in text

@@ -9,13 +9,14 @@ from ipaddress import IPv4Address
 import pytest
 import pytest_asyncio
 
-from jepsen_like.cluster.members import ETCD, Cluster
+from jepsen_like.cluster.members import ETCD, LOCALHOST, Cluster, call, free_ports
 from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.client.client import Client
 from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
 from kvraft.client.refresher import boot_time
 from kvraft.embedded.node import Node
-from kvraft.layers.flannel import iptables
+from kvraft.errors import CallerError
+from kvraft.layers.flannel import health, iptables
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.network_config import BackendError
@@ -327,3 +328,18 @@ async def test_a_lasting_refusal_of_the_store_is_logged_once(
         "the leases cannot be watched (trying again): not now",
         "the leases can be watched again",
     ]
+
+
+@pytest.mark.asyncio
+async def test_the_daemon_says_that_it_runs():
+    (port,) = free_ports(1)
+    runner = await health.serve(LOCALHOST, port)
+    try:
+        url = f"http://{LOCALHOST}:{port}"
+        answer = await asyncio.to_thread(call, url, "GET", "/healthz")
+        assert (answer.status, answer.body) == (200, b"flanneld is running")
+        assert (await asyncio.to_thread(call, url, "GET", "/")).status == 404
+        with pytest.raises(CallerError, match="^-healthz-ip, -healthz-port: "):
+            await health.serve(LOCALHOST, port)
+    finally:
+        await runner.cleanup()

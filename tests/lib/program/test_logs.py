@@ -12,10 +12,12 @@ from kvraft.lib.program.logs import (
     MAX_MERGED_LINES,
     NOTICE,
     TRACE,
+    DedupLogger,
     JsonFormatter,
     LineFormatter,
     LogLine,
     RepeatFilter,
+    logger,
 )
 
 LINE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} ([CEWNIDT]) \| (\w+): (.*)")
@@ -270,3 +272,11 @@ def test_summaries_reach_the_log(stream, monkeypatch):
         "failed",
         "failed [merged 4 repeated lines in 0s]",
     ]
+
+
+def test_a_problem_is_logged_when_it_begins(caplog):
+    problems = DedupLogger(logger("fleet"), logging.ERROR)
+    for now in (["a", "b"], ["b", "a", "100 %s"], ["b"], [], ["b", "b"]):
+        problems.update(*now)
+    assert caplog.messages == ["a", "b", "100 %s", "b"]
+    assert {record.levelno for record in caplog.records} == {logging.ERROR}

@@ -4,9 +4,11 @@ import asyncio
 import logging
 import os
 import resource
+import shlex
 import signal
 import subprocess
 import sys
+from importlib.metadata import version
 
 import pytest
 
@@ -15,6 +17,7 @@ from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program import process
 from kvraft.lib.program.logs import JournalFormatter, JsonFormatter, LineFormatter
+from kvraft.lib.program.optional_deps import NotInstalled, need
 from kvraft.lib.program.process import StartRefused
 
 
@@ -124,3 +127,14 @@ def test_too_few_descriptors(monkeypatch, limit):
         f"file descriptor limit[{limit}] of etcd process is too low, and should be set higher "
         "than 150 to ensure internal usage"
     )
+
+
+@pytest.mark.parametrize("module", ["yaml", "jinja2.sandbox", "pyroute2", "dbus_fast"])
+def test_the_advice_installs_the_library_for_this_interpreter(monkeypatch, module):
+    monkeypatch.setitem(sys.modules, module, None)
+    with pytest.raises(NotInstalled, match=r"^this needs \w+, which is missing: ") as caught:
+        need(module, "this")
+    *pip, distribution = shlex.split(str(caught.value).partition("missing: ")[2])
+    assert pip == [sys.executable, "-m", "pip", "install"]
+    assert "kvraft" not in distribution
+    assert version(distribution)

@@ -4,33 +4,40 @@ from __future__ import annotations
 
 import pytest
 
-from kvraft.layers.confd.backends.listing import Change, Closed, MergedChanges, without_prefix
+from kvraft.layers.confd.backends.environment import Environment, select
+from kvraft.layers.confd.backends.listing import (
+    Change,
+    Closed,
+    Listing,
+    MergedChanges,
+    without_prefix,
+)
 
 
 def test_of_many_changes_the_newest_is_told_once():
-    news = MergedChanges()
-    assert news.wait(0) is None
+    changes = MergedChanges()
+    assert changes.wait(0) is None
     for index in (3, 7, 5):  # several watches report in any order
-        news.put(Change(index))
-    assert news.wait(None) == Change(7)
-    assert news.wait(0) is None
+        changes.put(Change(index))
+    assert changes.wait(None) == Change(7)
+    assert changes.wait(0) is None
 
 
 def test_another_store_may_have_a_smaller_index():
-    news = MergedChanges()
-    news.put(Change(900))
-    news.put(Change(3, is_resync=True))
-    news.put(Change(4))
-    assert news.wait(None) == Change(4, is_resync=True)
+    changes = MergedChanges()
+    changes.put(Change(900))
+    changes.put(Change(3, is_resync=True))
+    changes.put(Change(4))
+    assert changes.wait(None) == Change(4, is_resync=True)
 
 
 def test_what_was_heard_counts_before_the_end():
-    news = MergedChanges()
-    news.put(Change(3))
-    news.fail(Closed())
-    assert news.wait(None) == Change(3)
+    changes = MergedChanges()
+    changes.put(Change(3))
+    changes.fail(Closed())
+    assert changes.wait(None) == Change(3)
     with pytest.raises(Closed):
-        news.wait(None)
+        changes.wait(None)
 
 
 @pytest.mark.parametrize(
@@ -38,3 +45,37 @@ def test_what_was_heard_counts_before_the_end():
 )
 def test_templates_do_not_see_the_prefix(prefix, names):
     assert list(without_prefix({"/app/a": "1", "/b": "2"}, prefix)) == names
+
+
+VARIABLES = {
+    "APP_DB_HOST": "h",
+    "APP__X": "x",
+    "APPLE": "a",
+    "app_low": "l",
+    "APP_A-B.C": "s",
+    "OTHER": "o",
+}
+
+
+@pytest.mark.parametrize(
+    ("wanted", "found"),
+    [
+        (["/app/db"], {"/app/db/host": "h"}),
+        (["/app"], {"/app/db/host": "h", "/app/x": "x", "/apple": "a", "/app/a-b.c": "s"}),
+        (["/nope"], {}),
+        ([], {}),
+        (["/apple", "/other"], {"/apple": "a", "/other": "o"}),
+    ],
+)
+def test_names(wanted, found):
+    assert select(VARIABLES, wanted) == found
+
+
+def test_they_never_change():
+    backend = Environment(VARIABLES)
+    assert backend.read(["/other"]) == Listing({"/other": "o"})
+    with backend.follow(["/other"], 0) as next_change:
+        assert next_change(0) is None
+        backend.close()
+        with pytest.raises(Closed):
+            next_change(None)

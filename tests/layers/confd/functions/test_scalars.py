@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 
 from kvraft.layers.confd.functions import keys, scalars
 from kvraft.layers.confd.functions.keys import PAIRS, Pair
+from kvraft.layers.confd.functions.scalars import MAX_SEQUENCE
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.values import ANYTHING, STRINGS, Slice
+from kvraft.lib.go.template.verbs import text_of
 
 FUNCTIONS = {**scalars.FUNCTIONS, **keys.FUNCTIONS}
 
@@ -98,3 +100,40 @@ def test_sorting_by_length_counts_bytes_and_is_stable():
 def test_what_is_no_map(items, text):
     with pytest.raises(FunctionError, match=f"^{text}$"):
         call("map", *items)
+
+
+MIN, MAX = -(1 << 63), (1 << 63) - 1
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "second", "result"),
+    [
+        ("add", MAX, 1, MIN),
+        ("sub", MIN, 1, MAX),
+        ("mul", MAX, 2, -2),
+        ("div", -7, 2, -3),
+        ("div", 7, -2, -3),
+        ("div", MIN, -1, MIN),
+        ("mod", -7, 2, -1),
+        ("mod", 7, -2, 1),
+        ("mod", MIN, -1, 0),
+        ("seq", 2, 4, [2, 3, 4]),
+        ("seq", 4, 2, []),
+    ],
+)
+def test_arithmetic(name, first, second, result):
+    assert call(name, first, second) == result
+
+
+@given(st.integers(MIN, MAX), st.integers(MIN, MAX).filter(bool))
+def test_quotient_and_remainder_belong_together(first, second):
+    remainder = call("mod", first, second)
+    assert call("add", call("mul", call("div", first, second), second), remainder) == first
+    assert abs(remainder) < abs(second)
+    assert not remainder or (remainder < 0) == (first < 0)
+
+
+def test_sequences_have_a_bound():
+    assert text_of(call("seq", 1, 3)) == "[1 2 3]"
+    with pytest.raises(FunctionError, match=f"more than {MAX_SEQUENCE} numbers"):
+        call("seq", 1, MAX_SEQUENCE + 1)

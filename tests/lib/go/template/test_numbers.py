@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from kvraft.lib.go.template.numbers import float_text, parse_bool, parse_integer, wrap
 from kvraft.lib.go.template.signatures import FunctionError
+from kvraft.lib.go.template.values import character, is_raw, to_bytes, to_text, well_formed
 
 MAX = (1 << 63) - 1
 
@@ -101,3 +102,19 @@ def test_wrap(number):
     wrapped = wrap(number)
     assert -MAX - 1 <= wrapped <= MAX
     assert (wrapped - number) % (1 << 64) == 0
+
+
+@given(st.binary())
+def test_any_bytes_are_a_string(data):
+    assert to_bytes(to_text(data)) == data
+
+
+def test_characters_that_do_not_exist():
+    assert character(0x41) == "A"
+    assert [character(code) for code in (-1, 0xD800, 0x110000)] == ["\ufffd"] * 3
+    assert well_formed("a\udcff\ud800b") == "a\ufffd\ufffdb"
+
+
+def test_between_backquotes():
+    assert is_raw("a\\b\té")
+    assert not any(map(is_raw, ("`", "\n", "\x7f", "\ufeff", "\udcff")))
