@@ -1,4 +1,4 @@
-"""kvraft/lib/clock.py: the date in the headers of answers."""
+"""The date in HTTP headers."""
 
 from __future__ import annotations
 

@@ -1,10 +1,14 @@
-"""kvraft/lib/quoting.py: what is left out of what people are shown."""
+"""Quoting, and the removal of credentials."""
 
 from __future__ import annotations
 
-import pytest
+import ast
 
-from kvraft.lib.quoting import one_line, without_credentials
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.lib.quoting import one_line, quote, without_credentials
 
 
 @pytest.mark.parametrize(
@@ -37,3 +41,32 @@ def test_other_text_stays(text: str) -> None:
 
 def test_one_line_shows_what_people_write_and_no_end_of_a_line() -> None:
     assert one_line("a\r\nb\x1b\t\u3000👩\u200d💻") == "a\\r\\nb\\x1b\t\u3000👩\u200d💻"
+
+
+@pytest.mark.parametrize(
+    ("text", "quoted"),
+    [
+        ("", '""'),
+        ("a\tb\n\r\a\b\f\v", r'"a\tb\n\r\a\b\f\v"'),
+        ("\"'\\", '"\\"\'\\\\"'),
+        ("\x00\x1f\x7f", r'"\x00\x1f\x7f"'),
+        ("é☃\ufffd", '"é☃\ufffd"'),
+        ("\xa0\u2028\ufeff", r'"\u00a0\u2028\ufeff"'),
+        ("\U000e0001", r'"\U000e0001"'),
+        ("\udcff", r'"\xff"'),
+    ],
+)
+def test_quote(text, quoted):
+    assert quote(text) == quoted
+
+
+def test_quote_in_ascii_and_as_a_character():
+    assert quote("é𝄞a", ascii_only=True) == r'"\u00e9\U0001d11ea"'
+    assert quote("'", "'") == r"'\''"
+    assert quote('"', "'") == "'\"'"
+
+
+@given(st.text())
+def test_python_reads_what_is_quoted(text):
+    assert ast.literal_eval(quote(text)) == text
+    assert ast.literal_eval(quote(text, ascii_only=True)) == text

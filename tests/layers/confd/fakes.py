@@ -1,4 +1,4 @@
-"""Fakes: a store in memory, a resource with its folder, the machine that templates ask."""
+"""Fakes: an in-memory store, a resource in a directory, and the host that templates query."""
 
 from __future__ import annotations
 
@@ -8,8 +8,12 @@ import copy
 from kvraft.client.errors import KeyNotFound, LockLost
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Change, Closed, Listing, MergedChanges
+from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.functions.host import Service, Time
 from kvraft.layers.confd.resource import Resource
+from kvraft.layers.confd.update import RunSettings, Updater
+
+DEFAULT_SETTINGS = RunSettings()
 
 
 class FakeStore:
@@ -21,13 +25,13 @@ class FakeStore:
         self.problems: list[KvraftError] = []
         self.held: list[str] = []
         self.lost = False
-        self._news: list[MergedChanges] = []
+        self._watches: list[MergedChanges] = []
 
     def set(self, key, value):
         self.values = {**self.values, key: value}
         self.index += 1
-        for news in self._news:
-            news.put(Change(self.index))
+        for changes in self._watches:
+            changes.put(Change(self.index))
 
     def read(self, wanted):
         if self.problems:
@@ -43,11 +47,11 @@ class FakeStore:
 
     @contextlib.contextmanager
     def follow(self, wanted, index):
-        news = MergedChanges()
-        self._news.append(news)
+        changes = MergedChanges()
+        self._watches.append(changes)
         if self.index > index:
-            news.put(Change(self.index))
-        yield news.wait
+            changes.put(Change(self.index))
+        yield changes.wait
 
     @contextlib.contextmanager
     def lock(self, key, ttl):
@@ -61,15 +65,15 @@ class FakeStore:
             raise LockLost("too late")
 
     def close(self):
-        for news in self._news:
-            news.fail(Closed())
+        for changes in self._watches:
+            changes.fail(Closed())
 
 
-def resource(folder, template='{{getv "/a"}}', **settings):
+def resource(directory, template='{{getv "/a"}}', **settings):
     """A resource that writes the value of `/a` to `folder/out`."""
-    source = folder / "a.tmpl"
+    source = directory / "a.tmpl"
     source.write_text(template)
-    plain = Resource("a.toml", str(source), str(folder / "out"), "/", ("/a",))
+    plain = Resource("a.toml", str(source), str(directory / "out"), "/", ("/a",))
     return plain._replace(**settings)
 
 
@@ -95,3 +99,7 @@ class FakeHost:
         if (service, protocol, name) != ("db", "tcp", "example.com"):
             return []
         return [Service("b.", 80, 1, 2), Service("a.", 90, 1, 2), Service("a.", 8, 1, 2)]
+
+
+def updater_for(store, settings=DEFAULT_SETTINGS):
+    return Updater(store, store.lock, Commands(), settings)

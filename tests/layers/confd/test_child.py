@@ -25,7 +25,7 @@ while :; do sleep 0.01; done
 
 @pytest.fixture
 def start(tmp_path):
-    """Starts confd in a folder with a group of two files that have the value of `/a`."""
+    """Starts confd in a directory with a group of two files that have the value of `/a`."""
     started = []
     for name in ("conf.d", "templates"):
         (tmp_path / name).mkdir()
@@ -36,6 +36,7 @@ def start(tmp_path):
             "reload_cmd = 'echo reload >> log'"
         )
     (tmp_path / "program").write_text(PROGRAM)
+    set_key(tmp_path, "1")
 
     def run(command, *flags, **options):
         words = ("-watch", "-backend", "file", "-file", "keys.yml", "-confdir", ".", "-exec")
@@ -53,9 +54,9 @@ def start(tmp_path):
         process.wait()
 
 
-def set_key(folder, value):
-    (folder / "new").write_text(f"a: {value}")
-    (folder / "new").rename(folder / "keys.yml")
+def set_key(directory, value):
+    (directory / "new").write_text(f"a: {value}")
+    (directory / "new").rename(directory / "keys.yml")
 
 
 def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path):
@@ -81,7 +82,6 @@ def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path)
 
 def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
     """Before it handles the signal, the signal would end it."""
-    set_key(tmp_path, "1")
     (tmp_path / "program").write_text(
         f"touch started; while ! test -e go; do sleep 0.01; done\n{PROGRAM}"
     )
@@ -115,12 +115,10 @@ def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
     [("true", 0), ("sh -c 'exit 5'", 5), ("sh -c 'kill -9 $$'", -9), ("/no/such/program", 127)],
 )
 def test_its_status_comes_back(start, tmp_path, command, status):
-    set_key(tmp_path, "1")
     assert start(command).wait() == status
 
 
 def test_orphans_are_collected(start, tmp_path):
-    set_key(tmp_path, "1")
     orphan = "sh -c 'echo $$ > orphan.new; mv orphan.new orphan; exec sleep 0.1' &"
     (tmp_path / "program").write_text(f"({orphan})\n{PROGRAM}")
     process, pid = start("sh program"), tmp_path / "orphan"
@@ -158,7 +156,6 @@ def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
     ],
 )
 def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output):
-    set_key(tmp_path, "1")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     process = start(command, env={**os.environ, "dotted.name": "kept"}, **pipes)
     assert (process.communicate("input")[0], process.returncode) == (output, 0)
@@ -166,7 +163,6 @@ def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output)
 
 def test_signals_reach_the_program_below_a_shell(start, tmp_path):
     command = "sh -c 'true; sh program; true'"
-    set_key(tmp_path, "1")
     process, log = start(command, "-exec-signal", "HUP"), tmp_path / "log"
     wait_until("the program starts", log.read_text)
     set_key(tmp_path, "2")
@@ -177,7 +173,6 @@ def test_signals_reach_the_program_below_a_shell(start, tmp_path):
 
 
 def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
-    set_key(tmp_path, "1")
     (tmp_path / "program").write_text("trap '' TERM; echo $$; exec sleep 1000")
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     process = start("sh program", "-exec-kill-after", "10ms", **pipes)
@@ -188,7 +183,6 @@ def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
 
 
 def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
-    set_key(tmp_path, "1")
     process = start(
         "sh -c 'exit 5'", preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     )

@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from pathlib import Path
 
 import pytest
 
 from jepsen_like.cluster.members import wait_until
 from kvraft.layers.confd.commands import CommandError, Commands
 from kvraft.lib.go.template import TemplateError
+from kvraft.lib.program.process_tree import is_alive
 
 
 def test_both_may_name_the_file(tmp_path):
@@ -71,15 +71,7 @@ def test_the_whole_group_is_killed_when_its_time_is_up(tmp_path):
             Commands().reload(f"sleep 100 & echo $! > {file}; wait", "", timeout_s)
         if file.exists() and file.read_text():
             break
-    wait_until("the child is gone", lambda: not is_running(int(file.read_text())))
-
-
-def is_running(pid):
-    """Whether a process runs, and is no zombie."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+    wait_until("the child is gone", lambda: not is_alive(int(file.read_text())))
 
 
 def test_a_reload_does_not_wait_for_background_processes(tmp_path):

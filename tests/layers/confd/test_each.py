@@ -9,15 +9,13 @@ from pathlib import Path
 import pytest
 
 from kvraft.errors import CallerError, KvraftError
-from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError
 from kvraft.layers.confd.resource import MAX_EACH, file_of, matching
 from kvraft.layers.confd.staged_file import StagedFile
-from kvraft.layers.confd.update import RunSettings, Updater, read
+from kvraft.layers.confd.update import RunSettings, read
 from kvraft.lib.atomic_file import AtomicFile
-from tests.layers.confd.fakes import FakeStore, resource
+from tests.layers.confd.fakes import DEFAULT_SETTINGS, FakeStore, resource, updater_for
 
-DEFAULTS = RunSettings()
 KEYS = ("/sites/a", "/sites/b/port", "/sites/b/user", "/sites", "/other/c")
 
 
@@ -66,10 +64,10 @@ def sites(folder, **settings):
     return resource(folder, **defaults | settings)
 
 
-def make(wanted, values, settings=DEFAULTS, others=()):
+def make(wanted, values, settings=DEFAULT_SETTINGS, others=()):
     """A run that knows nothing of earlier ones; `others` are the rest of the group."""
     store, group = FakeStore(values), (wanted, *others)
-    Updater(store, store.lock, Commands(), settings).make(group, read(store, group)[0])
+    updater_for(store, settings).make(group, read(store, group)[0])
 
 
 def files(folder):
@@ -220,14 +218,10 @@ def test_a_key_does_not_take_the_file_of_another_resource(tmp_path):
         make(wanted, {"/sites/index/port": "1"}, others=[index])
 
 
-def test_spaces_in_the_placeholder_do_not_reach_the_check(tmp_path):
+@pytest.mark.parametrize("check", ["test {{ .name }} = a", "test -s {{.src}}"])
+def test_the_check_gets_the_name_and_no_spaces_of_the_placeholder(tmp_path, check):
     dest = f"{tmp_path}/out/{{{{ .name }}}}.conf"
-    make(sites(tmp_path, dest=dest, check_cmd="test -s {{.src}}"), {"/sites/a/port": "1"})
-    assert files(tmp_path) == {"a.conf": "a 1"}
-
-
-def test_the_check_knows_the_name(tmp_path):
-    make(sites(tmp_path, check_cmd="test {{ .name }} = a"), {"/sites/a/port": "1"})
+    make(sites(tmp_path, dest=dest, check_cmd=check), {"/sites/a/port": "1"})
     assert files(tmp_path) == {"a.conf": "a 1"}
 
 

@@ -1,4 +1,4 @@
-"""The process: how it waits and ends, what it loads, and which store it opens."""
+"""The process: signals, resources, the store that it opens, and `-diff` and `-explain`."""
 
 from __future__ import annotations
 

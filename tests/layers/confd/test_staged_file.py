@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 from pathlib import Path
@@ -39,21 +40,6 @@ def test_differences_are_reported_as_in_confd(tmp_path):
     assert dest.stat().st_mode & 0o777 == 0o640
     assert put(dest, b"b", 0o600) == [f"{dest} has mode -rw-r----- should be -rw-------"]
     assert dest.stat().st_mode & 0o777 == 0o600
-
-
-def test_an_error_leaves_the_old_file_alone(tmp_path):
-    dest = tmp_path / "out"
-    dest.write_bytes(b"old")
-
-    def fail():
-        with StagedFile(str(dest), keep=True) as stage:
-            stage.fill(b"new", None, None, None)
-            raise KeyboardInterrupt
-
-    with pytest.raises(KeyboardInterrupt):
-        fail()
-    assert os.listdir(tmp_path) == ["out"]
-    assert dest.read_bytes() == b"old"
 
 
 def test_a_stage_file_is_kept_when_asked_for(tmp_path):
@@ -129,21 +115,21 @@ def test_what_cannot_be_written_is_named(tmp_path):
     assert os.listdir(tmp_path) == ["folder"]
 
 
-def test_a_stage_file_that_was_refused_is_kept_when_asked_for(tmp_path):
-    """That is when its content is interesting."""
+@pytest.mark.parametrize(
+    ("error", "keep", "kept"),
+    [(LookupError, False, []), (LookupError, True, [b"new"]), (KeyboardInterrupt, True, [])],
+)
+def test_an_error_leaves_the_old_file_and_on_request_the_staged_one(tmp_path, error, keep, kept):
+    """A rejected file is the one that people want to read; an interrupted one is not."""
+    dest = tmp_path / "out"
+    dest.write_bytes(b"old")
+    with contextlib.suppress(error), StagedFile(str(dest), keep) as stage:
+        stage.fill(b"new", None, None, None)
+        raise error
+    assert [path.read_bytes() for path in sorted(tmp_path.iterdir())] == [*kept, b"old"]
 
-    def refuse(keep):
-        with StagedFile(str(tmp_path / "out"), keep) as stage:
-            stage.fill(b"new", None, None, None)
-            raise LookupError
 
-    for keep in (False, True):
-        with pytest.raises(LookupError):
-            refuse(keep)
-        assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"new"] * keep
-
-
-def test_a_reminder_is_made_behind_no_link(tmp_path):
+def test_a_reload_marker_is_made_behind_no_link(tmp_path):
     """In a shared folder another user could choose where root makes a file."""
     dest, elsewhere = str(tmp_path / "out"), tmp_path / "elsewhere"
     path = tmp_path / ".out.reload"
@@ -160,7 +146,7 @@ def test_a_reminder_is_made_behind_no_link(tmp_path):
     assert not ReloadMarker(dest).is_set()
 
 
-def test_a_reminder_of_another_user_does_not_count(tmp_path, monkeypatch):
+def test_a_reload_marker_of_another_user_does_not_count(tmp_path, monkeypatch):
     dest = str(tmp_path / "out")
     ReloadMarker(dest).set()
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
@@ -169,7 +155,7 @@ def test_a_reminder_of_another_user_does_not_count(tmp_path, monkeypatch):
         ReloadMarker(dest).set()
 
 
-def test_a_reminder_outlives_its_process(tmp_path):
+def test_a_reload_marker_outlives_its_process(tmp_path):
     dest = str(tmp_path / "out")
     ReloadMarker(dest).set()
     assert ReloadMarker(dest).is_set()

@@ -12,21 +12,19 @@ from kvraft.errors import KvraftError
 from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.errors import ReloadFailed
 from kvraft.layers.confd.update import RunSettings, Updater
-from tests.layers.confd.fakes import FakeStore, resource
-
-DEFAULTS = RunSettings()
+from tests.layers.confd.fakes import DEFAULT_SETTINGS, FakeStore, resource, updater_for
 
 
-def make(wanted, store=None, settings=DEFAULTS):
+def make(wanted, store=None, settings=DEFAULT_SETTINGS):
     """Returns the number of changed files."""
     store = store or FakeStore({"/a": "new"})
-    updater = Updater(store, store.lock, Commands(), settings)
+    updater = updater_for(store, settings)
     updater.make((wanted,), [store.read(wanted.store_keys)])
     return updater.changes
 
 
-def names(folder):
-    return sorted(os.listdir(folder))
+def names(directory):
+    return sorted(os.listdir(directory))
 
 
 def test_a_file_is_made_and_its_service_reloaded_once(tmp_path):
@@ -105,7 +103,7 @@ def test_a_failed_reload_is_only_repeated_when_that_is_wanted(tmp_path):
 def test_one_machine_at_a_time_with_the_keys_of_its_turn(tmp_path):
     store = FakeStore({"/a": "new"})
     wanted = resource(tmp_path, reload_lock="/locks/a")
-    updater = Updater(store, store.lock, Commands(), RunSettings())
+    updater = updater_for(store)
     old = [store.read(["/a"])]
     store.set("/a", "newer")  # while others had the lock
     updater.make((wanted,), old)
@@ -121,23 +119,23 @@ def test_one_machine_at_a_time_with_the_keys_of_its_turn(tmp_path):
         Updater(store, None, Commands(), RunSettings()).make((wanted,), old)
 
 
-def group(folder, *templates, **settings):
+def group(directory, *templates, **settings):
     """A group with the files `folder/0`, `folder/1` and so on, and one reload."""
     resources = []
     for number, template in enumerate(templates):
-        source = folder / f"{number}.tmpl"
+        source = directory / f"{number}.tmpl"
         source.write_text(template)
         wanted = resource(
-            folder, reload_group="web", reload_cmd=f"echo >> {folder}/log", **settings
+            directory, reload_group="web", reload_cmd=f"echo >> {directory}/log", **settings
         )
-        dest = str(folder / str(number))
+        dest = str(directory / str(number))
         resources.append(wanted._replace(src=str(source), dest=dest, file=f"{number}.toml"))
     return tuple(resources)
 
 
 def test_a_group_changes_as_a_whole_and_reloads_once(tmp_path):
     store, wanted = FakeStore({"/a": "new"}), group(tmp_path, '{{getv "/a"}}', "b", "c")
-    updater = Updater(store, store.lock, Commands(), RunSettings())
+    updater = updater_for(store)
 
     def run(members):
         updater.make(members, [store.read(each.store_keys) for each in members])
@@ -160,10 +158,7 @@ def test_a_failed_reload_of_a_group_is_repeated_for_all(tmp_path):
     store, good = FakeStore({"/a": "1"}), tmp_path / "good"
     wanted = group(tmp_path, "a", "b", reload_retry_s=5)
     wanted = tuple(each._replace(reload_cmd=f"test -e {good}") for each in wanted)
-    updater, listings = (
-        Updater(store, store.lock, Commands(), RunSettings()),
-        [store.read(["/a"])] * 2,
-    )
+    updater, listings = updater_for(store), [store.read(["/a"])] * 2
     for _ in range(2):
         with pytest.raises(ReloadFailed) as caught:
             updater.make(wanted, listings)
@@ -176,7 +171,5 @@ def test_a_failed_reload_of_a_group_is_repeated_for_all(tmp_path):
 def test_one_group_has_one_reload(tmp_path):
     first, second = group(tmp_path, "a", "b")
     with pytest.raises(KvraftError, match="^0.toml and 1.toml are in the reload_group web: "):
-        Updater(FakeStore({}), None, Commands(), RunSettings()).make(
-            (first, second._replace(reload_cmd="other")), []
-        )
+        updater_for(FakeStore({})).make((first, second._replace(reload_cmd="other")), [])
     assert not (tmp_path / "0").exists()

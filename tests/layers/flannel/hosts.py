@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+from ipaddress import IPv4Interface
 from typing import Final
 
 from kvraft.layers.flannel import settings
 from kvraft.layers.flannel.daemon import Daemon
+from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.settings import FlannelSettings
 from tests.support.loops import until
 
 SUBNETS: Final = "/coreos.com/network/subnets"
 
 
-def given(folder, *words, number=1):
-    parsed = settings.parse(["-subnet-file", str(folder / f"{number}.env"), *words], {})
+def given(directory, *words, number=1):
+    parsed = settings.parse(["-subnet-file", str(directory / f"{number}.env"), *words], {})
     assert isinstance(parsed, FlannelSettings), parsed
     return parsed
 
@@ -34,3 +36,7 @@ async def running(store, kernel, given, seed=1):
     finally:
         task.cancel()
         await asyncio.wait((task,))
+
+
+def interface(name, *addresses, mtu=1500):
+    return Interface(name, mtu, tuple(map(IPv4Interface, addresses)))

@@ -1,4 +1,4 @@
-"""A host's life in a network, with a real store and a fake kernel."""
+"""A host in a network, with a real store and a fake kernel."""
 
 from __future__ import annotations
 
@@ -330,7 +330,6 @@ async def test_a_lasting_refusal_of_the_store_is_logged_once(
     ]
 
 
-@pytest.mark.asyncio
 async def test_the_daemon_says_that_it_runs():
     (port,) = free_ports(1)
     runner = await health.serve(LOCALHOST, port)

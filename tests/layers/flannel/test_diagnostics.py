@@ -11,11 +11,10 @@ from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.errors import CallerError
 from kvraft.layers.flannel import diagnostics, network_config
 from kvraft.layers.flannel.diagnostics import NetworkState
-from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
 from kvraft.layers.flannel.routes import Attachment, Route, wanted
 from kvraft.layers.flannel.subnet_file import SubnetFile, write_subnet_file
-from tests.layers.flannel.hosts import SUBNETS, given
+from tests.layers.flannel.hosts import SUBNETS, given, interface
 
 CONFIG = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'
 NETWORK, OWN = IPv4Network("10.5.0.0/16"), IPv4Network("10.5.1.0/24")
@@ -27,10 +26,6 @@ HERE = Attachment(
 def lease(third, last, kind="host-gw", ttl=86_000):
     attributes = Attributes(IPv4Address(f"192.168.77.{last}"), kind)
     return Lease(IPv4Network(f"10.5.{third}.0/24"), attributes, ttl)
-
-
-def interface(name, address, mtu=1500):
-    return Interface(name, mtu, (IPv4Interface(address),))
 
 
 def facts(*leases):

@@ -6,12 +6,8 @@ from ipaddress import IPv4Address, IPv4Interface
 
 import pytest
 
-from kvraft.layers.flannel.interface import Interface, NoInterface, choose, public_address
-
-
-def interface(name, *addresses, mtu=1500):
-    return Interface(name, mtu, tuple(map(IPv4Interface, addresses)))
-
+from kvraft.layers.flannel.interface import NoInterface, choose, public_address
+from tests.layers.flannel.hosts import interface
 
 INTERFACES = [
     interface("lo", "127.0.0.1/8", mtu=65536),

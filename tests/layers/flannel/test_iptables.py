@@ -10,7 +10,7 @@ import pytest
 from kvraft.layers.flannel import iptables
 from kvraft.layers.flannel.iptables import RuleError, ensure, remove, rule_sets
 
-FORWARD, HIDING = rule_sets(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), True)
+FORWARD, MASQUERADE = rule_sets(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), True)
 
 
 class Tables:
@@ -52,7 +52,7 @@ def tables(monkeypatch):
 
 def test_rules_are_those_of_flanneld():
     assert FORWARD.rules == ("-s 10.5.0.0/16 -j ACCEPT", "-d 10.5.0.0/16 -j ACCEPT")
-    assert HIDING.rules == (
+    assert MASQUERADE.rules == (
         "-s 10.5.0.0/16 -d 10.5.0.0/16 -j RETURN",
         "-s 10.5.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE",
         "! -s 10.5.0.0/16 -d 10.5.5.0/24 -j RETURN",
@@ -62,15 +62,15 @@ def test_rules_are_those_of_flanneld():
 
 @pytest.mark.asyncio
 async def test_a_missing_rule_comes_back_in_its_place(tables):
-    assert await ensure(HIDING)
-    assert tuple(tables.rules) == HIDING.rules
+    assert await ensure(MASQUERADE)
+    assert tuple(tables.rules) == MASQUERADE.rules
     changes = tables.changes
-    assert not await ensure(HIDING)
+    assert not await ensure(MASQUERADE)
     assert tables.changes == changes
-    tables.rules = ["-j LOG", HIDING.rules[2], HIDING.rules[0], HIDING.rules[0]]
-    assert await ensure(HIDING)
-    assert tables.rules == ["-j LOG", *HIDING.rules]
-    assert await remove(HIDING) == 4
+    tables.rules = ["-j LOG", MASQUERADE.rules[2], MASQUERADE.rules[0], MASQUERADE.rules[0]]
+    assert await ensure(MASQUERADE)
+    assert tables.rules == ["-j LOG", *MASQUERADE.rules]
+    assert await remove(MASQUERADE) == 4
     assert tables.rules == ["-j LOG"]
 
 
@@ -88,22 +88,22 @@ async def test_rules_stand_in_front_of_those_that_would_hide_containers(tables):
         "! -d 10.5.5.0/24 -j SNAT --to-source 192.168.77.1",
         "-s 10.0.0.0/255.0.255.0 -j MASQUERADE",
     ):
-        tables.rules = [*harmless, *HIDING.rules]
-        assert not await ensure(HIDING)
+        tables.rules = [*harmless, *MASQUERADE.rules]
+        assert not await ensure(MASQUERADE)
         tables.rules.insert(2, hiding)
-        assert await ensure(HIDING)
-        assert tables.rules == [*harmless[:2], *HIDING.rules, hiding, *harmless[2:]]
-        assert not await ensure(HIDING)
+        assert await ensure(MASQUERADE)
+        assert tables.rules == [*harmless[:2], *MASQUERADE.rules, hiding, *harmless[2:]]
+        assert not await ensure(MASQUERADE)
 
 
 @pytest.mark.asyncio
 async def test_nothing_is_changed_while_iptables_is_busy(tables):
-    await ensure(HIDING)
+    await ensure(MASQUERADE)
     tables.busy = True
     with pytest.raises(RuleError):
-        await ensure(HIDING)
-    assert tuple(tables.rules) == HIDING.rules
-    assert tables.changes == len(HIDING.rules)
+        await ensure(MASQUERADE)
+    assert tuple(tables.rules) == MASQUERADE.rules
+    assert tables.changes == len(MASQUERADE.rules)
 
 
 def test_refusals_are_told(tmp_path, monkeypatch):
@@ -113,7 +113,7 @@ def test_refusals_are_told(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     said = "^iptables -t nat -S POSTROUTING: Resource temporarily unavailable$"
     with pytest.raises(RuleError, match=said):
-        asyncio.run(ensure(HIDING))
+        asyncio.run(ensure(MASQUERADE))
     program.unlink()
     with pytest.raises(RuleError, match="iptables binary was not found"):
-        asyncio.run(ensure(HIDING))
+        asyncio.run(ensure(MASQUERADE))

@@ -19,13 +19,13 @@ pytestmark = pytest.mark.asyncio
 HOST = IPv4Address("192.168.77.1")
 
 
-class Refusal(Exception):
+class NetlinkError(Exception):
     def __init__(self, code):
         super().__init__(code)
         self.code = code
 
 
-class Interrupted(Refusal):
+class Interrupted(NetlinkError):
     """Something has changed while a list was read."""
 
 
@@ -56,7 +56,7 @@ class Busy(Handle):
 
     async def _listed(self):
         if self._used:
-            raise Refusal(errno.EBUSY)
+            raise NetlinkError(errno.EBUSY)
         self._used = True
         yield {}
         if Busy.opened < 5:
@@ -64,14 +64,14 @@ class Busy(Handle):
         yield {"oif": 1}
 
 
-class Refusing(Handle):
+class Failing(Handle):
     """The kernel refuses every change with this error."""
 
     def __init__(self, code):
         self._code = code
 
     async def link(self, command, **options):
-        raise Refusal(self._code)
+        raise NetlinkError(self._code)
 
     fdb = link
 
@@ -79,7 +79,7 @@ class Refusing(Handle):
 def use(monkeypatch, make):
     """Put something in place of pyroute2 that makes such handles."""
     module = SimpleNamespace(
-        NetlinkError=Refusal, NetlinkDumpInterrupted=Interrupted, AsyncIPRoute=make
+        NetlinkError=NetlinkError, NetlinkDumpInterrupted=Interrupted, AsyncIPRoute=make
     )
     monkeypatch.setitem(sys.modules, "pyroute2", module)
 
@@ -93,7 +93,7 @@ def use(monkeypatch, make):
     ],
 )
 async def test_a_refusal_says_what_would_help(monkeypatch, code, text):
-    use(monkeypatch, lambda: Refusing(code))
+    use(monkeypatch, lambda: Failing(code))
     async with Kernel() as kernel:
         with pytest.raises(KernelError) as refusal:
             await kernel.make_tunnel(Tunnel("flannel.1", 1, 0, False, "eth0", HOST))
@@ -101,7 +101,7 @@ async def test_a_refusal_says_what_would_help(monkeypatch, code, text):
 
 
 async def test_removing_what_is_gone_is_no_failure(monkeypatch):
-    use(monkeypatch, lambda: Refusing(errno.ENOENT))
+    use(monkeypatch, lambda: Failing(errno.ENOENT))
     entry = Forwarding("0a:00:00:00:00:01", HOST, "flannel.1")
     async with Kernel() as kernel:
         await kernel.remove(entry)
@@ -128,7 +128,7 @@ async def test_a_missing_library_is_named(monkeypatch):
 
 
 async def test_a_device_has_one_daemon(monkeypatch):
-    use(monkeypatch, lambda: Refusing(0))
+    use(monkeypatch, lambda: Failing(0))
     device = f"test{os.getpid()}"
     async with Kernel() as second:
         async with Kernel() as first:

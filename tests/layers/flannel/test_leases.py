@@ -104,12 +104,7 @@ def test_a_wrong_lease_is_named_and_takes_its_subnet():
         ([mine(2)], 3, Take, [2]),
         ([], 3, Create, [3]),
         ([], 9, Create, [1, 2, 3]),  # no longer allowed
-        (
-            [mine(3, last=2)],
-            3,
-            Create,
-            [1, 2],
-        ),  # another host's: the own subnet file comes from a copied disk
+        ([mine(3, last=2)], 3, Create, [1, 2]),  # another host's: the subnet file was copied
         ([mine(3, last=2, ttl=None)], 3, Create, [1, 2]),
         ([node("10.5.2.0-23", "{}")], 3, Create, [1]),
     ],

@@ -1,4 +1,4 @@
-"""Network configurations: what they mean, and the texts for wrong ones."""
+"""Network configurations and their errors, and the subnet file."""
 
 from __future__ import annotations
 

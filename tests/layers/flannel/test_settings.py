@@ -15,15 +15,10 @@ from kvraft.layers.flannel.settings import USAGE, Exit, parse
 def test_defaults_are_those_of_flanneld():
     given = parse([], {})
     assert given.access.endpoints == ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
-    assert (given.etcd_prefix, given.subnet_file) == (
-        "/coreos.com/network",
-        "/run/flannel/subnet.env",
-    )
-    assert (given.subnet_lease_renew_margin, given.healthz_ip, given.healthz_port) == (
-        60,
-        "0.0.0.0",
-        0,
-    )
+    assert given.etcd_prefix == "/coreos.com/network"
+    assert given.subnet_file == "/run/flannel/subnet.env"
+    assert given.subnet_lease_renew_margin == 60
+    assert (given.healthz_ip, given.healthz_port) == ("0.0.0.0", 0)
     assert not any((given.ip_masq, given.keep_subnet, given.status, given.net_config))
 
 

@@ -51,11 +51,8 @@ def test_an_invalid_setting_is_rejected_with_examples(text):
 
 
 def test_whole_units_are_never_rounded():
-    assert [parse_whole("1.1s", "ms"), parse_whole("2h", "m"), parse_whole("7", "m")] == [
-        1100,
-        120,
-        7,
-    ]
+    assert parse_whole("1.1s", "ms") == 1100
+    assert (parse_whole("2h", "m"), parse_whole("7", "m")) == (120, 7)
     for text in ("500ms", "1ns", "1.5"):
         with pytest.raises(ValueError, match="expected a multiple of 1s"):
             parse_whole(text)

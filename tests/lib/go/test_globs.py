@@ -82,10 +82,5 @@ def test_many_stars_cost_no_more_than_their_number() -> None:
 
 
 def test_what_keys_begin_with() -> None:
-    assert [literal_start(pattern) for pattern in ("/a/*", "/a?", "/[a]", "/a\\*", "/a")] == [
-        "/a/",
-        "/a",
-        "/",
-        "/a",
-        "/a",
-    ]
+    starts = {"/a/*": "/a/", "/a?": "/a", "/[a]": "/", "/a\\*": "/a", "/a": "/a"}
+    assert {pattern: literal_start(pattern) for pattern in starts} == starts

@@ -1,4 +1,4 @@
-"""Complaints about answers that are not JSON."""
+"""Go's error messages for invalid JSON."""
 
 from __future__ import annotations
 
@@ -20,12 +20,6 @@ VALUES = st.recursive(
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("", "unexpected end of JSON input"),
-        ("  ", "unexpected end of JSON input"),
-        ('{"a":', "unexpected end of JSON input"),
-        ('"a', "unexpected end of JSON input"),
-        ("tru", "unexpected end of JSON input"),
-        ("-", "unexpected end of JSON input"),
         ("garbage", "invalid character 'g' looking for beginning of value"),
         ("<html>", "invalid character '<' looking for beginning of value"),
         ("'x'", r"invalid character '\'' looking for beginning of value"),
@@ -45,6 +39,14 @@ VALUES = st.recursive(
         ("-x", "invalid character 'x' in numeric literal"),
         ("1.x", "invalid character 'x' after decimal point in numeric literal"),
         ("1e+x", "invalid character 'x' in exponent of numeric literal"),
+        ("[1.5ex]", "invalid character 'x' in exponent of numeric literal"),
+        ("[1.5.2]", "invalid character '.' after array element"),
+        ('{"a":1]', "invalid character ']' after object key:value pair"),
+        ('{"a":}', "invalid character '}' looking for beginning of value"),
+        ("[}", "invalid character '}' looking for beginning of value"),
+        ("[1}", "invalid character '}' after array element"),
+        ("[\\]", r"invalid character '\\' looking for beginning of value"),
+        ('"a\x01"', r"invalid character '\x01' in string literal"),
         ("01", "invalid character '1' after top-level value"),
         ("nope", "invalid character 'o' in literal null (expecting 'u')"),
         ("tree", "invalid character 'e' in literal true (expecting 'u')"),
@@ -52,6 +54,14 @@ VALUES = st.recursive(
 )
 def test_where_reading_stops(text: str, error: str) -> None:
     assert syntax_error(text) == error
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", " ", "{", "[1", "[1,", '{"a"', '{"a":', '"abc', '"\\', '"\\u12', "tr", "-", "1.", "1e"],
+)
+def test_json_that_is_cut_off(text: str) -> None:
+    assert syntax_error(text) == "unexpected end of JSON input"
 
 
 @given(VALUES)

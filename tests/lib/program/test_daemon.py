@@ -1,4 +1,4 @@
-"""The messages to systemd, and the limit of descriptors."""
+"""Status reports to systemd, signals, and the two meanings of SIGHUP."""
 
 import asyncio
 import os

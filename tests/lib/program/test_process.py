@@ -1,4 +1,4 @@
-"""kvraft/lib/program/process.py: loop, log, signals and the end of a process."""
+"""The event loop, descriptor limit, optional libraries and exit of a process."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""admission.py: what a cluster is asked for by a member that joins by itself."""
+"""The requests of a member that joins with `--join`."""
 
 import asyncio
 import itertools

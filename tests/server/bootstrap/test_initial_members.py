@@ -1,4 +1,4 @@
-"""kvraft/server/bootstrap/initial_members.py: who the first members are, where others are asked."""
+"""The initial members, from flags, discovery or DNS."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""initialstate.py: from settings and a data directory to what a member begins with."""
+"""From settings and a data directory to the state that a member starts with."""
 
 import asyncio
 import logging

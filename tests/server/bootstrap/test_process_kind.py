@@ -1,4 +1,4 @@
-"""datadirkind.py: what a data directory says, and whether it can be used."""
+"""What a data directory holds, and whether it can be used."""
 
 import errno
 import logging

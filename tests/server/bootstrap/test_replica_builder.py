@@ -1,4 +1,4 @@
-"""Founding a cluster, and returning from a data directory."""
+"""Bootstrapping a cluster, and restarting from a data directory."""
 
 import random
 

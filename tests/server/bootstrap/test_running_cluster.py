@@ -1,4 +1,4 @@
-"""The questions of a member before it takes part, with good and bad answers over real sockets."""
+"""A new member's requests to its peers, with good and bad responses over real sockets."""
 
 import json
 import time
@@ -230,8 +230,6 @@ async def test_versions(document, version):
 
 MAX_BYTES = 20
 BODY = b"x" * MAX_BYTES
-
-pytestmark = pytest.mark.asyncio
 
 
 async def test_documents_in_every_form():

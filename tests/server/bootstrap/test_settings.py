@@ -1,4 +1,4 @@
-"""settings.py and serverflags.py: what a user can write, and what comes of it."""
+"""The server's flags and environment variables, and the settings or errors that result."""
 
 import io
 import logging

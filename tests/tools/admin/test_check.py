@@ -1,4 +1,4 @@
-"""kvraft/tools/admin/check.py, checkdisk.py and findings.py: what is found before a start."""
+"""The findings of `kvraft --check`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes that are merged while nobody waits, and keys without their prefix."""
+"""Merged changes, keys without their prefix, and keys from environment variables."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ def test_parts_of_a_moment():
 
 
 def test_the_clock_is_asked_at_each_call():
-    village = FakeHost({})
-    village.now = iter([NOW, EVENING]).__next__
-    datetime = host_functions(village)["datetime"]
+    host = FakeHost({})
+    host.now = iter([NOW, EVENING]).__next__
+    datetime = host_functions(host)["datetime"]
     assert [datetime.call(), datetime.call()] == [NOW, EVENING]

@@ -61,46 +61,14 @@ def test_other_documents(name, text, found):
     ("text", "found"),
     [
         ("{b", f"'b' {KEY}"),
-        ('{"a":1,}', f"'}}' {KEY}"),
-        ('{"a" 1}', "'1' after object key"),
-        ('{"a":1 "b"', "'\"' after object key:value pair"),
-        ('{"a":1]', "']' after object key:value pair"),
-        ('{"a":}', f"'}}' {VALUE}"),
-        ("[1,]", f"']' {VALUE}"),
-        ("[1 2]", "'2' after array element"),
-        ("[}", f"'}}' {VALUE}"),
-        ("[true x]", "'x' after array element"),
-        ("[1}", "'}' after array element"),
-        ("01", "'1' after top-level value"),
-        ("[1.5.2]", "'.' after array element"),
-        ("-x", "'x' in numeric literal"),
-        ("[1.]", "']' after decimal point in numeric literal"),
-        ("[1e+]", "']' in exponent of numeric literal"),
-        ("[1.5ex]", "'x' in exponent of numeric literal"),
-        ("trux", "'x' in literal true (expecting 'e')"),
-        ("[nil]", "'i' in literal null (expecting 'u')"),
         ("NaN", f"'N' {VALUE}"),
         ("[-Infinity]", "'I' in numeric literal"),
-        ("'a'", f"'\\'' {VALUE}"),
-        ("[\\]", f"'\\\\' {VALUE}"),
-        ('"a\x01"', r"'\x01' in string literal"),
-        ('["\n"]', r"'\n' in string literal"),
-        (r'"\x"', "'x' in string escape code"),
-        (r'"\u12x4"', r"'x' in \u hexadecimal character escape"),
         ("\ufeff{}", f"'ï' {VALUE}"),
         ("é", f"'Ã' {VALUE}"),
     ],
 )
 def test_what_is_no_json(text, found):
     assert refusal("json", text) == f"invalid character {found}"
-
-
-@pytest.mark.parametrize(
-    "text",
-    ["", " ", "{", "[1", "[1,", '{"a"', '{"a":', '"abc', '"\\', '"\\u12', "tr", "-", "1.", "1e"],
-)
-def test_json_that_is_cut_off(text):
-    assert refusal("json", text) == "unexpected end of JSON input"
 
 
 def test_depth_has_a_bound():

@@ -1,4 +1,4 @@
-"""Functions over strings, paths and lists."""
+"""Functions of strings, paths, integers and lists."""
 
 from __future__ import annotations
 

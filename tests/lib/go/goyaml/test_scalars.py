@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.lib.go.goyaml.scalars import BadScalar, Value, format_scalar, resolve, tagged
 
-PLAIN: dict[str, Value] = {
+UNTAGGED: dict[str, Value] = {
     # decimal, octal, hexadecimal, binary
     "42": 42,
     "+5": 5,
@@ -57,10 +57,10 @@ PLAIN: dict[str, Value] = {
 
 
 def test_words_without_a_tag():
-    found = {text: resolve(text) for text in PLAIN}
-    assert found == PLAIN
+    found = {text: resolve(text) for text in UNTAGGED}
+    assert found == UNTAGGED
     assert {text: type(value) for text, value in found.items()} == {
-        text: type(value) for text, value in PLAIN.items()
+        text: type(value) for text, value in UNTAGGED.items()
     }
     assert math.isnan(float(resolve(".NaN") or 0))
 

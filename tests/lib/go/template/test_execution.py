@@ -211,6 +211,10 @@ def test_text_without_actions_stays_as_it_is(text):
     assert render(text) == text
 
 
+# Nested statements are compared with a model. It calls itself for each body, keeps a dictionary for
+# each block, and leaves loops by an exception; the execution does none of this.
+
+
 class Leave(Exception):
     """A `break` or `continue` on its way to the loop."""
 

@@ -1,4 +1,4 @@
-"""Numbers as Go writes and reads them."""
+"""Numbers as Go formats and parses them, and strings as bytes and characters."""
 
 from __future__ import annotations
 

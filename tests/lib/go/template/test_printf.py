@@ -22,7 +22,7 @@ class Pair(Struct):
         return {"Key": "/k", "Value": "v"}
 
 
-class Moment(Pair):
+class Time(Pair):
     """A struct with a `String` method."""
 
     type_name = "time.Time"
@@ -51,8 +51,8 @@ NESTED = {"b": Slice(ANYTHING, [1.0, "x", None, True, {"k": "v"}]), "a": {"z": 1
         ({}, "map[]"),
         (NESTED, "map[a:map[y:<nil> z:1.5] b:[1 x <nil> true map[k:v]]]"),
         (Pair(), "{/k v}"),
-        (Moment(), "noon"),
-        (Slice("[]time.Time", [Moment()]), "[noon]"),
+        (Time(), "noon"),
+        (Slice("[]time.Time", [Time()]), "[noon]"),
     ],
 )
 def test_values_in_text(value, text):
@@ -104,7 +104,7 @@ def test_values_in_text(value, text):
         ("%#v", [{"a": None, "b": 1.0}], 'map[string]interface {}{"a":interface {}(nil), "b":1}'),
         ("%q %x %5s|", [WORDS, WORDS, WORDS], '["a" "b"] [61 62] [    a     b]|'),
         ("%T %T %T %T %T", [1, "s", 1.5, WORDS, None], "int string float64 []string <nil>"),
-        ("%q|%d", [Moment(), Moment()], '"noon"|{%!d(string=/k) %!d(string=v)}'),
+        ("%q|%d", [Time(), Time()], '"noon"|{%!d(string=/k) %!d(string=v)}'),
         ("%*d|%-*d|%*d|", [5, 42, 5, 42, -5, 42], "   42|42   |42   |"),
         ("%.*f|%[3]*.[2]*[1]f", [2, 1.0], "1.00|%!(BADWIDTH)%!(BADPREC)%!f(BADINDEX)"),
         ("%[3]*.[2]*[1]f", [12.0, 2, 6], " 12.00"),
