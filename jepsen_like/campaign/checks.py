@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, Trial
+from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, TestRun
 from jepsen_like.check import perf
-from jepsen_like.check.checkers import judge
-from jepsen_like.check.history import Evidence, LastLook, Moment
+from jepsen_like.check.checkers import check_history
+from jepsen_like.check.history import Evidence, FinalRead, Moment
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.workloads.clients import ROOT
@@ -31,13 +31,13 @@ MIN_WRITES: Final = 50  # fewer prove nothing
 CLOCKS_APART_NS: Final = 2 * 3600 * SECOND_NS  # where a first leader's clock may be set
 
 
-def all_verdicts(trial: Trial, directory: Path) -> list[CheckResult]:
+def run_checks(test_run: TestRun, directory: Path) -> list[CheckResult]:
     checks: dict[str, Callable[[], list[CheckResult]]] = {
-        "history": lambda: judge(evidence_of(trial)),
-        "settled": lambda: [CheckResult.of(partial(_settled, trial), "settled")],
-        "recovery": lambda: [CheckResult.of(partial(_recovery, trial), "recovery")],
-        "logs": lambda: [CheckResult.of(partial(_logs, trial), "logs")],
-        "workloads": lambda: _workloads(trial),
+        "history": lambda: check_history(evidence_of(test_run)),
+        "settled": lambda: [CheckResult.of(partial(_settled, test_run), "settled")],
+        "recovery": lambda: [CheckResult.of(partial(_recovery, test_run), "recovery")],
+        "logs": lambda: [CheckResult.of(partial(_logs, test_run), "logs")],
+        "workloads": lambda: _workloads(test_run),
     }
     results = []
     for name, check in checks.items():
@@ -50,11 +50,11 @@ def all_verdicts(trial: Trial, directory: Path) -> list[CheckResult]:
     return results
 
 
-def _settled(trial: Trial) -> str:
-    shown = trial.shown
+def _settled(test_run: TestRun) -> str:
+    shown = test_run.shown
     assert shown is not None
     text = (
-        f"all {len(trial.cluster.servers())} show the same at store index {shown.store_index}, "
+        f"all {len(test_run.cluster.servers())} show the same at store index {shown.store_index}, "
         f"{shown.seconds:.1f} s after the last write"
     )
     if shown.compared_index:
@@ -62,10 +62,10 @@ def _settled(trial: Trial) -> str:
     return text
 
 
-def _recovery(trial: Trial) -> str:
-    operations = trial.recorder.history.operations
-    ends = perf.acknowledged(operations, trial.began_ns, trial.ended_ns)
-    return recovery(ends, trial.healed_ns)
+def _recovery(test_run: TestRun) -> str:
+    operations = test_run.recorder.history.operations
+    ends = perf.acknowledged(operations, test_run.began_ns, test_run.ended_ns)
+    return recovery(ends, test_run.healed_ns)
 
 
 def recovery(ends_ns: list[int], healed_ns: list[int]) -> str:
@@ -83,9 +83,9 @@ def recovery(ends_ns: list[int], healed_ns: list[int]) -> str:
     return text
 
 
-def _logs(trial: Trial) -> str:
-    logs = [member.log_file for member in trial.cluster.members]
-    logs += [daemon.log_file for daemon in trial.cluster.daemons]
+def _logs(test_run: TestRun) -> str:
+    logs = [member.log_file for member in test_run.cluster.members]
+    logs += [daemon.log_file for daemon in test_run.cluster.daemons]
     files = [file for file in logs if file.exists()]
     lines = 0
     for file in files:
@@ -97,44 +97,46 @@ def _logs(trial: Trial) -> str:
     return f"{lines} lines of {len(files)} processes, no traceback"
 
 
-def _workloads(trial: Trial) -> list[CheckResult]:
-    results = trial.load.check()
-    results |= {name: CheckResult(Verdict.SKIPPED, why) for name, why in trial.work.skipped.items()}
+def _workloads(test_run: TestRun) -> list[CheckResult]:
+    results = test_run.load.check()
+    results |= {
+        name: CheckResult(Verdict.SKIPPED, why) for name, why in test_run.work.skipped.items()
+    }
     return [replace(result, checker=f"workload {name}") for name, result in results.items()]
 
 
-def evidence_of(trial: Trial) -> Evidence:
+def evidence_of(test_run: TestRun) -> Evidence:
     """All that clients and watchers know, and when faults were in force."""
-    history = trial.recorder.history
-    zero_ns = time.monotonic_ns() - round(trial.arena.now_s * SECOND_NS)
+    history = test_run.recorder.history
+    zero_ns = time.monotonic_ns() - round(test_run.fault_context.now_s * SECOND_NS)
     moments = [
         Moment(
-            zero_ns + round(strike.at_s * SECOND_NS),
-            zero_ns + round(strike.until_s * SECOND_NS),
-            strike.what,
+            zero_ns + round(injection.at_s * SECOND_NS),
+            zero_ns + round(injection.until_s * SECOND_NS),
+            injection.what,
         )
-        for strike in trial.arena.strikes
+        for injection in test_run.fault_context.strikes
     ]
     return Evidence(
-        server="kvraft" if trial.job.kind == KVRAFT else Path(trial.job.kind[0]).name,
-        command=f"{trial.job.fault.name}, {trial.job.members} members, seed {trial.job.seed}",
+        server="kvraft" if test_run.job.kind == KVRAFT else Path(test_run.job.kind[0]).name,
+        command=f"{test_run.job.fault.name}, {test_run.job.members} members, seed {test_run.job.seed}",
         operations=history.operations,
         watches=history.watches,
-        sessions=trial.recorder.sessions,
-        finals=_looks(trial),
+        sessions=test_run.recorder.sessions,
+        finals=_final_reads(test_run),
         moments=moments,
         writes_expected=MIN_WRITES,
-        skew_ns=CLOCKS_APART_NS if trial.job.fault.setting.starts_under_them else 0,
+        skew_ns=CLOCKS_APART_NS if test_run.job.fault.config.starts_under_them else 0,
     )
 
 
-def _looks(trial: Trial) -> list[LastLook]:
+def _final_reads(test_run: TestRun) -> list[FinalRead]:
     """All servers have shown the same; how the trial waits for that is its own matter."""
-    if trial.shown is None:
+    if test_run.shown is None:
         return []
-    at_ns = max(operation.ended_ns for operation in trial.recorder.history.operations)
-    document = json.loads(trial.shown.body)
+    at_ns = max(operation.ended_ns for operation in test_run.recorder.history.operations)
+    document = json.loads(test_run.shown.body)
     return [
-        LastLook(number, ROOT, trial.shown.store_index, at_ns, document)
-        for number in trial.cluster.servers()
+        FinalRead(number, ROOT, test_run.shown.store_index, at_ns, document)
+        for number in test_run.cluster.servers()
     ]

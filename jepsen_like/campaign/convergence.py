@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Outcome
-from jepsen_like.cluster.connection import Answer
+from jepsen_like.cluster.connection import Response
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import ROOT, Client
 from jepsen_like.workloads.watch_client import wait_for_watchers
@@ -86,9 +86,9 @@ class Convergence:
         return entries[0]
 
     async def _everywhere(self, metric: str) -> list[int]:
-        while (answers := await self._ask_all("/metrics")) is None:
+        while (responses := await self._get_from_all("/metrics")) is None:
             await self._deadline.wait("a member does not answer after all faults ended")
-        values = [answer.metric(metric) for answer in answers]
+        values = [response.metric(metric) for response in responses]
         return [value for value in values if value is not None]
 
     async def _write_through(self, number: int) -> None:
@@ -96,7 +96,7 @@ class Convergence:
             await self._deadline.wait(f"member {number + 1} takes no write after all faults ended")
 
     async def _write(self, number: int) -> Outcome:
-        self._client.go_to(number)
+        self._client.pin_to(number)
         path = b"%b/last%d" % (ROOT, number)
         operation = await self._client.write(Request(Op.SET, path, self._client.value()))
         self._client.change_member()
@@ -104,19 +104,21 @@ class Convergence:
 
     async def _agreed(self) -> tuple[int, bytes]:
         while True:
-            answers = await self._ask_all(f"/v2/keys{ROOT.decode()}?recursive=true&sorted=true")
-            if answers is not None and len({_shown(answer) for answer in answers}) == 1:
-                return _shown(answers[0])
+            responses = await self._get_from_all(
+                f"/v2/keys{ROOT.decode()}?recursive=true&sorted=true"
+            )
+            if responses is not None and len({_shown(response) for response in responses}) == 1:
+                return _shown(responses[0])
             try:
                 await self._deadline.wait("the members do not show the same")
             except Violation:
-                for number, answer in zip(self._cluster.servers(), answers or (), strict=False):
-                    (self._directory / f"final-m{number + 1}.json").write_bytes(answer.body)
+                for number, response in zip(self._cluster.servers(), responses or (), strict=False):
+                    (self._directory / f"final-m{number + 1}.json").write_bytes(response.body)
                 raise
 
-    async def _ask_all(self, target: str) -> list[Answer] | None:
+    async def _get_from_all(self, target: str) -> list[Response] | None:
         return await self._cluster.get_all(self._cluster.servers(), target, READ_TIMEOUT_S)
 
 
-def _shown(answer: Answer) -> tuple[int, bytes]:
-    return int(answer.headers.get("x-etcd-index", "0")), answer.body
+def _shown(response: Response) -> tuple[int, bytes]:
+    return int(response.headers.get("x-etcd-index", "0")), response.body

@@ -19,26 +19,26 @@ from typing import Final
 
 from jepsen_like.campaign.plan import SIZES
 from jepsen_like.campaign.report.result import Stage
-from jepsen_like.campaign.runner import Bar
+from jepsen_like.campaign.runner import ProgressBar
 from jepsen_like.campaign.stages import run_test
-from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.campaign.testrun import Job, TestRun
 from jepsen_like.cluster.connection import Connection, NotSentError
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import raise_file_limit
 from jepsen_like.faults import observers
 from jepsen_like.faults.fault import Fault, Mix
 from jepsen_like.options import NO_VERDICT, add_seed, natural, output_directory, positive, set_help
-from jepsen_like.workloads.fanout.load import CrowdWork
+from jepsen_like.workloads.fanout.load import FanoutWorkload
 
 MINUTES: Final = 10.0
 WATCHERS: Final = 20_000
 OBSERVERS: Final = 12
 START_S: Final = 120.0  # for processes to load, and watchers to return
-BACK: Final = 0.9  # of all watchers, before the next strike
-ROOM: Final = 2  # observers at each process: half of twelve find no place at three members
+RECONNECTED_SHARE: Final = 0.9  # of all watchers, before the next strike
+MAX_OBSERVERS: Final = 2  # observers at each process: half of twelve find no place at three members
 
 
-class Run(Trial):
+class FanoutRun(TestRun):
     """A trial whose clients are the watchers."""
 
     def __init__(self, job: Job, directory: Path, watchers: int) -> None:
@@ -46,39 +46,42 @@ class Run(Trial):
         super().__init__(job, directory)
 
     def add_workloads(self) -> None:
-        self.crowd = self.load.add("crowd", partial(CrowdWork, watchers=self._watchers))
+        self.fanout = self.load.add("crowd", partial(FanoutWorkload, watchers=self._watchers))
 
     async def execute(self) -> None:
         def progress() -> str:
-            return f", {self.crowd.open} watching, {self.crowd.events} events"
+            return f", {self.fanout.open} watching, {self.fanout.events} events"
 
         try:
-            with Bar(0, 1, self.job, sys.stderr, progress):
+            with ProgressBar(0, 1, self.job, sys.stderr, progress):
                 await super().execute()
         finally:
-            await self.crowd.close()
+            await self.fanout.close()
 
     async def strikes(self) -> None:
-        """See `Trial.strikes`; their time begins when all watchers are there."""
-        await self.crowd.opened.wait()
+        """See `TestRun.strikes`; their time begins when all watchers are there."""
+        await self.fanout.opened.wait()
         self.began_ns = time.monotonic_ns()
-        self.arena.begin(self.job.seconds)
+        self.fault_context.begin(self.job.seconds)
         await super().strikes()
 
-    async def strike(self) -> None:
-        """See `Trial.strike`; it ends when all members listen, and most watchers are back.
+    async def inject(self) -> None:
+        """See `TestRun.inject`; it ends when all members listen, and most watchers are back.
 
         So the machine sets the pace: a kill sends thousands of watchers to other observers, and the
         next one must not find them still on their way.
         """
-        await super().strike()
+        await super().inject()
         deadline = Deadline(START_S)
         for number in self.cluster.numbers():
             while not await self._listens(number):
                 await deadline.wait(f"member {number + 1} does not listen")
-        heard = self.crowd.reports + 2  # the first one may have been written before the strike
-        while self.crowd.reports < heard or self.crowd.open < BACK * self.crowd.watchers:
-            await deadline.wait(f"only {self.crowd.open} watchers are being answered")
+        reports = self.fanout.reports + 2  # the first one may have been written before the strike
+        while (
+            self.fanout.reports < reports
+            or self.fanout.open < RECONNECTED_SHARE * self.fanout.watchers
+        ):
+            await deadline.wait(f"only {self.fanout.open} watchers are being answered")
 
     async def _listens(self, number: int) -> bool:
         try:
@@ -103,7 +106,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     raise_file_limit()
-    faults = crowded(observers.FAULTS, options.observers)
+    faults = with_observers(observers.FAULTS, options.observers)
     if reason := faults[0].missing():
         print(f"this machine cannot do it: {reason}", file=sys.stderr)
         return NO_VERDICT
@@ -115,25 +118,27 @@ def run(options: argparse.Namespace) -> int:
     mix = Mix("members and observers struck", observers.ROW, faults)
     job = Job(mix, options.members, options.seed, options.minutes * 60)
     with output_directory("kvraft-observing-") as place:
-        make = partial(Run, watchers=options.watchers)
-        stage, trial = run_test(make, job, place / "run", keep=options.keep)
-    for text in told(stage, trial.crowd.figures if trial else []):
+        make = partial(FanoutRun, watchers=options.watchers)
+        stage, test_run = run_test(make, job, place / "run", keep=options.keep)
+    for text in summary(stage, test_run.fanout.figures if test_run else []):
         print(text)
     return stage.verdict.exit_status
 
 
-def crowded(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
+def with_observers(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
     """The same faults, in a cluster with so many observers."""
     return tuple(
         replace(
             fault,
-            setting=fault.setting._replace(observers=count, flags=(f"--max-observers={ROOM}",)),
+            config=fault.config._replace(
+                observers=count, flags=(f"--max-observers={MAX_OBSERVERS}",)
+            ),
         )
         for fault in faults
     )
 
 
-def told(stage: Stage, figures: list[str]) -> list[str]:
+def summary(stage: Stage, figures: list[str]) -> list[str]:
     strikes = stage.counts.get("strikes", 0)
     return [
         *(f"{verdict.checker}: {verdict.verdict}: {verdict.text}" for verdict in stage.verdicts),

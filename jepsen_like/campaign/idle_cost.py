@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from jepsen_like.cluster import probes
-from jepsen_like.cluster.config import Setting, Wires
-from jepsen_like.cluster.connection import once
+from jepsen_like.cluster.config import ClusterConfig, NetworkMode
+from jepsen_like.cluster.connection import get_once
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import Process
 from jepsen_like.cluster.process_cluster import ProcessCluster
@@ -39,7 +39,7 @@ from jepsen_like.workloads.workload import Context
 
 MEMBERS: Final = 3
 AGENT_TTL_S: Final = 30  # the default
-ASK_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 SETTLED_S: Final = 30.0  # in which daemons finish what their start has begun
 GROWN_MB: Final = 10.0  # of one daemon; Python's memory comes and goes by some
 GROWN_DESCRIPTORS: Final = 10
@@ -53,7 +53,7 @@ class ProcessUsage(NamedTuple):
     cpu_s: float
 
 
-def taken_by(process: Process) -> ProcessUsage:
+def usage_of(process: Process) -> ProcessUsage:
     descriptors = len(os.listdir(f"/proc/{process.pid}/fd"))
     return ProcessUsage(process.resident_bytes() / (1 << 20), descriptors, process.cpu_seconds())
 
@@ -73,8 +73,8 @@ async def requests(cluster: ProcessCluster) -> int:
     """How many requests the members have had so far."""
     found = 0
     for number in cluster.numbers():
-        answer = await once(cluster.address(number), "/metrics", ASK_S)
-        found += sum(int(float(text)) for text in _REQUESTS.findall(answer.body))
+        response = await get_once(cluster.address(number), "/metrics", REQUEST_TIMEOUT_S)
+        found += sum(int(float(text)) for text in _REQUESTS.findall(response.body))
     return found
 
 
@@ -85,7 +85,7 @@ def rows(
     found = []
     for kind in dict.fromkeys(daemon.kind for daemon in daemons):
         names = [daemon.name for daemon in daemons if daemon.kind == kind]
-        now = {daemon.name: taken_by(daemon) for daemon in daemons if daemon.kind == kind}
+        now = {daemon.name: usage_of(daemon) for daemon in daemons if daemon.kind == kind}
         sizes = [taken.megabytes for taken in now.values()]
         cpu_s = sum(now[name].cpu_s - before[name].cpu_s for name in names) / len(names)
         found.append(
@@ -123,22 +123,22 @@ class IdleDaemons:
             await FlannelPackets(context, options.hosts, first=MEMBERS).begin()
         print(f"all at work after {time.monotonic() - began_s:.0f} s", flush=True)
         await asyncio.sleep(SETTLED_S)
-        await self._look_on()
+        await self._measure()
 
-    async def _look_on(self) -> None:
+    async def _measure(self) -> None:
         daemons, options = self._cluster.daemons, self._options
         print(ROW.format("after", "daemon", "number", "MB each (max)", "descriptors", "processor"))
-        first = before = {daemon.name: taken_by(daemon) for daemon in daemons}
+        first = before = {daemon.name: usage_of(daemon) for daemon in daemons}
         began_s = time.monotonic()
         for _ in range(options.looks):
-            asked, from_s = await requests(self._cluster), time.monotonic()
+            requested, from_s = await requests(self._cluster), time.monotonic()
             await asyncio.sleep(options.minutes * 60 / options.looks)
             seconds = time.monotonic() - from_s
             self._cluster.check_alive()
             print(*rows(time.monotonic() - began_s, daemons, before, seconds), sep="\n")
-            per_s = (await requests(self._cluster) - asked) / seconds
+            per_s = (await requests(self._cluster) - requested) / seconds
             print(f"          {per_s:.1f} requests a second to the store", flush=True)
-            before = {daemon.name: taken_by(daemon) for daemon in daemons}
+            before = {daemon.name: usage_of(daemon) for daemon in daemons}
         self.problems = growth(first, before)
 
 
@@ -162,11 +162,11 @@ def run(options: argparse.Namespace) -> int:
     if reason:
         print(f"no hosts of a container network: {reason}; say --hosts 0")
         return NO_VERDICT
-    setting = Setting(wires=Wires.NAMESPACES) if options.hosts else Setting()
+    config = ClusterConfig(network=NetworkMode.NAMESPACES) if options.hosts else ClusterConfig()
     print(f"seed {options.seed}", flush=True)
     with (
         tempfile.TemporaryDirectory(prefix="kvraft-rest-") as place,
-        ProcessCluster(MEMBERS, Path(place), setting=setting) as cluster,
+        ProcessCluster(MEMBERS, Path(place), config=config) as cluster,
     ):
         rest = IdleDaemons(cluster, options)
         run_interruptibly(rest.run())

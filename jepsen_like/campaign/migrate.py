@@ -40,7 +40,7 @@ FIGURES: Final = re.compile(r"([a-z ]+) (\d+)")
 TTL_TOLERANCE_S: Final = 3  # both sides round up to seconds, and are read one after the other
 ZERO_TIMEOUT_S: Final = 60.0
 END_TIMEOUT_S: Final = 90.0
-ANSWER_S: Final = 30.0
+RESPONSE_TIMEOUT_S: Final = 30.0
 MISSING: Final = "KEY_NOT_FOUND"
 
 
@@ -62,7 +62,7 @@ class MixedWriter(Client):
     """One program that writes, in one of these ways again and again."""
 
     def __init__(self, cluster: ProcessCluster, recorder: Recorder, rng: random.Random) -> None:
-        super().__init__(cluster, recorder, rng, ANSWER_S)
+        super().__init__(cluster, recorder, rng, RESPONSE_TIMEOUT_S)
         self._kept: list[bytes] = []  # keys that are refreshed
 
     async def values(self) -> None:
@@ -177,9 +177,9 @@ class Sync:
 
 def tree_of(member: Member) -> dict[str, tuple[str | None, int | None]]:
     """Value (None: a directory) and TTL of each key."""
-    answer = member.call("GET", "/v2/keys/?recursive=true&quorum=true", timeout_s=60)
+    response = member.call("GET", "/v2/keys/?recursive=true&quorum=true", timeout_s=60)
     found: dict[str, tuple[str | None, int | None]] = {}
-    waiting: list[dict[str, Any]] = [answer.body["node"]]
+    waiting: list[dict[str, Any]] = [response.body["node"]]
     while waiting:
         node = waiting.pop()
         if "key" in node:

@@ -19,7 +19,7 @@ SIZES: Final = (1, 3, 5)
 ALONE_ROWS: Final = frozenset((1, 3, 6))
 """Rows that can lose an acknowledged write of a cluster of one; others need more members."""
 MIN_LOAD_S: Final = 5.0  # shorter proves little, however many stages there are
-MAX_STRIKE_S: Final = 30.0  # for each kind of strike; rather another round with other seeds
+MAX_INJECTION_S: Final = 30.0  # for each kind of strike; rather another round with other seeds
 FIRST_OVERHEAD_S: Final = 4.0  # before anything has been measured
 
 
@@ -65,7 +65,7 @@ def stages(
         if size >= fault.smallest and (size > 1 or fault.row in ALONE_ROWS)
     ]
     strikes = sum(_weight(fault) for fault, _ in pairs)
-    longest_s = strikes * MAX_STRIKE_S + len(pairs) * FIRST_OVERHEAD_S
+    longest_s = strikes * MAX_INJECTION_S + len(pairs) * FIRST_OVERHEAD_S
     rounds = max(1, round(seconds / max(1.0, longest_s)))
     found = []
     for number in range(rounds):
@@ -96,7 +96,7 @@ class Budget:
         overhead_s = sum(self._overheads_s) / len(self._overheads_s)
         load_s = max(0.0, left_s - overhead_s * len(self._weights))
         share = self._weights[0] / sum(self._weights)
-        return max(MIN_LOAD_S, min(load_s * share, MAX_STRIKE_S * self._weights[0]))
+        return max(MIN_LOAD_S, min(load_s * share, MAX_INJECTION_S * self._weights[0]))
 
     def done(self, load_s: float, seconds: float) -> None:
         """Note that the next stage was given so much load and has taken so long."""

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TextIO
 from jepsen_like.campaign.plan import Budget, Planned
 from jepsen_like.campaign.report import formatting, page
 from jepsen_like.campaign.report.result import Campaign, Stage, save
-from jepsen_like.campaign.stages import place_of, run_stage, skipped
+from jepsen_like.campaign.stages import run_stage, skipped, stage_directory
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.options import commit
@@ -48,7 +48,7 @@ def run_campaign(
     planned: Sequence[Planned], options: CampaignSettings, run: Runner | None = None
 ) -> Campaign:
     """Run all stages; an interruption ends it with what is there. The result is written down."""
-    carry_out = run or (lambda job, place: run_stage(job, place, keep=options.keep))
+    run_one = run or (lambda job, place: run_stage(job, place, keep=options.keep))
     options.out.mkdir(parents=True, exist_ok=True)
     began_s = time.monotonic()
     campaign = Campaign(
@@ -56,11 +56,11 @@ def run_campaign(
         environment(), [],
     )  # fmt: skip
     try:
-        _run_all(planned, options, carry_out, campaign)
+        _run_all(planned, options, run_one, campaign)
     except KeyboardInterrupt:
         print("interrupted: the rest is left out", flush=True)
     campaign.seconds = time.monotonic() - began_s
-    _write_down(campaign, options.out)
+    _save_results(campaign, options.out)
     return campaign
 
 
@@ -80,8 +80,8 @@ def _run_all(
         job = Job(
             one.fault, one.members, one.seed, load_s, options.mutant, workloads=options.workloads
         )
-        with Bar(number, len(able), job, sys.stderr):
-            stage = run(job, place_of(job, options.out / STAGES))
+        with ProgressBar(number, len(able), job, sys.stderr):
+            stage = run(job, stage_directory(job, options.out / STAGES))
         budget.done(load_s, stage.seconds)
         campaign.stages.append(stage)
         print(line(stage), flush=True)
@@ -103,9 +103,9 @@ def line(stage: Stage) -> str:
     head = f"{stage.fault:<43} {formatting.members(stage.members):<9}  {stage.verdict:<8}"
     if stage.verdict == Verdict.SKIPPED:
         return f"{head} {stage.reason}"
-    told = " ".join(f"{stage.counts.get(name, 0):>5} {name}" for name in formatting.OUTCOMES)
+    outcomes = " ".join(f"{stage.counts.get(name, 0):>5} {name}" for name in formatting.OUTCOMES)
     return (
-        f"{head} {told}  available {stage.availability:6.1%}  "
+        f"{head} {outcomes}  available {stage.availability:6.1%}  "
         f"longest gap {stage.longest_gap_s:4.1f} s  recovered {stage.recovered_s:4.1f} s"
     )
 
@@ -123,14 +123,14 @@ def summary(campaign: Campaign) -> list[str]:
         f"{verdicts[one]} {one}"
         for one in (Verdict.PASSED, Verdict.FAILED, Verdict.UNKNOWN, Verdict.SKIPPED)
     )
-    answers = ", ".join(
+    responses = ", ".join(
         f"{count} {name}" for name, count in formatting.operations(campaign).items()
     )
     strikes = sum(stage.counts.get("strikes", 0) for stage in campaign.stages)
     slowest_s = max((stage.recovered_s for stage in formatting.ran(campaign)), default=0.0)
     return [
         f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}",
-        f"operations: {answers}; {strikes} strikes",
+        f"operations: {responses}; {strikes} strikes",
         f"slowest recovery after the last fault of a stage: {slowest_s:.1f} s",
         f"verdict: {campaign.verdict()}",
     ]
@@ -148,7 +148,7 @@ def environment() -> dict[str, str]:
     return {name: text for name, text in found.items() if text}
 
 
-def _write_down(campaign: Campaign, out: Path) -> None:
+def _save_results(campaign: Campaign, out: Path) -> None:
     save(campaign, out / RESULT)
     (out / PAGE).write_text(page.render(campaign), "utf-8")
     for text in summary(campaign):
@@ -156,7 +156,7 @@ def _write_down(campaign: Campaign, out: Path) -> None:
     print(f"result: {out / RESULT}, page: {out / PAGE}", flush=True)
 
 
-class Bar:
+class ProgressBar:
     """On a terminal: how far the campaign is and what runs, drawn anew twice a second."""
 
     def __init__(

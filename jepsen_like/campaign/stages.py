@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from jepsen_like.base import Violation
-from jepsen_like.campaign.checks import HARNESS_LOG, all_verdicts, evidence_of
+from jepsen_like.campaign.checks import HARNESS_LOG, evidence_of, run_checks
 from jepsen_like.campaign.report.result import Stage
-from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.campaign.testrun import Job, TestRun
 from jepsen_like.check import perf, records
 from jepsen_like.check.result import CheckResult, Verdict, worst
 from jepsen_like.faults.fault import Mix, parts_of
@@ -26,12 +26,12 @@ HISTORY: Final = "history.jsonl"
 """In the directory of a stage that is kept: for `python -m jepsen_like check`."""
 
 
-R = TypeVar("R", bound=Trial)
+R = TypeVar("R", bound=TestRun)
 
 
 def run_stage(job: Job, directory: Path, *, keep: bool = False) -> Stage:
     """Run an ordinary stage; see `run_test`."""
-    return run_test(Trial, job, directory, keep=keep)[0]
+    return run_test(TestRun, job, directory, keep=keep)[0]
 
 
 def run_test(
@@ -45,16 +45,16 @@ def run_test(
     stage = Stage(fault.name, fault.row, job.members, job.seed, Verdict.UNKNOWN, again=again(job))
     began_s = time.monotonic()
     directory.mkdir(parents=True)
-    trial: R | None = None
+    test_run: R | None = None
     try:
         try:
-            trial = make(job, directory)
-            _carry_out(trial, stage, directory)
+            test_run = make(job, directory)
+            _execute(test_run, stage, directory)
         except Exception as error:
             _harness_failed(stage, error, directory)
         finally:
-            if trial is not None:
-                trial.cluster.close()
+            if test_run is not None:
+                test_run.cluster.close()
     except KeyboardInterrupt:
         if not keep:
             shutil.rmtree(directory, ignore_errors=True)
@@ -62,11 +62,11 @@ def run_test(
     stage.seconds = time.monotonic() - began_s
     if keep or stage.verdict != Verdict.PASSED:
         stage.kept = str(directory)
-        if trial is not None:
-            records.save(evidence_of(trial), directory / HISTORY)
+        if test_run is not None:
+            records.save(evidence_of(test_run), directory / HISTORY)
     else:
         shutil.rmtree(directory, ignore_errors=True)
-    return stage, trial
+    return stage, test_run
 
 
 def skipped(job: Job, reason: str) -> Stage:
@@ -85,7 +85,7 @@ def again(job: Job) -> str:
     return f"{COMMAND} {shlex.join(words)}"
 
 
-def place_of(job: Job, parent: Path) -> Path:
+def stage_directory(job: Job, parent: Path) -> Path:
     """A directory for it that does not exist yet."""
     words = re.sub(r"[^a-z0-9]+", "-", job.fault.name.lower()).strip("-")
     name = f"{words}-{job.members}-{job.seed}"
@@ -93,17 +93,17 @@ def place_of(job: Job, parent: Path) -> Path:
     return next(place for place in taken if not place.exists())
 
 
-def _carry_out(trial: Trial, stage: Stage, directory: Path) -> None:
+def _execute(test_run: TestRun, stage: Stage, directory: Path) -> None:
     try:
-        run_interruptibly(trial.execute())
+        run_interruptibly(test_run.execute())
     except* Violation as group:
         texts = [str(error) for error in _leaves(group)]
         stage.verdicts.append(CheckResult(Verdict.FAILED, "; ".join(texts), "trial"))
     except* Exception as group:
         _harness_failed(stage, group, directory)
-    _fill_in(stage, trial)
-    if trial.shown is not None:
-        stage.verdicts += all_verdicts(trial, directory)
+    _fill_in(stage, test_run)
+    if test_run.shown is not None:
+        stage.verdicts += run_checks(test_run, directory)
     _conclude(stage)
 
 
@@ -125,14 +125,14 @@ def _conclude(stage: Stage) -> None:
         stage.reason = reasons or "nobody gave a verdict"
 
 
-def _fill_in(stage: Stage, trial: Trial) -> None:
-    operations = trial.recorder.history.operations
-    began_ns, ended_ns = trial.began_ns or trial.ended_ns, trial.ended_ns
+def _fill_in(stage: Stage, test_run: TestRun) -> None:
+    operations = test_run.recorder.history.operations
+    began_ns, ended_ns = test_run.began_ns or test_run.ended_ns, test_run.ended_ns
     ends = perf.acknowledged(operations, began_ns, ended_ns)
-    recoveries = perf.recoveries_s(ends, trial.healed_ns)
-    stage.strikes = trial.arena.strikes
+    recoveries = perf.recoveries_s(ends, test_run.healed_ns)
+    stage.strikes = test_run.fault_context.strikes
     stage.counts = perf.counts(operations)
-    stage.counts["strikes"] = sum(strike.until_s > strike.at_s for strike in stage.strikes)
+    stage.counts["strikes"] = sum(injection.until_s > injection.at_s for injection in stage.strikes)
     stage.counts["slowest recovery ms"] = round(1000 * max(recoveries, default=0.0))
     stage.availability = perf.availability(ends, began_ns, ended_ns)
     stage.longest_gap_s = perf.longest_gap_s(ends, began_ns, ended_ns)

@@ -21,11 +21,11 @@ from jepsen_like.campaign.convergence import Convergence, SharedState
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import KVRAFT
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.faults.fault import Arena, Fault, Mix, Strike, parts_of
+from jepsen_like.faults.fault import Fault, FaultContext, Injection, Mix, parts_of
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from jepsen_like.workloads.clients import ROOT, Recorder
-from jepsen_like.workloads.load import Load, work_of
+from jepsen_like.workloads.load import Load, plan_workloads
 from jepsen_like.workloads.watch_client import watch_new_servers, watched_indexes
 from jepsen_like.workloads.workload import Context
 
@@ -35,8 +35,8 @@ OWN_FLAGS: Final = ("--corrupt-check-interval=1",)  # seconds
 SNAPSHOT_COUNTS: Final = (50, 100, 1000)  # small, so that snapshots are made and sent all the time
 RECOVERY_LIMIT_S: Final = 10 * ELECTION_MS / 1000  # what is promised
 PROGRESS_LIMIT_S: Final = 45.0  # waited for, to tell a slow recovery from none at all
-STRIKE_LIMIT_S: Final = 150.0  # a strike that takes longer is a defect of the harness
-PATIENCE: Final = 0.75  # how often progress is waited for between strikes
+INJECTION_LIMIT_S: Final = 150.0  # a strike that takes longer is a defect of the harness
+AWAIT_PROGRESS_SHARE: Final = 0.75  # how often progress is waited for between strikes
 BETWEEN_S: Final = (3.5, 6.5)  # from one strike to the next
 FIRST_S: Final = (0.3, 1.5)  # from the first progress to the first strike
 QUIET_SHARE: Final = 0.15  # of the load's time, without faults in the end
@@ -62,7 +62,7 @@ class Job(NamedTuple):
     """Empty for those that the fault is about."""
 
 
-class Trial:
+class TestRun:
     """A cluster, its load and one fault, from the first start until all members converge."""
 
     __test__ = False  # for pytest, which collects classes named Test*
@@ -71,11 +71,11 @@ class Trial:
         self.job = job
         self.recorder = Recorder()
         self._foreign = job.kind != KVRAFT
-        self.work = work_of(job.workloads, job.fault.setting)
+        self.work = plan_workloads(job.workloads, job.fault.config)
         self.cluster = ProcessCluster(
-            job.members, directory, self._flags(), self.work.setting, job.kind, mutant=job.mutant
+            job.members, directory, self._flags(), self.work.config, job.kind, mutant=job.mutant
         )
-        self.arena = Arena(self.cluster, self.recorder, self._rng("fault"))
+        self.fault_context = FaultContext(self.cluster, self.recorder, self._rng("fault"))
         self.context = Context(
             self.cluster,
             self.recorder,
@@ -94,7 +94,7 @@ class Trial:
         self._follow: set[asyncio.Task[None]] = set()
         self._pauses = self._rng("pauses")
         self._deck: list[Fault] = []
-        self._struck = 0
+        self._injected = 0
         self.add_workloads()
 
     def add_workloads(self) -> None:
@@ -127,7 +127,7 @@ class Trial:
         """The fault's own flags are added behind these, except for what it sets itself."""
         count = self._rng("flags").choice(SNAPSHOT_COUNTS)
         drawn = (*MEMBER_FLAGS, f"--snapshot-count={count}", *(() if self._foreign else OWN_FLAGS))
-        chosen = {flag.partition("=")[0] for flag in self.job.fault.setting.flags}
+        chosen = {flag.partition("=")[0] for flag in self.job.fault.config.flags}
         return tuple(flag for flag in drawn if flag.partition("=")[0] not in chosen)
 
     # --- meanwhile ------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class Trial:
         stopped = asyncio.Event()
         self.began_ns = time.monotonic_ns()
         quiet_s = min(max(QUIET_SHARE * self.job.seconds, QUIET_S[0]), QUIET_S[1])
-        self.arena.begin(self.job.seconds - quiet_s)
+        self.fault_context.begin(self.job.seconds - quiet_s)
         async with asyncio.TaskGroup() as group:
             group.create_task(self.load.run(stopped))
             await self.progress("at the beginning")
@@ -180,32 +180,32 @@ class Trial:
         """Strike as often as there is time for. Raises Violation."""
         await self._pause(self._pauses.uniform(*FIRST_S))
         least = len(parts_of(self.job.fault))
-        while self.arena.left_s > 0 or self._struck < least:
-            began_s = self.arena.now_s
+        while self.fault_context.left_s > 0 or self._injected < least:
+            began_s = self.fault_context.now_s
             await wait_until_all_vote(self.cluster)
-            await self.strike()
-            if self._pauses.random() < PATIENCE:
+            await self.inject()
+            if self._pauses.random() < AWAIT_PROGRESS_SHARE:
                 self.healed_ns.append(time.monotonic_ns())
                 await self.progress("after a strike")
-            gone_s = self.arena.now_s - began_s
+            gone_s = self.fault_context.now_s - began_s
             await self._pause(self._pauses.uniform(*BETWEEN_S) - gone_s)
 
-    async def strike(self) -> None:
+    async def inject(self) -> None:
         """Once, however long it takes; nothing of it stays, and all members are up again.
 
         Raises Violation.
         """
-        began_s = self.arena.now_s
+        began_s = self.fault_context.now_s
         fault = self._next_fault()
-        strike = Strike(began_s, began_s, fault.name)
-        self.arena.strikes.append(strike)
-        self._struck += 1
+        injection = Injection(began_s, began_s, fault.name)
+        self.fault_context.strikes.append(injection)
+        self._injected += 1
         try:
-            async with asyncio.timeout(STRIKE_LIMIT_S):
-                await fault.strike(self.arena)
-                await heal(self.arena)
+            async with asyncio.timeout(INJECTION_LIMIT_S):
+                await fault.inject(self.fault_context)
+                await heal(self.fault_context)
         finally:
-            strike.until_s = self.arena.now_s
+            injection.until_s = self.fault_context.now_s
         self.cluster.check_alive()
         restore(self.cluster)
 
@@ -217,7 +217,7 @@ class Trial:
         return self._deck.pop()
 
     async def _pause(self, seconds: float) -> None:
-        await asyncio.sleep(max(0.0, min(seconds, self.arena.left_s)))
+        await asyncio.sleep(max(0.0, min(seconds, self.fault_context.left_s)))
 
     async def progress(self, when: str) -> None:
         """Wait for a write to succeed. Raises Violation if that takes too long."""

@@ -22,12 +22,12 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.campaign.report.result import Stage
-from jepsen_like.campaign.runner import Bar
-from jepsen_like.campaign.stages import place_of, run_test
-from jepsen_like.campaign.testrun import ELECTION_MS, Job, Trial
+from jepsen_like.campaign.runner import ProgressBar
+from jepsen_like.campaign.stages import run_test, stage_directory
+from jepsen_like.campaign.testrun import ELECTION_MS, Job, TestRun
 from jepsen_like.check.result import Verdict, worst
 from jepsen_like.cluster import packages
-from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.connection import ConnectionLostError, NotSentError, get_once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.packages import RELEASED, TODAY, NotBuiltError, Package
 from jepsen_like.faults import steps
@@ -41,7 +41,7 @@ MEMBERS: Final = 3
 WORKLOADS: Final = ("keys", "register", "watch")
 SECONDS: Final = 20.0  # that a run takes, for the progress
 HEALTHY_S: Final = 30.0
-ASK_S: Final = 2.0
+REQUEST_TIMEOUT_S: Final = 2.0
 # A change of leader takes no longer than the others wait before they replace one that has died.
 LONGEST_S: Final = ELECTION_MS / 1000
 UPGRADE: Final = "the upgrade"
@@ -51,7 +51,7 @@ ROW: Final = "{:<17} {:<13} {:>6} {:>5} {:>14} {:>21} {:>21}"
 Program = tuple[str, ...]
 
 
-class Upgrade(Trial):
+class UpgradeRun(TestRun):
     def __init__(self, job: Job, directory: Path, old: Program, new: Program) -> None:
         super().__init__(job, directory)
         self._new = new
@@ -67,8 +67,8 @@ class Upgrade(Trial):
 
     async def _hand_over(self) -> None:
         """The leader stops, and returns after the others have taken writes without it."""
-        leader = await steps.a_leader(self.arena)
-        await stop(self.arena, leader)
+        leader = await steps.a_leader(self.fault_context)
+        await stop(self.fault_context, leader)
         await self.steady.all_write()
         await self._start(leader)
 
@@ -76,10 +76,10 @@ class Upgrade(Trial):
         """Followers first, the leader last."""
         old = set(self.cluster.numbers())
         while old:
-            leader = await steps.a_leader(self.arena)
+            leader = await steps.a_leader(self.fault_context)
             number = min(old, key=lambda one: one == leader)
             old.remove(number)
-            await stop(self.arena, number)
+            await stop(self.fault_context, number)
             self.cluster.install(number, self._new)
             await self._start(number)
 
@@ -89,9 +89,11 @@ class Upgrade(Trial):
         deadline = Deadline(HEALTHY_S)
         while True:
             self.cluster.check_alive()
-            with contextlib.suppress(NotSentError, BrokenError, ValueError):
-                answer = await once(self.cluster.address(number), "/health", ASK_S)
-                if answer.document().get("health") == "true":
+            with contextlib.suppress(NotSentError, ConnectionLostError, ValueError):
+                response = await get_once(
+                    self.cluster.address(number), "/health", REQUEST_TIMEOUT_S
+                )
+                if response.document().get("health") == "true":
                     return
             await deadline.wait(lambda: f"not healthy:\n{self.cluster.member(number).log_tail()}")
 
@@ -126,7 +128,7 @@ def run(options: argparse.Namespace) -> int:
         for number, pair in enumerate(pairs):
             fault = Fault(f"upgrade from {pair[0]} to {pair[1]}", 28, steps.heal, MEMBERS)
             job = Job(fault, MEMBERS, options.seed, SECONDS, workloads=WORKLOADS)
-            with Bar(number, len(pairs), job, sys.stderr):
+            with ProgressBar(number, len(pairs), job, sys.stderr):
                 stage, figures = upgraded(job, place, [programs[name] for name in pair])
             print(ROW.format(*pair, *figures), flush=True)
             if stage.verdict != Verdict.PASSED:
@@ -138,14 +140,16 @@ def run(options: argparse.Namespace) -> int:
 def upgraded(job: Job, place: Path, programs: Sequence[Program]) -> tuple[Stage, list[str]]:
     """One upgrade: its verdict, and the figures of its row."""
     old, new = programs
-    stage, trial = run_test(partial(Upgrade, old=old, new=new), job, place_of(job, place))
-    if trial is None:
+    stage, test_run = run_test(
+        partial(UpgradeRun, old=old, new=new), job, stage_directory(job, place)
+    )
+    if test_run is None:
         return stage, ["-"] * 5
-    steady = trial.steady
-    lost = "-" if trial.shown is None else str(len(steady.lost()))
+    steady = test_run.steady
+    lost = "-" if test_run.shown is None else str(len(steady.lost()))
     pauses = [steady.pauses_s.get(name) for name in (UPGRADE, *ALONE)]
-    told = ["-" if pause_s is None else f"{pause_s * 1000:.0f} ms" for pause_s in pauses]
-    return stage, [str(trial.recorder.acknowledged), lost, *told]
+    texts = ["-" if pause_s is None else f"{pause_s * 1000:.0f} ms" for pause_s in pauses]
+    return stage, [str(test_run.recorder.acknowledged), lost, *texts]
 
 
 def installed(wanted: Sequence[Package]) -> dict[str, Program]:

@@ -13,7 +13,7 @@ from jepsen_like.check.explain import Explanation, silent_indexes
 from jepsen_like.check.history import Outcome
 from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.check.order import check_local_reads
-from jepsen_like.check.registers import judge_registers
+from jepsen_like.check.registers import search_registers
 from jepsen_like.check.replay import check_converged, check_final_state, check_real_time, replay
 from jepsen_like.check.responses import check_reads
 from jepsen_like.check.result import CheckResult, Verdict
@@ -27,21 +27,21 @@ if TYPE_CHECKING:
     from jepsen_like.check.model import Model
 
 
-def judge(evidence: Evidence, budget_steps: int = BUDGET_STEPS) -> list[CheckResult]:
-    return _Judge(evidence, budget_steps).findings()
+def check_history(evidence: Evidence, budget_steps: int = BUDGET_STEPS) -> list[CheckResult]:
+    return _HistoryChecker(evidence, budget_steps).findings()
 
 
-class _Missing(Exception):
+class _Undecided(Exception):
     """A checker cannot judge, since one that it rests on found no answer."""
 
 
-class _Judge:
+class _HistoryChecker:
     """Asks the checkers in the order in which they rest on each other."""
 
     def __init__(self, evidence: Evidence, budget_steps: int) -> None:
         self._evidence = evidence
         self._budget_steps = budget_steps
-        self._answered: list[Operation] = [
+        self._completed: list[Operation] = [
             o for o in evidence.operations if o.outcome in (Outcome.OK, Outcome.REFUSED)
         ]
         self._coverage: Coverage | None = None
@@ -65,9 +65,9 @@ class _Judge:
             "registers": self._registers,
             "progress": self._progress,
         }
-        return [self._ask(name, checker) for name, checker in checkers.items()]
+        return [self._run_checker(name, checker) for name, checker in checkers.items()]
 
-    def _ask(self, name: str, checker: Callable[[], str]) -> CheckResult:
+    def _run_checker(self, name: str, checker: Callable[[], str]) -> CheckResult:
         try:
             return CheckResult(Verdict.PASSED, checker(), name)
         except Violation as violation:
@@ -75,7 +75,7 @@ class _Judge:
             if rests and self._unseen:  # changes that no watcher saw may explain it
                 return CheckResult(Verdict.UNKNOWN, f"with changes out of sight: {violation}", name)
             return CheckResult(Verdict.FAILED, str(violation), name)
-        except _Missing as missing:
+        except _Undecided as missing:
             return CheckResult(Verdict.UNKNOWN, str(missing), name)
 
     # --- what the others need ---------------------------------------------------------
@@ -88,7 +88,7 @@ class _Judge:
 
     def _order(self) -> str:
         if self._coverage is None:
-            raise _Missing("watchers contradict each other")
+            raise _Undecided("watchers contradict each other")
         self._explained = Explanation(self._evidence.operations, self._coverage)
         return (
             f"{len(self._explained.by_index)} changes explained, "
@@ -99,25 +99,25 @@ class _Judge:
     def _sight(self) -> str:
         explained = self._explanation()
         looks = [look.store_index for look in self._evidence.finals]
-        highest = max([operation.index for operation in self._answered] + looks, default=0)
+        highest = max([operation.index for operation in self._completed] + looks, default=0)
         counts = silent_indexes(explained, highest)
         self._unseen = counts["unseen"]
         if self._unseen:
-            raise _Missing(f"{self._unseen} of {highest} changes were seen by nobody")
+            raise _Undecided(f"{self._unseen} of {highest} changes were seen by nobody")
         return f"{counts['bookkeeping']} of {highest} changes are the server's own"
 
     def _replay(self) -> str:
         self._model = replay(self._explanation())
-        return f"the model agrees with {len(self._answered)} answers"
+        return f"the model agrees with {len(self._completed)} answers"
 
     def _explanation(self) -> Explanation:
         if self._explained is None:
-            raise _Missing("there is no order of changes")
+            raise _Undecided("there is no order of changes")
         return self._explained
 
     def _replayed(self) -> Model:
         if self._model is None:
-            raise _Missing("there is no state to compare with")
+            raise _Undecided("there is no state to compare with")
         return self._model
 
     # --- promises -----------------------------------------------------------------------
@@ -127,12 +127,12 @@ class _Judge:
         return "index order is the order of time"
 
     def _local_reads(self) -> str:
-        check_local_reads(self._answered)
-        lives = len({operation.member for operation in self._answered})
-        return f"nothing went back on a member in {lives} lives"
+        check_local_reads(self._completed)
+        incarnations = len({operation.member for operation in self._completed})
+        return f"nothing went back on a member in {incarnations} lives"
 
     def _reads(self) -> str:
-        reads = [operation for operation in self._answered if operation.request is None]
+        reads = [operation for operation in self._completed if operation.request is None]
         check_reads(reads, self._replayed())
         return f"{len(reads)} reads show the state of their index"
 
@@ -152,25 +152,27 @@ class _Judge:
     def _final_state(self) -> str:
         model = self._replayed()
         if not self._evidence.finals:
-            raise _Missing("nobody looked in the end")
+            raise _Undecided("nobody looked in the end")
         for final in self._evidence.finals:
             check_final_state(model, final.document, [final.root])
         return f"{len(self._evidence.finals)} members show what the changes lead to"
 
     def _convergence(self) -> str:
         if not self._evidence.finals:
-            raise _Missing("nobody looked in the end")
+            raise _Undecided("nobody looked in the end")
         check_converged(self._evidence.finals)
         return f"{len(self._evidence.finals)} members show the same"
 
     def _registers(self) -> str:
-        results = judge_registers(self._evidence.operations, budget_steps=self._budget_steps)
+        results = search_registers(self._evidence.operations, budget_steps=self._budget_steps)
         for path, result in results.items():
             if result.verdict is Verdict.FAILED:
                 raise Violation(f"{path.decode()}: {result.explanation}")
         unknown = [path for path, one in results.items() if one.verdict is Verdict.UNKNOWN]
         if unknown:
-            raise _Missing(f"no verdict within the budget on {len(unknown)} of {len(results)} keys")
+            raise _Undecided(
+                f"no verdict within the budget on {len(unknown)} of {len(results)} keys"
+            )
         steps = sum(result.steps for result in results.values())
         return f"{len(results)} keys are linearizable, found in {steps} steps"
 
@@ -184,4 +186,4 @@ class _Judge:
         return f"{written} writes were acknowledged"
 
     def _acknowledged(self) -> list[Operation]:
-        return [operation for operation in self._answered if operation.outcome is Outcome.OK]
+        return [operation for operation in self._completed if operation.outcome is Outcome.OK]

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from jepsen_like.check import records
-from jepsen_like.check.checkers import judge
+from jepsen_like.check.checkers import check_history
 from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.check.result import worst
 from jepsen_like.options import error_text, natural, set_help
@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
             print(error_text(error), file=sys.stderr)
             statuses.append(2)
             continue
-        findings = judge(evidence, options.budget)
+        findings = check_history(evidence, options.budget)
         print(f"{name}: {evidence.server}, {len(evidence.operations)} operations")
         for finding in findings:
             print(f"  {finding.checker:<12} {finding.verdict:<8} {finding.text}")

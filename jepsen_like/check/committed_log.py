@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.model import Change, Model, RefusedRequest
+from jepsen_like.check.model import Change, Model, Rejection
 from jepsen_like.check.order import sweep
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, decode_conf_change
 from kvraft.core.replica import membership
@@ -43,41 +43,52 @@ class Tally:
         self.state = int(count), int(checksum)
 
 
-def check_commands(commands: Iterable[Operation], agreed: AgreedLog) -> None:
+def check_commands(commands: Iterable[Operation], agreed: CommittedLog) -> None:
     """Each command was carried out once if answered, not at all if it failed, in real-time order.
 
     An answered operation has the command's place in the log as its `index`, and the machine's
     answer as its `action`. Raises Violation.
     """
-    answered = []
+    completed = []
     for operation in commands:
         found = agreed.by_tag.get(operation.tag, [])
         if len(found) > 1 or (found and operation.outcome is Outcome.FAILED):
             raise Violation(f"carried out {len(found)} times: {operation.describe()}")
         if operation.outcome is not Outcome.OK:
             continue
-        told = (operation.index, operation.action)
-        if not found or told != (found[0].entry.index, repr(found[0].answer)):
-            raise Violation(f"the log has {found and found[0].answer}: {operation.describe()}")
-        answered.append(operation)
-    _check_order(answered)
+        reported = (operation.index, operation.action)
+        if not found or reported != (found[0].entry.index, repr(found[0].command_result)):
+            raise Violation(
+                f"the log has {found and found[0].command_result}: {operation.describe()}"
+            )
+        completed.append(operation)
+    _check_order(completed)
 
 
-def _check_order(answered: list[Operation]) -> None:
+def _check_order(completed: list[Operation]) -> None:
     latest = 0
-    for operation, ended in sweep(answered, lambda o: o.invoked_ns, lambda o: o.ended_ns):
+    for operation, ended in sweep(completed, lambda o: o.invoked_ns, lambda o: o.ended_ns):
         latest = max([latest, *(other.index for other in ended)])
         if operation.index <= latest:
             raise Violation(f"began after another had ended at {latest}: {operation.describe()}")
 
 
-Result = Change | RefusedRequest | None
+Result = Change | Rejection | None
 
 
 class Applied:
     """One entry of the agreed log and what it did."""
 
-    __slots__ = ("answer", "at_ns", "changes", "entry", "request", "result", "store_index", "term")
+    __slots__ = (
+        "command_result",
+        "at_ns",
+        "changes",
+        "entry",
+        "request",
+        "result",
+        "store_index",
+        "term",
+    )
 
     def __init__(self, entry: Entry, at_ns: int, term: int) -> None:
         """`term`: that of the first member to apply it; a later leader may have committed it."""
@@ -86,12 +97,12 @@ class Applied:
         self.term = term
         self.request: Request | None = None
         self.result: Result = None
-        self.answer: object = None  # of the state machine, to a command
+        self.command_result: object = None  # of the state machine, to a command
         self.changes: list[Change] = []
         self.store_index = 0
 
 
-class AgreedLog:
+class CommittedLog:
     """All entries that any member has applied, in order."""
 
     def __init__(self, tag_of: TagOf, now_ns: Callable[[], int] = lambda: 0) -> None:
@@ -134,7 +145,7 @@ class AgreedLog:
             _, request = decode_request(entry.data)
             record.request = request
             if request.op == Op.COMMAND:
-                record.answer = self.tally.apply(request.value, entry.index)
+                record.command_result = self.tally.apply(request.value, entry.index)
             result = execute(self.model, request)
             if isinstance(result, list):
                 record.changes = result
@@ -152,10 +163,10 @@ class AgreedLog:
         context = membership.decode_context(change.context)
         assert context is not None, "nobody writes such a context here"
         members = membership.members_from_records(self.model.records)
-        refusal = None
+        rejection = None
         if change.kind != ConfChangeKind.PROMOTE:
-            refusal = membership.validation_error(members, self._is_removed, change, context)
-        if refusal is None:
+            rejection = membership.validation_error(members, self._is_removed, change, context)
+        if rejection is None:
             self._note_members(change)
             self.changes[context.request] = self.changes.get(context.request, 0) + 1
             for write in membership.writes_of(change, context, self.model.records.get):
@@ -202,7 +213,7 @@ class TagOf:
         return request.value or request.prev_value
 
 
-def execute(model: Model, request: Request) -> Change | RefusedRequest | list[Change]:
+def execute(model: Model, request: Request) -> Change | Rejection | list[Change]:
     """Carry out one request on the model."""
     op, path, ttl = request.op, request.path, request.ttl_seconds
     value = None if request.directory else request.value

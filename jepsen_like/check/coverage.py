@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 EVERYTHING: Final = b"/"
 
 
-class Seen(NamedTuple):
+class ReceivedEvent(NamedTuple):
     """One event as a watcher was told it."""
 
     change_index: int
@@ -43,7 +43,7 @@ class Session:
         self.member = member
         self.first_index = first_index
         self.root = root
-        self.events: list[Seen] = []
+        self.events: list[ReceivedEvent] = []
 
     @property
     def last_index(self) -> int:
@@ -52,7 +52,7 @@ class Session:
 
 
 class Coverage(NamedTuple):
-    events: dict[int, Seen]
+    events: dict[int, ReceivedEvent]
     ranges: list[tuple[int, int]]
     """Disjoint and ascending: within them nothing was missed, below any of the roots."""
     roots: tuple[bytes, ...] = ()
@@ -83,9 +83,9 @@ def merge(sessions: Sequence[Session]) -> Coverage:
     return Coverage(events, intersect(joined), tuple(sorted(roots)))
 
 
-def by_index(received: Iterable[Seen]) -> dict[int, Seen]:
+def by_index(received: Iterable[ReceivedEvent]) -> dict[int, ReceivedEvent]:
     """The earliest copy of each event. Raises Violation if two copies differ."""
-    events: dict[int, Seen] = {}
+    events: dict[int, ReceivedEvent] = {}
     for seen in received:
         known = events.setdefault(seen.change_index, seen)
         if known.text != seen.text and not _same(known.document, seen.document):

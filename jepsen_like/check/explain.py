@@ -18,7 +18,7 @@ from kvraft.core.store.request import Op, Request
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from jepsen_like.check.coverage import Coverage, Seen
+    from jepsen_like.check.coverage import Coverage, ReceivedEvent
 
 ACTIONS: Final = {
     Op.SET: "set",
@@ -43,7 +43,7 @@ class Explanation:
         self.operations = operations
         self.coverage = coverage
         self.by_index: dict[int, Operation] = {}
-        self.expiries: dict[int, Seen] = {}
+        self.expiries: dict[int, ReceivedEvent] = {}
         self._place_acknowledged()
         self._place_seen()
         self._place_silent()
@@ -69,7 +69,7 @@ class Explanation:
 
     def _place_seen(self) -> None:
         """Find the writes behind events that belong to no acknowledged one."""
-        candidates = self._unanswered(Outcome.UNKNOWN)
+        candidates = self._writes_with(Outcome.UNKNOWN)
         for index, seen in sorted(self.coverage.events.items()):
             if index in self.by_index:
                 continue
@@ -78,7 +78,7 @@ class Explanation:
                 continue
             found = _take(candidates, seen)
             if found is None:
-                denied = _take(self._unanswered(Outcome.FAILED), seen)
+                denied = _take(self._writes_with(Outcome.FAILED), seen)
                 if denied is not None:
                     raise Violation(f"answered failed, yet done: {denied.describe()}")
                 raise Violation(
@@ -86,7 +86,7 @@ class Explanation:
                 )
             self.by_index[index] = found
 
-    def _unanswered(self, outcome: Outcome) -> dict[Key, list[Operation]]:
+    def _writes_with(self, outcome: Outcome) -> dict[Key, list[Operation]]:
         found: dict[Key, list[Operation]] = defaultdict(list)
         for operation in sorted(self.operations, key=lambda one: one.invoked_ns):
             if operation.outcome is outcome and operation.request is not None:
@@ -155,7 +155,7 @@ def _key_of_request(request: Request) -> Key:
     return ACTIONS[op], path, b"" if deletes or request.directory else request.value
 
 
-def _take(candidates: dict[Key, list[Operation]], seen: Seen) -> Operation | None:
+def _take(candidates: dict[Key, list[Operation]], seen: ReceivedEvent) -> Operation | None:
     """Find the operation behind an event, the earliest if there are several, and use it up."""
     action, path = seen.document["action"], seen.key
     value = value_of(seen.document["node"]) or b""

@@ -113,7 +113,7 @@ class History:
         self.watches: list[Watch] = []
 
 
-class LastLook(NamedTuple):
+class FinalRead(NamedTuple):
     """The content of a directory at one member after all faults had ended."""
 
     member: int
@@ -146,7 +146,7 @@ class Evidence:
     operations: list[Operation] = field(default_factory=list)
     watches: list[Watch] = field(default_factory=list)
     sessions: list[Session] = field(default_factory=list)
-    finals: list[LastLook] = field(default_factory=list)
+    finals: list[FinalRead] = field(default_factory=list)
     moments: list[Moment] = field(default_factory=list)
     writes_expected: int = 1
     """Fewer acknowledged writes prove nothing."""

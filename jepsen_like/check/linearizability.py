@@ -29,7 +29,7 @@ CACHE_LIMIT: Final = 2_000_000  # combinations remembered; about 200 MB at 200 c
 SHOWN_CALLS: Final = 12  # of the longest explanation, its end
 
 
-class Needs(Enum):
+class Precondition(Enum):
     """The state that a call needs to have had its answer."""
 
     ANYTHING = "anything"
@@ -56,20 +56,20 @@ class Call(NamedTuple):
     invoked_ns: int
     ended_ns: int | None
     """None if it is unknown whether it was done."""
-    needs: Needs
+    needs: Precondition
     value: bytes | None
     leaves: bytes | None | Keep
     """The state afterwards."""
 
 
-class Result(NamedTuple):
+class SearchResult(NamedTuple):
     verdict: Verdict
     steps: int
     explanation: str
     """Why it is a violation, or why there is no verdict; lines for people."""
 
 
-def search(calls: Sequence[Call], budget_steps: int = BUDGET_STEPS) -> Result:
+def search(calls: Sequence[Call], budget_steps: int = BUDGET_STEPS) -> SearchResult:
     """Look for an order of `calls`, beginning without a key, that agrees with answers and time."""
     return _Search(calls).run(budget_steps)
 
@@ -96,10 +96,14 @@ class _Search:
         self.needs: list[int] = []  # of each call: the state, `_ANYTHING` or `_OTHER`
         self.unlike: list[int] = []  # with `_OTHER`: the state that it must not be
         self.leaves: list[int] = []  # the state after it, or `_KEEP`
-        met = {call.value for call in self.calls if call.needs is not Needs.ANYTHING}
+        met = {call.value for call in self.calls if call.needs is not Precondition.ANYTHING}
         for call in self.calls:
-            plain = self._number(call.value) if call.needs is not Needs.ANYTHING else _ABSENT
-            kinds = {Needs.ANYTHING: _ANYTHING, Needs.EQUAL: plain, Needs.OTHER: _OTHER}
+            plain = self._number(call.value) if call.needs is not Precondition.ANYTHING else _ABSENT
+            kinds = {
+                Precondition.ANYTHING: _ANYTHING,
+                Precondition.EQUAL: plain,
+                Precondition.OTHER: _OTHER,
+            }
             self.needs.append(kinds[call.needs])
             self.unlike.append(plain)
             self.leaves.append(self._state_after(call, met))
@@ -153,7 +157,7 @@ class _Search:
             last = place
         self.next[last], self.previous[self.head] = self.head, last
 
-    def run(self, budget_steps: int) -> Result:
+    def run(self, budget_steps: int) -> SearchResult:
         """One long loop with local names: the search spends its time here."""
         following, previous, head = self.next, self.previous, self.head
         needs, unlike, leaves, twins = self.needs, self.unlike, self.leaves, self.twins
@@ -167,7 +171,7 @@ class _Search:
         while left:
             steps += 1
             if steps > budget_steps or len(seen) > CACHE_LIMIT:
-                return Result(Verdict.UNKNOWN, steps, self._gave_up(len(seen)))
+                return SearchResult(Verdict.UNKNOWN, steps, self._gave_up(len(seen)))
             if not place & 1:  # never the head: what is left has its return before it
                 n = place >> 1
                 need = needs[n]
@@ -202,9 +206,9 @@ class _Search:
                 if leaves[n] >= 0:
                     break
             else:
-                return Result(Verdict.FAILED, steps, self._explain())
+                return SearchResult(Verdict.FAILED, steps, self._explain())
             place = following[2 * n]
-        return Result(Verdict.PASSED, steps, "")
+        return SearchResult(Verdict.PASSED, steps, "")
 
     def _lift(self, n: int, lasting: bool) -> None:
         following, previous = self.next, self.previous
@@ -247,7 +251,7 @@ def _shown(state: bytes | None) -> str:
 def _useful(calls: Sequence[Call]) -> list[Call]:
     """Leave out what cannot help: unanswered reads, and unanswered writes that no client met."""
     kept = [call for call in calls if call.ended_ns is not None or call.leaves is not KEEP]
-    if any(call.needs is Needs.OTHER for call in kept):  # any value at all may help these
+    if any(call.needs is Precondition.OTHER for call in kept):  # any value at all may help these
         return kept
-    met = {call.value for call in kept if call.needs is Needs.EQUAL}
+    met = {call.value for call in kept if call.needs is Precondition.EQUAL}
     return [call for call in kept if call.ended_ns is not None or call.leaves in met]

@@ -48,7 +48,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedRequest:
+class Rejection:
     """A request that changed nothing, and why."""
 
     kind: str
@@ -129,19 +129,19 @@ class Model:
         self.changes.append(change)
         return change
 
-    def _refuse(self, kind: str, cause: bytes) -> RefusedRequest:
-        return RefusedRequest(kind, cause, self.index)
+    def _reject(self, kind: str, cause: bytes) -> Rejection:
+        return Rejection(kind, cause, self.index)
 
-    def _obstacle(self, path: bytes) -> RefusedRequest | None:
+    def _obstacle(self, path: bytes) -> Rejection | None:
         """The first thing between the root and `path` that is no directory."""
         walked = b""
         for part in path.split(b"/")[1:-1]:
             walked += b"/" + part
             node = self.nodes.get(walked)
             if node is None:
-                return self._refuse("KEY_NOT_FOUND", walked)
+                return self._reject("KEY_NOT_FOUND", walked)
             if node.value is not None:
-                return self._refuse("NOT_A_DIRECTORY", walked)
+                return self._reject("NOT_A_DIRECTORY", walked)
         return None
 
     def _put(self, path: bytes, node: Node) -> None:
@@ -171,25 +171,25 @@ class Model:
         time_ns = (late_ns + (1 << 63)) % (1 << 64) - (1 << 63)
         return 0 if new and time_ns != late_ns and time_ns < YEAR_2000_NS else time_ns
 
-    def _unmakeable(self, path: bytes) -> RefusedRequest | None:
+    def _unmakeable(self, path: bytes) -> Rejection | None:
         """Why no key can be at `path`; directories that are missing are made."""
         if path == ROOT:
-            return self._refuse("ROOT_READ_ONLY", ROOT)
+            return self._reject("ROOT_READ_ONLY", ROOT)
         obstacle = self._obstacle(path)
         return None if obstacle is None or obstacle.kind == "KEY_NOT_FOUND" else obstacle
 
     def set(
         self, path: bytes, value: bytes | None, ttl: int | None, refresh: bool
-    ) -> Change | RefusedRequest:
+    ) -> Change | Rejection:
         """Replace or create; `value` None makes a directory."""
         obstacle = self._unmakeable(path)
         if obstacle is not None:
             return obstacle
         old = self.nodes.get(path)
         if old is None and refresh:
-            return self._obstacle(path) or self._refuse("KEY_NOT_FOUND", path)
+            return self._obstacle(path) or self._reject("KEY_NOT_FOUND", path)
         if old is not None and old.value is None:
-            return self._refuse("NOT_A_FILE", path)
+            return self._reject("NOT_A_FILE", path)
         if refresh and old is not None and value is not None:
             value = old.value
         self.index += 1
@@ -197,40 +197,38 @@ class Model:
         self._put(path, node)
         return self._changed("set", path, node, old, silent=refresh)
 
-    def create(self, path: bytes, value: bytes | None, ttl: int | None) -> Change | RefusedRequest:
+    def create(self, path: bytes, value: bytes | None, ttl: int | None) -> Change | Rejection:
         obstacle = self._unmakeable(path)
         if obstacle is not None:
             return obstacle
         if path in self.nodes:
-            return self._refuse("KEY_EXISTS", path)
+            return self._reject("KEY_EXISTS", path)
         self.index += 1
         node = Node(value, self.index, self.index, self.expiration(ttl, new=True))
         self._put(path, node)
         return self._changed("create", path, node, None)
 
-    def in_order(
-        self, path: bytes, value: bytes | None, ttl: int | None
-    ) -> Change | RefusedRequest:
+    def in_order(self, path: bytes, value: bytes | None, ttl: int | None) -> Change | Rejection:
         """Make a key named after the next index below `path`."""
         prefix = b"" if path == ROOT else path
         return self.create(prefix + b"/%020d" % (self.index + 1), value, ttl)
 
-    def _existing(self, path: bytes) -> Node | RefusedRequest:
+    def _existing(self, path: bytes) -> Node | Rejection:
         if path == ROOT:
-            return self._refuse("ROOT_READ_ONLY", ROOT)
+            return self._reject("ROOT_READ_ONLY", ROOT)
         obstacle = self._obstacle(path)
         if obstacle is not None:
             return obstacle
-        return self.nodes.get(path) or self._refuse("KEY_NOT_FOUND", path)
+        return self.nodes.get(path) or self._reject("KEY_NOT_FOUND", path)
 
     def update(
         self, path: bytes, value: bytes, ttl: int | None, refresh: bool
-    ) -> Change | RefusedRequest:
+    ) -> Change | Rejection:
         old = self._existing(path)
-        if isinstance(old, RefusedRequest):
+        if isinstance(old, Rejection):
             return old
         if old.value is None and value and not refresh:
-            return self._refuse("NOT_A_FILE", path)
+            return self._reject("NOT_A_FILE", path)
         self.index += 1
         if old.value is None:
             kept = old._replace(expiration_ns=self.expiration(ttl))
@@ -243,18 +241,18 @@ class Model:
         self._store(path, node)
         return self._changed("update", path, node, old, silent=refresh)
 
-    def _compare(self, path: bytes, value: bytes, index: int) -> Node | RefusedRequest:
+    def _compare(self, path: bytes, value: bytes, index: int) -> Node | Rejection:
         old = self._existing(path)
-        if isinstance(old, RefusedRequest):
+        if isinstance(old, Rejection):
             return old
         if old.value is None:
-            return self._refuse("NOT_A_FILE", path)
+            return self._reject("NOT_A_FILE", path)
         differences = []
         if value and value != old.value:
             differences.append(b"[%b != %b]" % (value, old.value))
         if index and index != old.modified:
             differences.append(b"[%d != %d]" % (index, old.modified))
-        return self._refuse("COMPARE_FAILED", b" ".join(differences)) if differences else old
+        return self._reject("COMPARE_FAILED", b" ".join(differences)) if differences else old
 
     def compare_and_swap(
         self,
@@ -264,9 +262,9 @@ class Model:
         prev_value: bytes,
         prev_index: int,
         refresh: bool = False,
-    ) -> Change | RefusedRequest:
+    ) -> Change | Rejection:
         old = self._compare(path, prev_value, prev_index)
-        if isinstance(old, RefusedRequest):
+        if isinstance(old, Rejection):
             return old
         self.index += 1
         text = old.value if refresh else value
@@ -276,25 +274,25 @@ class Model:
 
     def compare_and_delete(
         self, path: bytes, prev_value: bytes, prev_index: int
-    ) -> Change | RefusedRequest:
+    ) -> Change | Rejection:
         if path == ROOT:
-            return self._refuse("NOT_A_FILE", b"")
+            return self._reject("NOT_A_FILE", b"")
         old = self._compare(path, prev_value, prev_index)
-        if isinstance(old, RefusedRequest):
+        if isinstance(old, Rejection):
             return old
         self.index += 1
         gone = self._remove(path)
         return self._changed("compareAndDelete", path, None, old, removed=gone)
 
-    def delete(self, path: bytes, directory: bool, recursive: bool) -> Change | RefusedRequest:
+    def delete(self, path: bytes, directory: bool, recursive: bool) -> Change | Rejection:
         old = self._existing(path)
-        if isinstance(old, RefusedRequest):
+        if isinstance(old, Rejection):
             return old
         if old.value is None:
             if not (directory or recursive):
-                return self._refuse("NOT_A_FILE", path)
+                return self._reject("NOT_A_FILE", path)
             if not recursive and self._present.get(path):
-                return self._refuse("DIRECTORY_NOT_EMPTY", path)
+                return self._reject("DIRECTORY_NOT_EMPTY", path)
         self.index += 1
         gone = self._remove(path)
         return self._changed("delete", path, None, old, removed=gone)
@@ -315,32 +313,32 @@ class Model:
                 done.append(change)
         return done
 
-    def expire(self, path: bytes) -> Change | RefusedRequest:
+    def expire(self, path: bytes) -> Change | Rejection:
         """Remove a key that has a ttl; whether its time has come is for the caller to know."""
         old = self._existing(path)
-        if isinstance(old, RefusedRequest):
+        if isinstance(old, Rejection):
             return old
         if not old.expiration_ns:
-            return self._refuse("NO_TTL", path)
+            return self._reject("NO_TTL", path)
         self.index += 1
         gone = self._remove(path)
         return self._changed("expire", path, None, old, removed=gone)
 
-    def put_record(self, name: bytes, value: bytes, create: bool) -> Change | RefusedRequest:
+    def put_record(self, name: bytes, value: bytes, create: bool) -> Change | Rejection:
         """The server's own bookkeeping: takes an index, is no event."""
         if create and name in self.records:
-            return self._refuse("KEY_EXISTS", name)
+            return self._reject("KEY_EXISTS", name)
         self.index += 1
         self.records[name] = value
         return self._changed("record", name, None, None, silent=True)
 
-    def delete_record(self, name: bytes, below: bool = False) -> Change | RefusedRequest:
+    def delete_record(self, name: bytes, below: bool = False) -> Change | Rejection:
         """Remove a record, or all below a name."""
         names = [
             one for one in self.records if one == name or below and one.startswith(name + b"/")
         ]
         if not names:
-            return self._refuse("KEY_NOT_FOUND", name)
+            return self._reject("KEY_NOT_FOUND", name)
         self.index += 1
         for one in names:
             del self.records[one]

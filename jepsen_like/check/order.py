@@ -30,12 +30,12 @@ def check_local_reads(operations: Iterable[Operation]) -> None:
 
     `Operation.member` names one process of a member: another one after each start.
     """
-    lives: dict[int, list[Operation]] = {}
+    incarnations: dict[int, list[Operation]] = {}
     for operation in operations:
         if operation.outcome in (Outcome.OK, Outcome.REFUSED):
-            lives.setdefault(operation.member, []).append(operation)
-    for answered in lives.values():
-        _check_sweep(answered)
+            incarnations.setdefault(operation.member, []).append(operation)
+    for completed in incarnations.values():
+        _check_sweep(completed)
 
 
 def sweep(

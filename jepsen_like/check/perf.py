@@ -71,25 +71,25 @@ def recoveries_s(ends_ns: Sequence[int], healed_ns: Iterable[int]) -> list[float
 
 def slices(operations: Iterable[Operation], began_ns: int, ended_ns: int) -> list[Slice]:
     """Each tenth of a second: what was answered in it, and how fast."""
-    answers: dict[int, Counter[str]] = defaultdict(Counter)
+    responses: dict[int, Counter[str]] = defaultdict(Counter)
     latencies: dict[int, list[float]] = defaultdict(list)
     for operation in operations:
         if not began_ns <= operation.ended_ns <= ended_ns:
             continue
         number = (operation.ended_ns - began_ns) // SLICE_NS
-        answers[number][_outcome(operation)] += 1
+        responses[number][_outcome(operation)] += 1
         if operation.outcome is Outcome.OK:
             latencies[number].append(_latency_ms(operation))
     found = []
     for number in range((ended_ns - began_ns) // SLICE_NS + 1):
-        told, taken = answers[number], sorted(latencies[number])
+        reported, taken = responses[number], sorted(latencies[number])
         found.append(
             Slice(
                 at_s=round(number * SLICE_NS / NS_PER_S, 1),
-                ok=told["ok"],
-                refused=told["refused"],
-                failed=told["failed"],
-                unknown=told["unknown"],
+                ok=reported["ok"],
+                refused=reported["refused"],
+                failed=reported["failed"],
+                unknown=reported["unknown"],
                 p50_ms=quantile(taken, 0.5),
                 p99_ms=quantile(taken, 0.99),
                 longest_ms=quantile(taken, 1.0),

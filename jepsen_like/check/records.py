@@ -18,11 +18,11 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any, Final
 
-from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.history import (
     Delivered,
     Evidence,
-    LastLook,
+    FinalRead,
     Moment,
     Operation,
     Outcome,
@@ -98,7 +98,7 @@ def _take(evidence: Evidence, number: int, record: dict[str, Any]) -> None:
         "operation": lambda: evidence.operations.append(_operation_of(record)),
         "session": lambda: evidence.sessions.append(_session_of(record)),
         "watch": lambda: evidence.watches.append(_watch_of(record)),
-        "look": lambda: evidence.finals.append(_look_of(record)),
+        "look": lambda: evidence.finals.append(_final_read_of(record)),
         "moment": lambda: evidence.moments.append(Moment(**record)),
     }
     if kind not in takers:
@@ -225,7 +225,7 @@ def _session_of(record: dict[str, Any]) -> Session:
     for at_ns, document in record["events"]:
         text = json.dumps(document).encode()
         place = document["node"]["modifiedIndex"]
-        session.events.append(Seen(place, text, document, at_ns))
+        session.events.append(ReceivedEvent(place, text, document, at_ns))
     return session
 
 
@@ -258,5 +258,5 @@ def _watch_of(record: dict[str, Any]) -> Watch:
     return watch
 
 
-def _look_of(record: dict[str, Any]) -> LastLook:
-    return LastLook(**record | {"root": _data(record["root"])})
+def _final_read_of(record: dict[str, Any]) -> FinalRead:
+    return FinalRead(**record | {"root": _data(record["root"])})

@@ -12,21 +12,29 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.linearizability import BUDGET_STEPS, KEEP, Call, Keep, Needs, Result, search
+from jepsen_like.check.linearizability import (
+    BUDGET_STEPS,
+    KEEP,
+    Call,
+    Keep,
+    Precondition,
+    SearchResult,
+    search,
+)
 from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-PLAIN_REFUSALS: Final = frozenset({"KEY_NOT_FOUND", "COMPARE_FAILED", "KEY_EXISTS"})
+REGISTER_ERRORS: Final = frozenset({"KEY_NOT_FOUND", "COMPARE_FAILED", "KEY_EXISTS"})
 CLIENTS_MAX: Final = 6  # five at work, and one that reads in the end
 CALLS_MAX: Final = 250  # the search is exponential in those of unknown outcome
 UNKNOWN_MAX: Final = 40  # of these, where the checkers that use the index have the whole order
 REMOVING: Final = (Op.DELETE, Op.COMPARE_AND_DELETE)
 
 
-def judge_registers(
+def search_registers(
     operations: Iterable[Operation],
     *,
     local: bool = False,
@@ -34,7 +42,7 @@ def judge_registers(
     clients_max: int = CLIENTS_MAX,
     calls_max: int = CALLS_MAX,
     unknown_max: int = CALLS_MAX,
-) -> dict[bytes, Result]:
+) -> dict[bytes, SearchResult]:
     """Search the registers of the history. `local`: plain reads, too, as if they promised it.
 
     Those that more clients used, or more often, than a search can cope with are left to the
@@ -58,7 +66,7 @@ def judge_registers(
 
 def check_registers(operations: Iterable[Operation]) -> None:
     """No register of the history may be without an order that explains it."""
-    for path, result in judge_registers(operations, unknown_max=UNKNOWN_MAX).items():
+    for path, result in search_registers(operations, unknown_max=UNKNOWN_MAX).items():
         if result.verdict is not Verdict.PASSED:
             raise Violation(f"{path.decode()} is no register: {result.explanation}")
 
@@ -97,7 +105,7 @@ def _parents(path: bytes) -> list[bytes]:
 
 def _is_plain(operation: Operation) -> bool:
     request = operation.request
-    if operation.outcome is Outcome.REFUSED and operation.error not in PLAIN_REFUSALS:
+    if operation.outcome is Outcome.REFUSED and operation.error not in REGISTER_ERRORS:
         return False
     if request is None:
         directory = operation.outcome is Outcome.OK and operation.node_value is None
@@ -115,9 +123,9 @@ def _call(operation: Operation, *, local: bool) -> Call | None:
         return None
     leaves: bytes | None | Keep = KEEP
     if outcome is Outcome.REFUSED or request is None:
-        needs, value = _of_answer(operation)
+        needs, value = _of_response(operation)
     elif outcome is Outcome.OK:
-        needs = Needs.EQUAL
+        needs = Precondition.EQUAL
         value = None if operation.previous is None else operation.previous[0]
         leaves = None if request.op in REMOVING else operation.node_value
     else:
@@ -127,36 +135,36 @@ def _call(operation: Operation, *, local: bool) -> Call | None:
     return Call(_text(operation), operation.invoked_ns, ended_ns, needs, value, leaves)
 
 
-def _of_answer(operation: Operation) -> tuple[Needs, bytes | None]:
+def _of_response(operation: Operation) -> tuple[Precondition, bytes | None]:
     """The state that a read, or a refusal, tells of."""
     if operation.outcome is Outcome.OK:
-        return Needs.EQUAL, operation.node_value
+        return Precondition.EQUAL, operation.node_value
     if operation.error == "KEY_NOT_FOUND":
-        return Needs.EQUAL, None
+        return Precondition.EQUAL, None
     request = operation.request
     compared = operation.error == "COMPARE_FAILED" and request is not None
     if compared and request is not None and request.prev_value and not request.prev_index:
-        return Needs.OTHER, request.prev_value
-    return Needs.OTHER, None
+        return Precondition.OTHER, request.prev_value
+    return Precondition.OTHER, None
 
 
-def _of_condition(request: Request) -> tuple[Needs, bytes | None]:
+def _of_condition(request: Request) -> tuple[Precondition, bytes | None]:
     """The state that a request needs to be carried out."""
     if request.op == Op.SET:
-        return Needs.ANYTHING, None
+        return Precondition.ANYTHING, None
     if request.op == Op.CREATE:
-        return Needs.EQUAL, None
+        return Precondition.EQUAL, None
     if request.prev_value:
-        return Needs.EQUAL, request.prev_value
-    return Needs.OTHER, None
+        return Precondition.EQUAL, request.prev_value
+    return Precondition.OTHER, None
 
 
 def _text(operation: Operation) -> str:
     request, outcome = operation.request, operation.outcome
-    told = operation.error if outcome is Outcome.REFUSED else outcome.value
+    reported = operation.error if outcome is Outcome.REFUSED else outcome.value
     if request is None:
         what = "quorum read" if operation.quorum else "read"
-        told = repr(operation.node_value) if outcome is Outcome.OK else told
+        reported = repr(operation.node_value) if outcome is Outcome.OK else reported
     else:
         what = Op(request.op).name.lower()
         if request.op not in REMOVING:
@@ -167,4 +175,4 @@ def _text(operation: Operation) -> str:
             what += f" if version {request.prev_index}"
     start, end = operation.invoked_ns / 1e6, operation.ended_ns / 1e6
     until = f"{end:.1f}" if outcome is not Outcome.UNKNOWN else "..."
-    return f"[{start:.1f} .. {until} ms] client {operation.client}: {what}: {told}"
+    return f"[{start:.1f} .. {until} ms] client {operation.client}: {what}: {reported}"

@@ -14,16 +14,16 @@ from jepsen_like.check.committed_log import execute
 from jepsen_like.check.coverage import EVERYTHING, below
 from jepsen_like.check.explain import previous_of
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.model import Change, Model, Node, RefusedRequest
+from jepsen_like.check.model import Change, Model, Node, Rejection
 from jepsen_like.check.order import check_order
-from jepsen_like.check.responses import check_answer
+from jepsen_like.check.responses import check_response
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from jepsen_like.check.coverage import Seen
+    from jepsen_like.check.coverage import ReceivedEvent
     from jepsen_like.check.explain import Explanation
-    from jepsen_like.check.history import LastLook
+    from jepsen_like.check.history import FinalRead
 
 NEVER_NS: Final = 1 << 62  # when an operation of unknown outcome ends
 
@@ -40,7 +40,7 @@ def replay(explanation: Explanation) -> Model:
         model.index = index - 1  # changes in between are bookkeeping, or no watcher saw them
         done = explanation.by_index.get(index)
         if done is not None:
-            change = _carry_out(model, done)
+            change = _execute(model, done)
             if index in events:
                 _check_event(events[index], change)
         elif index in explanation.expiries:
@@ -48,32 +48,32 @@ def replay(explanation: Explanation) -> Model:
             _check_event(seen, model.expire(seen.key))
         model.index = index
         for operation in refused.get(index, ()):
-            _carry_out(model, operation)
+            _execute(model, operation)
     return model
 
 
-def _carry_out(model: Model, operation: Operation) -> Change | RefusedRequest:
+def _execute(model: Model, operation: Operation) -> Change | Rejection:
     assert operation.request is not None
     model.now_ns = operation.invoked_ns
     result = execute(model, operation.request)
     assert not isinstance(result, list), "no client has such a request"
     if operation.outcome is not Outcome.UNKNOWN:
-        check_answer(operation, result)
-    elif isinstance(result, RefusedRequest):
+        check_response(operation, result)
+    elif isinstance(result, Rejection):
         raise Violation(f"done, yet the model says {result}: {operation.describe()}")
     return result
 
 
-def _check_event(seen: Seen, change: Change | RefusedRequest) -> None:
+def _check_event(seen: ReceivedEvent, change: Change | Rejection) -> None:
     document = seen.document
     node = document["node"]
-    if isinstance(change, RefusedRequest):
+    if isinstance(change, Rejection):
         raise Violation(f"the model refuses what watchers saw, {change}: {seen.text!r}")
     value = change.node.value if change.node is not None else None
     created = change.node.created if change.node is not None else node["createdIndex"]
     lasting = change.node is None or not change.node.expiration_ns
     previous = change.previous
-    told = (
+    reported = (
         *(document["action"], seen.key, node.get("value"), node["createdIndex"]),
         "expiration" not in node,
     )
@@ -82,7 +82,7 @@ def _check_event(seen: Seen, change: Change | RefusedRequest) -> None:
         lasting,
     )
     before = None if previous is None else (previous.value, previous.modified)
-    if told != expected or (change.action != "create" and previous_of(document) != before):
+    if reported != expected or (change.action != "create" and previous_of(document) != before):
         raise Violation(f"watchers saw {seen.text!r}, the model has {change}")
 
 
@@ -132,9 +132,9 @@ def nodes_of(document: dict[str, Any]) -> dict[bytes, Node]:
     return found
 
 
-def check_converged(finals: Sequence[LastLook]) -> None:
+def check_converged(finals: Sequence[FinalRead]) -> None:
     """The same index means the same state, byte for byte; and all are to reach the same index."""
-    roots: dict[bytes, list[LastLook]] = defaultdict(list)
+    roots: dict[bytes, list[FinalRead]] = defaultdict(list)
     for final in finals:
         roots[final.root].append(final)
     for first, *others in roots.values():
@@ -142,7 +142,7 @@ def check_converged(finals: Sequence[LastLook]) -> None:
             _check_pair(first, other)
 
 
-def _check_pair(one: LastLook, other: LastLook) -> None:
+def _check_pair(one: FinalRead, other: FinalRead) -> None:
     names = f"members {one.member} and {other.member}"
     if one.store_index != other.store_index:
         raise Violation(

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.model import Change, RefusedRequest
+from jepsen_like.check.model import Change, Rejection
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from jepsen_like.check.committed_log import AgreedLog, Applied, Result
+    from jepsen_like.check.committed_log import Applied, CommittedLog, Result
     from jepsen_like.check.model import Model
 
 
-def check_answers(operations: Iterable[Operation], agreed: AgreedLog) -> None:
+def check_responses(operations: Iterable[Operation], agreed: CommittedLog) -> None:
     """Every answer against what the log says was done.
 
     Operations with the same tag are one request that was sent more than once.
@@ -53,7 +53,7 @@ def _check_attempts(attempts: list[Operation], found: list[Applied]) -> None:
         )
 
 
-def check_answer(operation: Operation, result: Result) -> None:
+def check_response(operation: Operation, result: Result) -> None:
     """Compare what an operation was told with what the model says it did."""
     if not _explains(result, operation):
         raise Violation(f"the model says {result}: {operation.describe()}")
@@ -62,7 +62,7 @@ def check_answer(operation: Operation, result: Result) -> None:
 def _explains(result: Result, operation: Operation) -> bool:
     if operation.outcome is Outcome.REFUSED:
         return (
-            isinstance(result, RefusedRequest)
+            isinstance(result, Rejection)
             and result.kind == operation.error
             and result.index == operation.index
         )
@@ -71,7 +71,7 @@ def _explains(result: Result, operation: Operation) -> bool:
 
 def _same_change(operation: Operation, change: Change) -> bool:
     previous = change.previous
-    told = operation.previous
+    reported = operation.previous
     if (operation.index, operation.action) != (change.index, change.action):
         return False
     if operation.node_path != change.path:
@@ -79,8 +79,8 @@ def _same_change(operation: Operation, change: Change) -> bool:
     if change.node is not None and operation.node_value != change.node.value:
         return False
     if previous is None or change.action == "create":
-        return told is None
-    return told == (previous.value, previous.modified)
+        return reported is None
+    return reported == (previous.value, previous.modified)
 
 
 def check_reads(operations: Iterable[Operation], model: Model) -> None:

@@ -10,7 +10,7 @@ from jepsen_like.check.history import Operation, Outcome
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from jepsen_like.check.committed_log import AgreedLog, Applied
+    from jepsen_like.check.committed_log import Applied, CommittedLog
     from jepsen_like.check.explain import Explanation
     from jepsen_like.check.history import Moment
     from jepsen_like.check.model import Model
@@ -24,14 +24,14 @@ RECOVERY_NS: Final = 10 * SECOND_NS  # after a fault, until a leader is sure to 
 
 
 def check_ttls(
-    operations: Iterable[Operation], agreed: AgreedLog, healthy_ns: int = -1, late_ns: int = 0
+    operations: Iterable[Operation], agreed: CommittedLog, healthy_ns: int = -1, late_ns: int = 0
 ) -> None:
     """No key went before its ttl had passed since the client asked for it.
 
     Nor, from `healthy_ns` on and under one leader, more than `late_ns` after its time.
     """
     # A directory keeps its version when its ttl is changed, so that it does not tell who did it.
-    asked: dict[tuple[bytes, int], tuple[Operation, int, Applied]] = {}
+    requested: dict[tuple[bytes, int], tuple[Operation, int, Applied]] = {}
     for operation in operations:
         for applied in agreed.by_tag.get(operation.tag, []) if operation.tag else []:
             request = operation.request
@@ -39,12 +39,12 @@ def check_ttls(
                 for change in applied.changes:
                     assert change.node is not None, "what is removed gets no ttl"
                     due = change.path, change.node.expiration_ns
-                    asked[due] = operation, request.ttl_seconds * SECOND_NS, applied
+                    requested[due] = operation, request.ttl_seconds * SECOND_NS, applied
     for applied in agreed.entries:
         for change in applied.changes:
             if change.action != "expire" or change.previous is None:
                 continue
-            found = asked.get((change.path, change.previous.expiration_ns))
+            found = requested.get((change.path, change.previous.expiration_ns))
             if found is None:
                 continue
             operation, ttl_ns, written = found
@@ -63,7 +63,7 @@ def check_ttls(
                     )
 
 
-def check_expired(agreed: AgreedLog, paths: Iterable[bytes]) -> None:
+def check_expired(agreed: CommittedLog, paths: Iterable[bytes]) -> None:
     """Keys whose time is up must be gone when the cluster has been healthy for long enough."""
     for path in paths:
         node = agreed.model.nodes.get(path)

@@ -1,7 +1,7 @@
 """Whether a fleet keeps its promises about units, judged by the processes that ran at each moment.
 
 Used by `workloads/fleetunits.py`; daemons' own reports do not count. A machine is silent while its
-daemon is down or paused. It stays unsettled until it has had `patience_s` with a store that works,
+daemon is down or paused. It stays unsettled until it has had `grace_s` with a store that works,
 as only then it must have stopped what others have taken over.
 """
 
@@ -20,7 +20,7 @@ class Program(NamedTuple):
     """Of the unit's file."""
 
 
-class FleetLook(NamedTuple):
+class FleetSample(NamedTuple):
     at_s: float
     running: Mapping[str, frozenset[Program]]
     """By unit."""
@@ -41,94 +41,96 @@ class UnitsReport(NamedTuple):
     """That a unit was not as ordered."""
 
 
-class _Judge:
+class _UnitChecker:
     """Compares each look with the one before, and knows which machines may be wrong now."""
 
-    def __init__(self, first: FleetLook, patience_s: float) -> None:
+    def __init__(self, first: FleetSample, grace_s: float) -> None:
         self._before = first
-        self._patience_s = patience_s
+        self._grace_s = grace_s
         self._unsettled: dict[str, float] = {}  # machines, and until when
         self._calm_since_s = first.at_s  # at most one fault is in force, the same since then
         self._ordered_s: dict[str, float] = {}
         self._wrong_since_s: dict[str, float] = {}
-        self._told: set[tuple[str, str]] = set()
+        self._reported: set[tuple[str, str]] = set()
         self.report = UnitsReport([], 0, 0.0)
 
-    def take(self, look: FleetLook) -> None:
-        self._excuse(look)
-        for unit in sorted({*look.running, *self._before.running, *look.wanted}):
-            programs = look.running.get(unit, frozenset())
-            if look.wanted.get(unit) != self._before.wanted.get(unit):
-                self._ordered_s[unit] = look.at_s
-            self._check_places(look, unit, programs)
-            self._check_changes(look, unit, programs)
-            self._check_wanted(look, unit, programs)
-        self._before = look
+    def take(self, sample: FleetSample) -> None:
+        self._excuse(sample)
+        for unit in sorted({*sample.running, *self._before.running, *sample.wanted}):
+            programs = sample.running.get(unit, frozenset())
+            if sample.wanted.get(unit) != self._before.wanted.get(unit):
+                self._ordered_s[unit] = sample.at_s
+            self._check_places(sample, unit, programs)
+            self._check_changes(sample, unit, programs)
+            self._check_wanted(sample, unit, programs)
+        self._before = sample
 
-    def _excuse(self, look: FleetLook) -> None:
+    def _excuse(self, sample: FleetSample) -> None:
         """Find out which machines are unsettled, and since when a single fault is in force."""
         for machine, until_s in self._unsettled.items():
-            if look.store_fails and self._before.at_s <= until_s:
-                self._unsettled[machine] = look.at_s + self._patience_s
-        for machine in look.silent:
-            self._unsettled[machine] = look.at_s + self._patience_s
-        changes = look.silent != self._before.silent
-        if look.store_fails or look.leaving or len(look.silent) > 1 or changes:
-            self._calm_since_s = look.at_s
+            if sample.store_fails and self._before.at_s <= until_s:
+                self._unsettled[machine] = sample.at_s + self._grace_s
+        for machine in sample.silent:
+            self._unsettled[machine] = sample.at_s + self._grace_s
+        changes = sample.silent != self._before.silent
+        if sample.store_fails or sample.leaving or len(sample.silent) > 1 or changes:
+            self._calm_since_s = sample.at_s
 
-    def _check_places(self, look: FleetLook, unit: str, programs: frozenset[Program]) -> None:
+    def _check_places(self, sample: FleetSample, unit: str, programs: frozenset[Program]) -> None:
         machines = sorted({program.machine for program in programs})
-        if len(machines) > 1 and not any(self._is_unsettled(look, one) for one in machines):
-            self._say(look, unit, f"runs on {machines}, none of which was silent")
+        if len(machines) > 1 and not any(self._is_unsettled(sample, one) for one in machines):
+            self._report(sample, unit, f"runs on {machines}, none of which was silent")
         if len(programs) > len(machines):
-            self._say(look, unit, f"started twice on one machine: {sorted(programs)}")
+            self._report(sample, unit, f"started twice on one machine: {sorted(programs)}")
 
-    def _check_changes(self, look: FleetLook, unit: str, programs: frozenset[Program]) -> None:
+    def _check_changes(self, sample: FleetSample, unit: str, programs: frozenset[Program]) -> None:
         before = self._before.running.get(unit, frozenset())
         if programs == before:
             return
         self.report = self.report._replace(moves=self.report.moves + bool(programs - before))
-        ordered = look.at_s - self._ordered_s.get(unit, -self._patience_s) < self._patience_s
-        if ordered or unit not in look.wanted or look.leaving or self._before.leaving:
+        ordered = sample.at_s - self._ordered_s.get(unit, -self._grace_s) < self._grace_s
+        if ordered or unit not in sample.wanted or sample.leaving or self._before.leaving:
             return
-        if not before and {program.version for program in programs} == {look.wanted[unit]}:
+        if not before and {program.version for program in programs} == {sample.wanted[unit]}:
             return  # begins as it is wanted; `_check_wanted` says whether too late
-        if not any(self._is_unsettled(look, machine) for machine in self._unsettled):
+        if not any(self._is_unsettled(sample, machine) for machine in self._unsettled):
             now, then = sorted(programs), sorted(before)
-            self._say(look, unit, f"was {then} and is {now}, though no machine was silent")
+            self._report(sample, unit, f"was {then} and is {now}, though no machine was silent")
 
-    def _check_wanted(self, look: FleetLook, unit: str, programs: frozenset[Program]) -> None:
+    def _check_wanted(self, sample: FleetSample, unit: str, programs: frozenset[Program]) -> None:
         """A silent machine may run anything; a unit that it runs rightly counts."""
-        wanted = look.wanted.get(unit)
-        heard = {one.version for one in programs if not self._is_unsettled(look, one.machine)}
+        wanted = sample.wanted.get(unit)
+        settled_versions = {
+            one.version for one in programs if not self._is_unsettled(sample, one.machine)
+        }
         serves = not wanted or any(program.version == wanted for program in programs)
-        if wanted is None or (serves and heard <= {wanted}):
+        if wanted is None or (serves and settled_versions <= {wanted}):
             self._wrong_since_s.pop(unit, None)
             return
-        since_s = self._wrong_since_s.setdefault(unit, look.at_s)
-        longest_s = max(self.report.longest_wait_s, look.at_s - since_s)
+        since_s = self._wrong_since_s.setdefault(unit, sample.at_s)
+        longest_s = max(self.report.longest_wait_s, sample.at_s - since_s)
         self.report = self.report._replace(longest_wait_s=longest_s)
         since_s = max(since_s, self._calm_since_s, self._ordered_s.get(unit, since_s))
-        if look.at_s - since_s > self._patience_s:
+        if sample.at_s - since_s > self._grace_s:
             found = sorted(programs) or "nothing"
-            self._say(look, unit, f"for {self._patience_s:.0f} s {found} runs, not {wanted}")
+            self._report(sample, unit, f"for {self._grace_s:.0f} s {found} runs, not {wanted}")
 
-    def _is_unsettled(self, look: FleetLook, machine: str) -> bool:
-        return look.at_s <= self._unsettled.get(machine, -1.0)
+    def _is_unsettled(self, sample: FleetSample, machine: str) -> bool:
+        return sample.at_s <= self._unsettled.get(machine, -1.0)
 
-    def _say(self, look: FleetLook, unit: str, text: str) -> None:
+    def _report(self, sample: FleetSample, unit: str, text: str) -> None:
         """Report it once for each unit and promise: later cases have the same reason."""
         kind = text.split()[0]
-        if (unit, kind) not in self._told:
-            self._told.add((unit, kind))
-            self.report.problems.append(f"at {look.at_s:.1f} s {unit} {text}")
+        if (unit, kind) not in self._reported:
+            self._reported.add((unit, kind))
+            self.report.problems.append(f"at {sample.at_s:.1f} s {unit} {text}")
 
 
-def judge_units(looks: Sequence[FleetLook], patience_s: float) -> UnitsReport:
+def check_units(samples: Sequence[FleetSample], grace_s: float) -> UnitsReport:
     """Whether every unit ran where and as long as it had to. The first look is not judged."""
-    if not looks:
+    if not samples:
         return UnitsReport([], 0, 0.0)
-    judge = _Judge(looks[0], patience_s)
-    for look in looks[1:]:
-        judge.take(look)
-    return judge.report
+    checker = _UnitChecker(samples[0], grace_s)
+    for sample in samples[1:]:
+        checker.take(sample)
+    return checker.report

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 
-class Wires(StrEnum):
+class NetworkMode(StrEnum):
     """How members reach each other."""
 
     LOOPBACK = "loopback"
@@ -16,7 +16,7 @@ class Wires(StrEnum):
     """Peer connections pass a program that knows their frames."""
 
 
-class Disk(StrEnum):
+class DiskMode(StrEnum):
     """Where members keep their data."""
 
     PLAIN = "plain"
@@ -24,11 +24,11 @@ class Disk(StrEnum):
     """A file system of a few megabytes for each member."""
 
 
-class Setting(NamedTuple):
+class ClusterConfig(NamedTuple):
     """The cluster that a fault needs."""
 
-    wires: Wires = Wires.LOOPBACK
-    disk: Disk = Disk.PLAIN
+    network: NetworkMode = NetworkMode.LOOPBACK
+    disk: DiskMode = DiskMode.PLAIN
     harnessed: bool = False
     """Members run under the harness: lossy files, failpoints, blocking on demand."""
     own_clocks: bool = False
@@ -47,13 +47,13 @@ class Setting(NamedTuple):
     def needs(self) -> list[str]:
         """Means that such a cluster needs of the machine, see `probes`."""
         needed = {
-            "namespaces": self.wires is Wires.NAMESPACES,
-            "iptables": self.wires is Wires.NAMESPACES,
-            "tmpfs": self.disk is Disk.SMALL,
+            "namespaces": self.network is NetworkMode.NAMESPACES,
+            "iptables": self.network is NetworkMode.NAMESPACES,
+            "tmpfs": self.disk is DiskMode.SMALL,
             "faketime": self.own_clocks,
             "release": self.released,
         }
         return [name for name, is_needed in needed.items() if is_needed]
 
 
-HARNESSED: Final = Setting(harnessed=True, flags=("--snapshot-count=100",))
+HARNESSED: Final = ClusterConfig(harnessed=True, flags=("--snapshot-count=100",))

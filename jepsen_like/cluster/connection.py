@@ -35,11 +35,11 @@ class NotSentError(Exception):
     """No server listens there: the request was certainly not seen."""
 
 
-class BrokenError(Exception):
+class ConnectionLostError(Exception):
     """The connection ended or went silent after the request was sent."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """One HTTP answer; header names are in lower case."""
 
     status: int
@@ -82,9 +82,9 @@ class Connection:
             raise NotSentError(repr(error)) from error
         return cls(reader, writer, address[0])
 
-    async def ask(
+    async def request(
         self, method: str, target: str, form: dict[str, str] | None, timeout_s: float
-    ) -> Answer:
+    ) -> Response:
         """Send a request and wait for its whole answer. Raises BrokenError."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -95,8 +95,8 @@ class Connection:
                 else:
                     body = await self._reader.readexactly(int(headers.get("content-length", "0")))
         except BROKEN as error:
-            raise BrokenError(repr(error)) from error
-        return Answer(status, headers, body)
+            raise ConnectionLostError(repr(error)) from error
+        return Response(status, headers, body)
 
     async def begin(self, target: str, timeout_s: float) -> tuple[int, dict[str, str]]:
         """Ask for something that may take long: status and headers, which come at once.
@@ -108,7 +108,7 @@ class Connection:
                 self._send("GET", target, None)
                 return await self._head()
         except BROKEN as error:
-            raise BrokenError(repr(error)) from error
+            raise ConnectionLostError(repr(error)) from error
 
     async def lines(self, headers: dict[str, str]) -> AsyncIterator[bytes]:
         """The body as it comes, line by line; a body of known length in one. Raises BrokenError."""
@@ -122,7 +122,7 @@ class Connection:
                 for line in lines:
                     yield line
         except BROKEN as error:
-            raise BrokenError(repr(error)) from error
+            raise ConnectionLostError(repr(error)) from error
 
     @property
     def ended(self) -> bool:
@@ -172,10 +172,10 @@ async def _connected(address: Address, buffer_bytes: int) -> socket.socket:
     return link
 
 
-async def once(address: Address, target: str, timeout_s: float) -> Answer:
+async def get_once(address: Address, target: str, timeout_s: float) -> Response:
     """GET on a connection of its own. Raises NotSentError or BrokenError."""
     connection = await Connection.open(address)
     try:
-        return await connection.ask("GET", target, None, timeout_s)
+        return await connection.request("GET", target, None, timeout_s)
     finally:
         connection.close()

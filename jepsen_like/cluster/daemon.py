@@ -44,7 +44,7 @@ class Daemon(Process):
         self.paused = False
         self.leaving = False
         """From when it was asked to end until it has ended."""
-        self.troubles = 0
+        self.fault_count = 0
         """How often it was struck so far."""
         self.switch_off = switch_off
         self._environment = dict(environment or {})
@@ -66,7 +66,7 @@ class Daemon(Process):
     def pause(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)
         self.paused = True
-        self.troubles += 1
+        self.fault_count += 1
 
     def resume(self) -> None:
         if self.paused:
@@ -76,7 +76,7 @@ class Daemon(Process):
     def kill(self) -> None:
         """End it by SIGKILL; what it has started runs on."""
         process, self.process, self.paused = self.process, None, False
-        self.troubles += 1
+        self.fault_count += 1
         if process is not None:
             process.kill()
             process.wait()
@@ -103,7 +103,7 @@ class Daemon(Process):
             raise Violation(f"{self.name} does not end within {END_S:.0f} s of SIGTERM") from None
         finally:
             self.leaving = False
-            self.troubles += 1
+            self.fault_count += 1
         has_begun = self.log_file.stat().st_size > self._log_begin
         if status != 0 and (has_begun or status != -signal.SIGTERM):
             raise Violation(f"{self.name} ended with {status} on SIGTERM:\n{self.log_tail()}")

@@ -84,7 +84,7 @@ class _Held(NamedTuple):
     breaks: bool
 
 
-class Carrier:
+class FaultyLink:
     """One direction of one connection: bytes go in, and come out as the rule says."""
 
     def __init__(self, rng: random.Random, counts: Counter[str], *, snapshot: bool) -> None:
@@ -120,9 +120,9 @@ class Carrier:
                 self._counts["silent"] += 1
                 self.swallowed = True
             elif self._snapshot:
-                self._carry_part(piece, rule, now_s)
+                self._forward_part(piece, rule, now_s)
             else:
-                self._carry_frame(piece, rule, now_s)
+                self._forward_frame(piece, rule, now_s)
 
     def end(self, now_s: float) -> None:
         """The sender has hung up: so does this side, once everything has arrived."""
@@ -165,39 +165,39 @@ class Carrier:
 
     # --- rules --------------------------------------------------------------------------
 
-    def _carry_frame(self, frame: bytes, rule: Rule, now_s: float) -> None:
+    def _forward_frame(self, frame: bytes, rule: Rule, now_s: float) -> None:
         if rule.clogged:
             self._send(frame, rule, now_s)
             return
-        if self._strikes(rule.loss, "loss"):
+        if self._applies(rule.loss, "loss"):
             return
-        if self._strikes(rule.truncate, "truncate"):
+        if self._applies(rule.truncate, "truncate"):
             self._break_off(frame[: self._rng.randint(1, max(1, len(frame) - 1))], now_s)
             return
-        if self._strikes(rule.flip, "flip"):
+        if self._applies(rule.flip, "flip"):
             frame = flipped(frame, self._rng)
-        elif self._strikes(rule.garbage, "garbage"):
+        elif self._applies(rule.garbage, "garbage"):
             frame = no_frame(self._rng)
-        elif self._strikes(rule.oversize, "oversize"):
+        elif self._applies(rule.oversize, "oversize"):
             frame = too_long(self._rng)
         else:
             self._remember(frame)
-        if self._strikes(rule.reorder, "reorder"):
+        if self._applies(rule.reorder, "reorder"):
             self._push(now_s + self._delay_s(rule) + self._rng.uniform(*_OVERTAKEN_S), frame)
         else:
             self._send(frame, rule, now_s)
-        if self._sent and self._strikes(rule.replay, "replay"):
+        if self._sent and self._applies(rule.replay, "replay"):
             again = self._rng.choice(self._sent)
             self._push(now_s + self._delay_s(rule) + self._rng.uniform(*_OVERTAKEN_S), again)
 
-    def _carry_part(self, part: bytes, rule: Rule, now_s: float) -> None:
+    def _forward_part(self, part: bytes, rule: Rule, now_s: float) -> None:
         """Part of a snapshot: the frame that announces it, then its bytes, then the end."""
         if not self._drawn:
             self._drawn = True
             # A small snapshot is one piece of bytes: that is the second part.
-            if self._strikes(rule.snapshot_cut, "snapshot_cut"):
+            if self._applies(rule.snapshot_cut, "snapshot_cut"):
                 self._cut_at = self._rng.choice((0, 1, 1, 2))
-            if self._strikes(rule.snapshot_flip, "snapshot_flip"):
+            if self._applies(rule.snapshot_flip, "snapshot_flip"):
                 self._flip_at = 1
         if self._parts == self._cut_at:
             self._break_off(part[: len(part) // 2], now_s)
@@ -207,7 +207,7 @@ class Carrier:
         self._parts += 1
         self._send(part, rule, now_s)
 
-    def _strikes(self, share: float, name: str) -> bool:
+    def _applies(self, share: float, name: str) -> bool:
         if share and self._rng.random() < share:
             self._counts[name] += 1
             return True

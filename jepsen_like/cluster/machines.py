@@ -72,8 +72,8 @@ def _groups() -> Path | None:
 
 
 def _remove(group: Path) -> bool:
-    for folder, _, _ in os.walk(group, topdown=False):
-        os.rmdir(folder)  # fails as long as there are processes
+    for directory, _, _ in os.walk(group, topdown=False):
+        os.rmdir(directory)  # fails as long as there are processes
     return True
 
 
@@ -87,23 +87,23 @@ def _remove_stale(groups: Path) -> None:
 class Machine:
     """A machine that boots when entered. Its folder has to be empty."""
 
-    def __init__(self, folder: Path, machine_id: str, units: Mapping[str, str] = {}) -> None:
+    def __init__(self, directory: Path, machine_id: str, units: Mapping[str, str] = {}) -> None:
         self.id = machine_id
-        self.folder = folder
+        self.directory = directory
         groups = _groups()
         assert groups is not None
         self._group = groups / f"kvraft-{os.getpid()}-{machine_id}"
         self._init = 0
-        (folder / "machine-id").write_text(f"{machine_id}\n")
-        (folder / "etc" / "system").mkdir(parents=True)
-        (folder / "etc" / "journald.conf").write_text(_JOURNALD)
+        (directory / "machine-id").write_text(f"{machine_id}\n")
+        (directory / "etc" / "system").mkdir(parents=True)
+        (directory / "etc" / "journald.conf").write_text(_JOURNALD)
         for name, text in units.items():
-            (folder / "etc" / "system" / name).write_text(text)
-        (folder / "lib").mkdir()
+            (directory / "etc" / "system" / name).write_text(text)
+        (directory / "lib").mkdir()
         for name in _TAKEN:
-            shutil.copy(_UNITS / name, folder / "lib")
+            shutil.copy(_UNITS / name, directory / "lib")
         for name, text in _TARGETS.items():
-            (folder / "lib" / f"{name}.target").write_text(text)
+            (directory / "lib" / f"{name}.target").write_text(text)
 
     @property
     def root(self) -> Path:
@@ -121,31 +121,31 @@ class Machine:
         self._group.mkdir()
         join = 'echo $$ >"$0/cgroup.procs"; exec "$@"'
         command = ["sh", "-c", join, self._group, *self._boot_command()]
-        with open(self.folder / "console", "wb") as console:
+        with open(self.directory / "console", "wb") as console:
             self._process = subprocess.Popen(command, stdout=console, stderr=subprocess.STDOUT)
         try:
-            wait_until(f"{self.folder} has booted", self._is_up, _START_S)
+            wait_until(f"{self.directory} has booted", self._is_up, _START_S)
         except TimeoutError as error:
             self.kill()
-            said = (self.folder / "console").read_text(errors="replace")
-            raise TimeoutError(f"{error}\n{said}") from error
+            output = (self.directory / "console").read_text(errors="replace")
+            raise TimeoutError(f"{error}\n{output}") from error
 
     def _boot_command(self) -> list[str | Path]:
         """The words that make the machine's namespaces, and boot it there."""
-        return [*NAMESPACES, "sh", _BOOT, self.folder]
+        return [*NAMESPACES, "sh", _BOOT, self.directory]
 
     def _is_up(self) -> bool:
-        self._init = int((self.folder / "init").read_text() or 0)
+        self._init = int((self.directory / "init").read_text() or 0)
         manager = "org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1"
-        question = ["busctl", f"--address={self.bus}", "get-property"]
-        question += [*f"{manager}.Manager".split(), "SystemState"]
-        return subprocess.run(question, capture_output=True, check=False).stdout == b's "running"\n'
+        query = ["busctl", f"--address={self.bus}", "get-property"]
+        query += [*f"{manager}.Manager".split(), "SystemState"]
+        return subprocess.run(query, capture_output=True, check=False).stdout == b's "running"\n'
 
     def kill(self) -> None:
         """Cut the power; what ran there is gone when this returns."""
         self._process.kill()  # and with it the machine's first process
         self._process.wait()
-        (self.folder / "init").unlink(missing_ok=True)
+        (self.directory / "init").unlink(missing_ok=True)
         wait_until(f"{self._group} is empty", lambda: _remove(self._group))
 
     def command(self, *words: str) -> list[str]:
@@ -168,13 +168,13 @@ class Machine:
 
     def programs(self, *names: str) -> Path:
         """A folder of programs which run those of the machine."""
-        folder = self.folder / "bin"
-        folder.mkdir(exist_ok=True)
+        directory = self.directory / "bin"
+        directory.mkdir(exist_ok=True)
         for name in names:
             words = shlex.join(self.command(f"/usr/bin/{name}"))
-            (folder / name).write_text(f'#!/bin/sh\nexec {words} "$@"\n')
-            (folder / name).chmod(0o755)
-        return folder
+            (directory / name).write_text(f'#!/bin/sh\nexec {words} "$@"\n')
+            (directory / name).chmod(0o755)
+        return directory
 
     def __enter__(self) -> Self:
         self.boot()

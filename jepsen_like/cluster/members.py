@@ -45,7 +45,7 @@ _reserving: Final = threading.Lock()
 T = TypeVar("T")
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """One HTTP answer; ``body`` is the decoded JSON, or the bytes where it is not JSON."""
 
     status: int
@@ -61,7 +61,7 @@ def call(
     timeout_s: float = 10.0,
     context: ssl.SSLContext | None = None,
     document: object = None,
-) -> Answer:
+) -> Response:
     """One request on a connection of its own, with a form or a JSON document; https needs a
     context. Raises OSError when there is no answer.
     """
@@ -89,9 +89,9 @@ def call(
         connection.close()
     fields = {name.lower(): value for name, value in response.getheaders()}
     try:
-        return Answer(response.status, fields, json.loads(raw))
+        return Response(response.status, fields, json.loads(raw))
     except ValueError:
-        return Answer(response.status, fields, raw)
+        return Response(response.status, fields, raw)
 
 
 def free_ports(count: int) -> list[int]:
@@ -248,7 +248,7 @@ class Member(Process):
 
     def call(
         self, method: str, path: str, form: dict[str, str] | None = None, timeout_s: float = 10.0
-    ) -> Answer:
+    ) -> Response:
         """One request to this member. Raises OSError when there is no answer."""
         return call(self.client_url, method, path, form, timeout_s, self.context)
 

@@ -17,12 +17,12 @@ from jepsen_like.cluster.members import Member, call
 from jepsen_like.cluster.process_cluster import ProcessCluster
 
 STEP_S: Final = 60.0  # until a change has to be made, a member has to have joined or ended
-ANSWER_S: Final = 9.0  # longer than a member takes to say that it does not know
+RESPONSE_TIMEOUT_S: Final = 9.0  # longer than a member takes to say that it does not know
 RETRY_S: Final = 0.1
-ASK_AGAIN: Final = (404, 409, 410, 500, 503)  # not now, or it is done already
+RETRY_STATUSES: Final = (404, 409, 410, 500, 503)  # not now, or it is done already
 
 
-class Changes:
+class MembershipChanges:
     def __init__(self, cluster: ProcessCluster, rng: random.Random) -> None:
         self._cluster = cluster
         self._rng = rng
@@ -82,9 +82,9 @@ class Changes:
                     )
                     if read.status != 200:
                         continue
-                    answer = await asyncio.to_thread(member.call, "GET", "/v2/members", None, 3.0)
-                    if answer.status == 200:
-                        found: list[dict[str, Any]] = answer.body["members"]
+                    response = await asyncio.to_thread(member.call, "GET", "/v2/members", None, 3.0)
+                    if response.status == 200:
+                        found: list[dict[str, Any]] = response.body["members"]
                         return found
             await deadline.wait("nobody lists the members")
 
@@ -103,7 +103,7 @@ class Changes:
             if able:
                 via = self._cluster.member(self._rng.choice(able))
                 try:
-                    last = await asyncio.to_thread(ask, via, method, rest, body)
+                    last = await asyncio.to_thread(members_request, via, method, rest, body)
                 except OSError as error:
                     last = error
                 else:
@@ -112,7 +112,7 @@ class Changes:
                         if not made(await self.members()):
                             raise Violation(f"{method} {rest}: {last}, but it is not there")
                         return
-                    if status not in ASK_AGAIN:
+                    if status not in RETRY_STATUSES:
                         raise Violation(f"{method} {rest}: {last}")
                 if made(await self.members()):
                     return
@@ -123,8 +123,8 @@ class Changes:
         return [n for n in cluster.running() if n in cluster.present and n not in cluster.paused]
 
 
-def ask(via: Member, method: str, rest: str, document: object) -> tuple[int, Any]:
+def members_request(via: Member, method: str, rest: str, document: object) -> tuple[int, Any]:
     """One request about members. Raises OSError when there is no answer."""
     path = "/v2/members" + rest
-    answer = call(via.client_url, method, path, timeout_s=ANSWER_S, document=document)
-    return answer.status, answer.body
+    response = call(via.client_url, method, path, timeout_s=RESPONSE_TIMEOUT_S, document=document)
+    return response.status, response.body

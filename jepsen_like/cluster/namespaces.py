@@ -48,7 +48,7 @@ class Cut(NamedTuple):
     """One member no longer hears another one, or all clients (`source` None)."""
 
     source: int | None
-    answers: bool
+    responses: bool
 
 
 class Namespaces(Closing):
@@ -125,20 +125,20 @@ class Namespaces(Closing):
 
     # --- cutting ------------------------------------------------------------------------
 
-    def cut(self, source: int, destination: int, *, answers: bool = True) -> None:
+    def cut(self, source: int, destination: int, *, responses: bool = True) -> None:
         """Drop what goes from one member to another, one way only.
 
-        Without `answers` only what the source sends on connections that it has opened itself is
+        Without `responses` only what the source sends on connections that it has opened itself is
         dropped. Its acknowledgements on the other's connections still arrive, so the other side's
         frames go on to flow. With them, those connections stall as well after a while.
         """
-        self.cut_all([(source, destination)], answers=answers)
+        self.cut_all([(source, destination)], responses=responses)
 
-    def cut_all(self, pairs: Iterable[tuple[int, int]], *, answers: bool = True) -> None:
+    def cut_all(self, pairs: Iterable[tuple[int, int]], *, responses: bool = True) -> None:
         with self._changing:
             changed = set()
             for source, destination in pairs:
-                self._cuts.setdefault(destination, set()).add(Cut(source, answers))
+                self._cuts.setdefault(destination, set()).add(Cut(source, responses))
                 changed.add(destination)
             for destination in changed:
                 self._apply(destination)
@@ -146,7 +146,7 @@ class Namespaces(Closing):
     def cut_client(self, number: int) -> None:
         """Drop everything between a member and the clients; the other members still hear it."""
         with self._changing:
-            self._cuts.setdefault(number, set()).add(Cut(None, answers=True))
+            self._cuts.setdefault(number, set()).add(Cut(None, responses=True))
             self._apply(number)
 
     def heal(self) -> None:
@@ -165,7 +165,7 @@ class Namespaces(Closing):
                     f"-A OUTPUT -d {self.client_host} -j DROP",
                 ]
             else:
-                which = "" if cut.answers else f" {_CALLS}"
+                which = "" if cut.responses else f" {_CALLS}"
                 lines.append(f"-A INPUT -s {self.host(cut.source)}{which} -j DROP")
         text = "\n".join([*lines, "COMMIT", ""])
         _run([*self.prefix(number), "iptables-restore", "-w"], text)

@@ -122,11 +122,11 @@ def _quietly(command: tuple[str, ...], settings: dict[str, str]) -> None:
         start_new_session=True,
     ) as process:
         try:
-            said, _ = process.communicate()
+            output, _ = process.communicate()
         except BaseException:
             os.killpg(process.pid, signal.SIGKILL)
             process.communicate()  # ends when the last of them has
             raise
     if process.returncode:
-        tail = "\n".join(said.splitlines()[-TAIL_LINES:])
+        tail = "\n".join(output.splitlines()[-TAIL_LINES:])
         raise NotBuiltError(f"{' '.join(command)}: status {process.returncode}\n{tail}")

@@ -36,11 +36,11 @@ with socket.create_server((sys.argv[1], int(sys.argv[2]))) as server:
 
 def missing(*names: str) -> str:
     """Why this machine lacks one of these means (a key of PROBES); empty if it has them all."""
-    return "; ".join(reason for name in names if (reason := _answer(name)))
+    return "; ".join(reason for name in names if (reason := _probe(name)))
 
 
 @cache
-def _answer(name: str) -> str:
+def _probe(name: str) -> str:
     return PROBES[name]()
 
 
@@ -98,13 +98,13 @@ def _unconnected(network: Namespaces) -> str:
 
 
 def _iptables() -> str:
-    if _answer("namespaces"):
+    if _probe("namespaces"):
         return "packets are dropped inside network namespaces, and there are none"
     if shutil.which("iptables-restore") is None:
         return "there is no iptables (Debian: iptables)"
     try:
         with _two_hosts() as network:
-            network.cut(0, 1, answers=False)
+            network.cut(0, 1, responses=False)
             network.cut_client(0)
     except NetworkError as error:
         return f"no packet filter: {error}"

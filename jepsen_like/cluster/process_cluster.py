@@ -27,8 +27,8 @@ from typing import Final
 from jepsen_like.base import Closing, Violation
 from jepsen_like.cluster import released
 from jepsen_like.cluster.clocks import Clocks
-from jepsen_like.cluster.config import Disk, Setting, Wires
-from jepsen_like.cluster.connection import Answer, BrokenError, NotSentError, once
+from jepsen_like.cluster.config import ClusterConfig, DiskMode, NetworkMode
+from jepsen_like.cluster.connection import ConnectionLostError, NotSentError, Response, get_once
 from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import (
     KVRAFT,
@@ -42,7 +42,7 @@ from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.member.control import Control
 
-ASK_TIMEOUT_S: Final = 0.5
+REQUEST_TIMEOUT_S: Final = 0.5
 STARTS_PER_MEMBER: Final = 1000
 HARNESS: Final = (sys.executable, "-m", "jepsen_like.member")
 # A joining member gives up when all others were down, or behind; it is started again then.
@@ -61,14 +61,14 @@ class ProcessCluster(Closing):
         size: int,
         directory: Path,
         flags: Sequence[str] = (),
-        setting: Setting = Setting(),  # noqa: B008  it cannot be changed
+        config: ClusterConfig = ClusterConfig(),  # noqa: B008  it cannot be changed
         kind: Sequence[str] = KVRAFT,
         *,
         mutant: str = "",
     ) -> None:
         """`kind` is the command line of a server; `mutant` a known bug to plant in all members."""
         self.directory = directory
-        self.setting = setting
+        self.config = config
         self.members: list[Member] = []
         self.paused: set[int] = set()
         self.may_end: dict[int, str] = {}
@@ -86,19 +86,19 @@ class ProcessCluster(Closing):
         self.others: dict[int, tuple[str, ...]] = {}
         """Command lines of those that run another program than `kind`, another version say."""
         self._kind = tuple(kind)
-        self._flags = (*flags, *setting.flags)
+        self._flags = (*flags, *config.flags)
         self._mutant = mutant
         self._starts: list[int] = []
         self._statuses: dict[int, int] = {}
         self._undo = contextlib.ExitStack()
         self._sockets = self._socket_directory()
         self.disks = self._small_disks()
-        self.wires = self._wiring()
+        self.network = self._create_network()
         self.clocks = self._own_clocks()
         self._release = self._first_release()
         for _ in range(size):
             self.present.append(self.add())
-        for _ in range(setting.observers):
+        for _ in range(config.observers):
             self.observers.append(self.add(Observer))
         initial = self.initial_cluster()
         for member in self.members:
@@ -156,7 +156,7 @@ class ProcessCluster(Closing):
         down, from its very beginning."""
         self.members[number].command = self._command(number, orders)
 
-    def life(self, number: int) -> int:
+    def incarnation(self, number: int) -> int:
         """The present process of a member, as a number that no other start of any member has."""
         return number * STARTS_PER_MEMBER + self._starts[number]
 
@@ -183,9 +183,9 @@ class ProcessCluster(Closing):
         number = len(self.members)
         client_port, peer_port = free_ports(2)
         host = LOCALHOST
-        if self.wires is not None:
-            self.wires.add(number, peer_port)
-            host = self.wires.host(number)
+        if self.network is not None:
+            self.network.add(number, peer_port)
+            host = self.network.host(number)
         if self._release is not None and number % 2 == 0:
             self.others[number] = released.command(self._release)
         directory = self.directory if self.disks is None else self.disks.add(number)
@@ -194,10 +194,10 @@ class ProcessCluster(Closing):
         member.log_file = self.directory / f"m{number + 1}.log"
         member.extra_flags = self._flags
         member.initial_cluster_state = "existing"
-        if self.wires is not None:
-            member.prefix = self.wires.prefix(number)
+        if self.network is not None:
+            member.prefix = self.network.prefix(number)
             member.listen_peer_url = member.peer_url
-            member.peer_url = self.wires.peer_url(number)
+            member.peer_url = self.network.peer_url(number)
         if self.clocks is not None:
             member.environment = self.clocks.environment(number)
         self.members.append(member)
@@ -299,20 +299,20 @@ class ProcessCluster(Closing):
                     f"{member.name} ended by itself, status {status}:\n{member.log_tail()}"
                 )
 
-    async def get(self, number: int, target: str, timeout_s: float) -> Answer | None:
+    async def get(self, number: int, target: str, timeout_s: float) -> Response | None:
         """Send one GET to a server; None if no response comes."""
         try:
-            return await once(self.address(number), target, timeout_s)
-        except (NotSentError, BrokenError):
+            return await get_once(self.address(number), target, timeout_s)
+        except (NotSentError, ConnectionLostError):
             return None
 
     async def get_all(
         self, numbers: Iterable[int], target: str, timeout_s: float
-    ) -> list[Answer] | None:
+    ) -> list[Response] | None:
         """The same for several servers in turn; None unless all of them respond."""
         try:
-            return [await once(self.address(number), target, timeout_s) for number in numbers]
-        except (NotSentError, BrokenError):
+            return [await get_once(self.address(number), target, timeout_s) for number in numbers]
+        except (NotSentError, ConnectionLostError):
             return None
 
     async def leader(self) -> int | None:
@@ -320,9 +320,9 @@ class ProcessCluster(Closing):
         for number in self.running():
             if number in self.paused or number in self.observers:
                 continue
-            answer = await self.get(number, "/v2/stats/self", ASK_TIMEOUT_S)
+            response = await self.get(number, "/v2/stats/self", REQUEST_TIMEOUT_S)
             with contextlib.suppress(ValueError):
-                if answer is not None and answer.document().get("state") == "StateLeader":
+                if response is not None and response.document().get("state") == "StateLeader":
                     return number
         return None
 
@@ -339,7 +339,7 @@ class ProcessCluster(Closing):
 
     def _socket_directory(self) -> Path | None:
         """Short, since the name of a socket may have no more than a hundred letters."""
-        if not self.setting.harnessed and not self._mutant:
+        if not self.config.harnessed and not self._mutant:
             return None
         if self._kind != KVRAFT:
             raise ValueError("only kvraft can be run under the harness")
@@ -348,28 +348,28 @@ class ProcessCluster(Closing):
         return Path(place)
 
     def _small_disks(self) -> SmallDisks | None:
-        if self.setting.disk is Disk.PLAIN:
+        if self.config.disk is DiskMode.PLAIN:
             return None
         disks = SmallDisks(self.directory)
         self._undo.callback(disks.close)
         return disks
 
-    def _wiring(self) -> Namespaces | Proxies | None:
-        if self.setting.wires is Wires.LOOPBACK:
+    def _create_network(self) -> Namespaces | Proxies | None:
+        if self.config.network is NetworkMode.LOOPBACK:
             return None
-        wires = Namespaces() if self.setting.wires is Wires.NAMESPACES else Proxies()
-        self._undo.callback(wires.close)
-        return wires
+        network = Namespaces() if self.config.network is NetworkMode.NAMESPACES else Proxies()
+        self._undo.callback(network.close)
+        return network
 
     def _first_release(self) -> Path | None:
-        if not self.setting.released:
+        if not self.config.released:
             return None
         place = self.directory / "released"
         released.unpack(place)
         return place
 
     def _own_clocks(self) -> Clocks | None:
-        if not self.setting.own_clocks:
+        if not self.config.own_clocks:
             return None
         clocks = Clocks(self.directory)
         self._undo.callback(clocks.close)

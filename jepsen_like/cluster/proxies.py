@@ -28,7 +28,7 @@ class Proxies(Closing):
 
     def __init__(self, seed: int = 0) -> None:
         self._ports: dict[int, int] = {}
-        self._asking = threading.Lock()
+        self._lock = threading.Lock()
         self._process = subprocess.Popen(
             [sys.executable, "-m", "jepsen_like.cluster.proxy", str(seed)],
             stdin=subprocess.PIPE,
@@ -42,8 +42,8 @@ class Proxies(Closing):
 
     def add(self, number: int, peer_port: int) -> None:
         """A port in front of a member, which listens for the others at `peer_port`."""
-        answer = self._ask({"do": "listen", "member": number, "port": peer_port})
-        self._ports[number] = answer["port"]
+        response = self._request({"do": "listen", "member": number, "port": peer_port})
+        self._ports[number] = response["port"]
 
     def host(self, number: int) -> str:
         """The address that a member binds; the same for all."""
@@ -60,7 +60,7 @@ class Proxies(Closing):
     def set_rules(self, rules: Mapping[Link, Rule]) -> None:
         """Let these rules hold, by sender and receiver, and no others."""
         listed = [[*link, rule._asdict()] for link, rule in rules.items()]
-        self._ask({"do": "rules", "rules": listed})
+        self._request({"do": "rules", "rules": listed})
 
     def heal(self) -> None:
         """No rules. What was held back arrives at once."""
@@ -68,10 +68,10 @@ class Proxies(Closing):
 
     def hang_up(self, links: Iterable[Link]) -> int:
         """Break the connections of these links now; how many there were."""
-        return int(self._ask({"do": "hang up", "links": list(links)})["broken"])
+        return int(self._request({"do": "hang up", "links": list(links)})["broken"])
 
     def counts(self) -> dict[str, int]:
-        counts: dict[str, int] = self._ask({"do": "counts"})["counts"]
+        counts: dict[str, int] = self._request({"do": "counts"})["counts"]
         return counts
 
     def close(self) -> None:
@@ -86,11 +86,11 @@ class Proxies(Closing):
             process.wait()
         process.stdout.close()
 
-    def _ask(self, command: dict[str, Any]) -> dict[str, Any]:
+    def _request(self, command: dict[str, Any]) -> dict[str, Any]:
         process = self._process
         assert process.stdin is not None
         assert process.stdout is not None
-        with self._asking:
+        with self._lock:
             try:
                 process.stdin.write(json.dumps(command) + "\n")
                 process.stdin.flush()
@@ -99,5 +99,5 @@ class Proxies(Closing):
                 raise ProxyError("the proxy was closed") from error
         if not line:
             raise ProxyError(f"the proxy has ended, status {process.poll()}")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+        response: dict[str, Any] = json.loads(line)
+        return response

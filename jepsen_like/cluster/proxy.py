@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from jepsen_like.cluster.deadline import end_tasks
-from jepsen_like.cluster.link_faults import NOTHING, Carrier, Rule
+from jepsen_like.cluster.link_faults import NOTHING, FaultyLink, Rule
 from kvraft.lib.program.process import runner
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH
@@ -86,10 +86,10 @@ class Proxy:
 
     def hang_up(self, links: set[Link]) -> int:
         """Break the connections of these links; how many there were."""
-        struck = [each for each in self._open if each.link in links]
-        for connection in struck:
+        affected = [each for each in self._open if each.link in links]
+        for connection in affected:
             connection.abort()
-        return len(struck)
+        return len(affected)
 
     def member_at(self, urls: str) -> int | None:
         """The member that advertises one of these URLs."""
@@ -126,8 +126,8 @@ class ProxiedConnection:
         self._near = reader, writer
         self._far: asyncio.StreamWriter | None = None
         self._sender: int | None = None
-        self._carrier: Carrier | None = None
-        self._unheard = False  # something was swallowed, so the connection cannot go on
+        self._faulty_link: FaultyLink | None = None
+        self._dropped = False  # something was swallowed, so the connection cannot go on
         self._wake = asyncio.Event()
         self._room = asyncio.Event()
 
@@ -138,10 +138,10 @@ class ProxiedConnection:
 
     def rule_changed(self) -> None:
         rule = self._proxy.rule(*self.link)
-        if self._carrier is not None:
-            self._carrier.changed(rule, asyncio.get_running_loop().time())
-            self._unheard |= self._carrier.swallowed
-        if self._unheard and not rule.silent:
+        if self._faulty_link is not None:
+            self._faulty_link.changed(rule, asyncio.get_running_loop().time())
+            self._dropped |= self._faulty_link.swallowed
+        if self._dropped and not rule.silent:
             self.abort()
         self._wake.set()
 
@@ -162,7 +162,7 @@ class ProxiedConnection:
             self._sender = greeting.sender
             if self._proxy.rule(*self.link).silent:
                 self._proxy.counts["silent"] += 1
-                self._unheard = True
+                self._dropped = True
                 await self._swallow()
             await self._connect(head, greeting)
         except (OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
@@ -183,9 +183,11 @@ class ProxiedConnection:
         )
         try:
             self._far.write(head)
-            back = asyncio.create_task(self._answers(far_reader))
+            back = asyncio.create_task(self._responses(far_reader))
             if greeting.path in (STREAM_PATH, SNAPSHOT_PATH):
-                self._carrier = Carrier(self._rng, self._proxy.counts, snapshot=greeting.snapshot)
+                self._faulty_link = FaultyLink(
+                    self._rng, self._proxy.counts, snapshot=greeting.snapshot
+                )
                 there = [asyncio.create_task(self._read()), asyncio.create_task(self._write())]
             else:
                 there = [asyncio.create_task(self._requests())]
@@ -196,14 +198,14 @@ class ProxiedConnection:
         finally:
             self._far.transport.abort()
 
-    async def _answers(self, far_reader: asyncio.StreamReader) -> None:
+    async def _responses(self, far_reader: asyncio.StreamReader) -> None:
         """The member's answers: to the greeting, and when it has a snapshot."""
         writer = self._near[1]
         while data := await far_reader.read(_READ_BYTES):
             if self._sender is not None:
                 delay_ms = self._proxy.rule(self._to, self._sender).delay_ms
                 if self._proxy.rule(self._to, self._sender).silent:
-                    self._unheard = True
+                    self._dropped = True
                     continue
                 await asyncio.sleep(delay_ms / 1000)
             writer.write(data)
@@ -217,17 +219,17 @@ class ProxiedConnection:
 
     async def _read(self) -> None:
         """From the caller to what is under way."""
-        carrier, loop = self._carrier, asyncio.get_running_loop()
-        assert carrier is not None
+        faulty_link, loop = self._faulty_link, asyncio.get_running_loop()
+        assert faulty_link is not None
         try:
-            while not carrier.ended:
+            while not faulty_link.ended:
                 data = await self._near[0].read(_READ_BYTES)
                 if data:
-                    carrier.take(data, self._proxy.rule(*self.link), loop.time())
+                    faulty_link.take(data, self._proxy.rule(*self.link), loop.time())
                 else:
-                    carrier.end(loop.time())
+                    faulty_link.end(loop.time())
                 self._wake.set()
-                while carrier.held_bytes > MAX_HELD_BYTES:
+                while faulty_link.held_bytes > MAX_HELD_BYTES:
                     self._room.clear()
                     await self._room.wait()
         except (OSError, MalformedFrame):
@@ -235,12 +237,12 @@ class ProxiedConnection:
 
     async def _write(self) -> None:
         """From what is under way to the member."""
-        carrier, far, loop = self._carrier, self._far, asyncio.get_running_loop()
-        assert carrier is not None
+        faulty_link, far, loop = self._faulty_link, self._far, asyncio.get_running_loop()
+        assert faulty_link is not None
         assert far is not None
         while not far.transport.is_closing():
             self._wake.clear()
-            due = carrier.due(loop.time())
+            due = faulty_link.due(loop.time())
             if due.data:
                 far.write(due.data)
                 await far.drain()
@@ -250,7 +252,7 @@ class ProxiedConnection:
                 await far.wait_closed()
                 return
             self._room.set()
-            next_s = carrier.next_s()
+            next_s = faulty_link.next_s()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(next_s):
                     await self._wake.wait()

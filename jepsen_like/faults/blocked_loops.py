@@ -12,7 +12,7 @@ from typing import Final
 
 from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 SHORTEST_S: Final = 0.1
@@ -29,27 +29,31 @@ POINTS: Final = (
 )
 
 
-async def block(arena: Arena, victims: Victims) -> None:
+async def block(context: FaultContext, victims: Victims) -> None:
     """Hold the event loops of the victims for a while."""
-    before = await steps.highest_term(arena)
-    seconds = SHORTEST_S * (LONGEST_S / SHORTEST_S) ** arena.rng.random()
-    for number in await victims(arena):
-        await steps.tell(arena, number, partial(arena.cluster.control(number).block, seconds))
-    arena.note(f"blocked for {seconds:.1f} s")
+    before = await steps.highest_term(context)
+    seconds = SHORTEST_S * (LONGEST_S / SHORTEST_S) ** context.rng.random()
+    for number in await victims(context):
+        await steps.call_harness(
+            context, number, partial(context.cluster.control(number).block, seconds)
+        )
+    context.note(f"blocked for {seconds:.1f} s")
     await asyncio.sleep(seconds)
-    await steps.wait_for_writes(arena)
-    after = await steps.highest_term(arena)
+    await steps.wait_for_writes(context)
+    after = await steps.highest_term(context)
     steps.check_no_storm(before, after, f"a pause of {seconds:.1f} s")
 
 
-async def pause(arena: Arena) -> None:
+async def pause(context: FaultContext) -> None:
     """Hold a member at a failpoint, in its loop or in its disk thread."""
-    number = await steps.leader_or_any(arena)
-    seconds = arena.rng.uniform(0.1, 3.0)
-    arm = arena.cluster.control(number).arm
-    await steps.tell(arena, number, partial(arm, arena.rng.choice(POINTS), "sleep", 1, seconds))
+    number = await steps.leader_or_any(context)
+    seconds = context.rng.uniform(0.1, 3.0)
+    arm = context.cluster.control(number).arm
+    await steps.call_harness(
+        context, number, partial(arm, context.rng.choice(POINTS), "sleep", 1, seconds)
+    )
     await asyncio.sleep(seconds)
-    await steps.wait_for_writes(arena)
+    await steps.wait_for_writes(context)
 
 
 FAULTS: Final = (

@@ -13,13 +13,13 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.cluster.clocks import SEEN_S, Clocks
-from jepsen_like.cluster.config import Setting
+from jepsen_like.cluster.config import ClusterConfig
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import kill, names
 from jepsen_like.faults.steps import Victims, anybody, everybody
 
-SETTING: Final = Setting(own_clocks=True)
+CONFIG: Final = ClusterConfig(own_clocks=True)
 HOLD_S: Final = (1.5, 4.0)
 HOUR_S: Final = 3600.0
 
@@ -40,51 +40,51 @@ def anywhere(rng: random.Random) -> float:
 
 
 async def jump(
-    arena: Arena, by: Jump, victims: Victims = anybody, *, new_leader: bool = False
+    context: FaultContext, by: Jump, victims: Victims = anybody, *, new_leader: bool = False
 ) -> None:
     """Clocks are set, once or several times, and in the end set right, which is a jump, too.
 
     For a `new_leader` the old one is killed meanwhile: another member has to say what time it is.
     """
-    clocks, rng = clocks_of(arena), arena.rng
+    clocks, rng = clocks_of(context), context.rng
     for _ in range(rng.randint(1, 2)):
-        for number in await victims(arena):
+        for number in await victims(context):
             seconds = by(rng)
             clocks.jump(number, seconds)
-            arena.note(f"the clock of {names([number])} jumps by {seconds:+.0f} s")
+            context.note(f"the clock of {names([number])} jumps by {seconds:+.0f} s")
         await asyncio.sleep(SEEN_S)
         if new_leader:
-            await kill(arena, [await steps.a_leader(arena)])
+            await kill(context, [await steps.a_leader(context)])
         await asyncio.sleep(rng.uniform(*HOLD_S))
-    await steps.wait_for_writes(arena)
+    await steps.wait_for_writes(context)
 
 
-async def drift(arena: Arena) -> None:
+async def drift(context: FaultContext) -> None:
     """Clocks run fast or slow, each at another rate."""
-    clocks, rng = clocks_of(arena), arena.rng
-    for number in arena.cluster.numbers():
+    clocks, rng = clocks_of(context), context.rng
+    for number in context.cluster.numbers():
         clocks.drift(number, rng.choice((0.5, 0.9, 0.99, 1.01, 1.1, 2.0)))
-    arena.note("clocks drift")
+    context.note("clocks drift")
     await asyncio.sleep(SEEN_S + rng.uniform(*HOLD_S))
-    await steps.wait_for_writes(arena)
+    await steps.wait_for_writes(context)
 
 
-def clocks_of(arena: Arena) -> Clocks:
-    clocks = arena.cluster.clocks
+def clocks_of(context: FaultContext) -> Clocks:
+    clocks = context.cluster.clocks
     assert clocks is not None, "the fault's setting asks for them"
     return clocks
 
 
 FAULTS: Final = (
-    Fault("clocks jump by an hour", 23, partial(jump, by=by_an_hour), 1, SETTING),
-    Fault("clocks jump by a second", 23, partial(jump, by=by_a_second), 1, SETTING),
-    Fault("every clock differs", 23, partial(jump, by=anywhere, victims=everybody), 1, SETTING),
+    Fault("clocks jump by an hour", 23, partial(jump, by=by_an_hour), 1, CONFIG),
+    Fault("clocks jump by a second", 23, partial(jump, by=by_a_second), 1, CONFIG),
+    Fault("every clock differs", 23, partial(jump, by=anywhere, victims=everybody), 1, CONFIG),
     Fault(
         "a new leader under other clocks",
         23,
         partial(jump, by=by_an_hour, victims=everybody, new_leader=True),
         3,
-        SETTING._replace(starts_under_them=True),
+        CONFIG._replace(starts_under_them=True),
     ),
-    Fault("clocks drift", 23, drift, 1, SETTING),
+    Fault("clocks drift", 23, drift, 1, CONFIG),
 )

@@ -19,8 +19,8 @@ from jepsen_like.base import Violation
 from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.cluster.deadline import POLL_S
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
-from jepsen_like.faults.membership import Scene
+from jepsen_like.faults.fault import Fault, FaultContext
+from jepsen_like.faults.membership import Operator
 from kvraft.core.storage.record import HEADER_BYTES, scan
 from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
@@ -32,62 +32,62 @@ OLDER_WRITES: Final = 50
 NOTICED_S: Final = 10.0
 
 
-async def damage(arena: Arena, spoil: Spoil, *, must_refuse: bool) -> None:
+async def damage(context: FaultContext, corrupt: Corrupt, *, must_refuse: bool) -> None:
     """The files of a stopped member are spoiled.
 
     Unless it `must_refuse` it may also start: what was spoiled may not be needed, or there is
     another.
     """
-    cluster = arena.cluster
-    number = cluster.pick(arena.rng)
-    await steps.wait_until_serving(arena, number)
+    cluster = context.cluster
+    number = cluster.pick(context.rng)
+    await steps.wait_until_serving(context, number)
     await cluster.kill([number])
     data_dir = cluster.member(number).data_dir
-    path = spoil(data_dir, arena.rng)
+    path = corrupt(data_dir, context.rng)
     if path is None:
-        arena.note("no such file yet")
+        context.note("no such file yet")
         cluster.start([number])
         return
     before = contents(data_dir)
-    if await try_to_start(arena, number):
+    if await try_to_start(context, number):
         if must_refuse:
             raise Violation(f"{cluster.member(number).name} started with {path} spoiled")
-        arena.note(f"started without {path.name}")
+        context.note(f"started without {path.name}")
         return
-    check_refusal(arena, number, ADVICE)
+    check_refused_to_start(context, number, ADVICE)
     if contents(data_dir) != before:
         raise Violation(f"{cluster.member(number).name} refused to start, and changed its data")
-    await replace(arena, number)
+    await replace(context, number)
 
 
-async def empty(arena: Arena) -> None:
+async def empty(context: FaultContext) -> None:
     """The data directory is gone; the member is started with the flags it always had."""
-    cluster = arena.cluster
-    number = cluster.pick(arena.rng)
-    await steps.wait_until_serving(arena, number)
+    cluster = context.cluster
+    number = cluster.pick(context.rng)
+    await steps.wait_until_serving(context, number)
     await cluster.kill([number])
     shutil.rmtree(cluster.member(number).data_dir)
     cluster.member(number).initial_cluster = cluster.initial_cluster()
-    if await try_to_start(arena, number):
+    if await try_to_start(context, number):
         raise Violation(f"{cluster.member(number).name} came back with an empty disk")
-    check_refusal(arena, number, BOOTSTRAPPED)
-    await replace(arena, number)
+    check_refused_to_start(context, number, BOOTSTRAPPED)
+    await replace(context, number)
 
 
-async def set_back(arena: Arena) -> None:
+async def restore_old_copy(context: FaultContext) -> None:
     """An older copy of a follower's whole directory takes its place; its leader leads on."""
-    cluster = arena.cluster
-    leader = await steps.a_leader(arena)
-    number = arena.rng.choice([other for other in cluster.numbers() if other != leader])
+    cluster = context.cluster
+    leader = await steps.a_leader(context)
+    number = context.rng.choice([other for other in cluster.numbers() if other != leader])
     data_dir = cluster.member(number).data_dir
     copy = data_dir.with_suffix(".older")
     await cluster.kill([number])
     shutil.copytree(data_dir, copy)
     cluster.start([number])
-    await steps.wait_until_serving(arena, number)
-    await steps.wait_for_writes(arena, OLDER_WRITES)
+    await steps.wait_until_serving(context, number)
+    await steps.wait_for_writes(context, OLDER_WRITES)
     await steps.catch_up(cluster, number)  # a busy machine may have kept these writes from it
-    await steps.wait_for_writes(arena, OLDER_WRITES)  # so the leader has heard that it has them
+    await steps.wait_for_writes(context, OLDER_WRITES)  # so the leader has heard that it has them
     await cluster.kill([number])
     shutil.rmtree(data_dir)
     copy.rename(data_dir)
@@ -95,17 +95,17 @@ async def set_back(arena: Arena) -> None:
     cluster.may_end[number] = "set back"
     status = await cluster.ended(number, NOTICED_S)
     if status is None and await cluster.leader() != leader:
-        arena.note("somebody else leads now, who cannot know what is missing")
+        context.note("somebody else leads now, who cannot know what is missing")
         return
     if status is None:
         raise Violation(f"{cluster.member(number).name} goes on with data that was set back")
-    check_refusal(arena, number, ADVICE)
-    await replace(arena, number)
+    check_refused_to_start(context, number, ADVICE)
+    await replace(context, number)
 
 
-async def try_to_start(arena: Arena, number: int) -> bool:
+async def try_to_start(context: FaultContext, number: int) -> bool:
     """Start a member, which may refuse; whether it came to serve."""
-    cluster = arena.cluster
+    cluster = context.cluster
     cluster.start([number])
     cluster.may_end[number] = "spoiled data"
     member = cluster.member(number)
@@ -122,26 +122,26 @@ async def try_to_start(arena: Arena, number: int) -> bool:
     raise Violation(f"{member.name} neither serves nor refuses:\n{member.log_tail()}")
 
 
-def check_refusal(arena: Arena, number: int, words: str) -> None:
+def check_refused_to_start(context: FaultContext, number: int, words: str) -> None:
     """Raises Violation unless a member has ended as a refusal should, with these words."""
-    member = arena.cluster.member(number)
-    status = arena.cluster.status(number)
+    member = context.cluster.member(number)
+    status = context.cluster.status(number)
     if status != REFUSED or words not in member.log_tail():
         raise Violation(f"{member.name} ended with {status}:\n{member.log_tail()}")
 
 
-async def replace(arena: Arena, number: int) -> None:
+async def replace(context: FaultContext, number: int) -> None:
     """As the documentation says: remove it, and add a new one with an empty directory."""
-    scene = Scene(arena)
-    await scene.remove(number)
-    await steps.wait_until_serving(arena, await scene.add())
+    operator = Operator(context)
+    await operator.remove(number)
+    await steps.wait_until_serving(context, await operator.add())
 
 
-def _damaged(name: str, spoil: Spoil, *, must_refuse: bool) -> Fault:
-    return Fault(name, 12, partial(damage, spoil=spoil, must_refuse=must_refuse), 3, HARNESSED)
+def _damaged(name: str, corrupt: Corrupt, *, must_refuse: bool) -> Fault:
+    return Fault(name, 12, partial(damage, corrupt=corrupt, must_refuse=must_refuse), 3, HARNESSED)
 
 
-Spoil = Callable[[Path, random.Random], Path | None]
+Corrupt = Callable[[Path, random.Random], Path | None]
 """Changes something below a data directory; returns what, None if there is nothing of that kind."""
 
 _LENGTH_BYTES = range(4, 8)  # of a record's header; see storage/record.py
@@ -246,5 +246,5 @@ FAULTS: Final = (
     _damaged("flipped bit in every snapshot", all_snapshots, must_refuse=False),
     Fault("empty data directory", 13, empty, 3, HARNESSED),
     Fault("lose a disk", 13, empty, 3),
-    Fault("data directory of an earlier time", 13, set_back, 3, HARNESSED),
+    Fault("data directory of an earlier time", 13, restore_old_copy, 3, HARNESSED),
 )

@@ -15,116 +15,118 @@ from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.config import HARNESSED, Disk, Setting
+from jepsen_like.cluster.config import HARNESSED, ClusterConfig, DiskMode
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.steps import Victims, everybody, leader, one
 
 FAILED: Final = 1
 """The exit status of a process whose disk has failed."""
-SMALL: Final = Setting(disk=Disk.SMALL, flags=("--snapshot-count=100",))
+SMALL: Final = ClusterConfig(disk=DiskMode.SMALL, flags=("--snapshot-count=100",))
 READ_S: Final = 5.0
 
 
-async def fail_call(arena: Arena, point: str = "") -> None:
+async def fail_call(context: FaultContext, point: str = "") -> None:
     """A disk call returns an input/output error: at this failpoint, or else the next sync."""
-    number = await steps.leader_or_any(arena)
-    arena.cluster.may_end[number] = "a failing disk"
-    control = arena.cluster.control(number)
+    number = await steps.leader_or_any(context)
+    context.cluster.may_end[number] = "a failing disk"
+    control = context.cluster.control(number)
     if point:
-        tell = partial(control.arm, point, "error", arena.rng.randint(1, 3))
+        arm = partial(control.arm, point, "error", context.rng.randint(1, 3))
     else:
-        tell = partial(control.disk, failing_syncs=1)
-    await steps.tell(arena, number, tell)
-    await _ends_and_returns(arena, number)
+        arm = partial(control.disk, failing_syncs=1)
+    await steps.call_harness(context, number, arm)
+    await _ends_and_returns(context, number)
 
 
-async def fail_system_call(arena: Arena) -> None:
+async def fail_system_call(context: FaultContext) -> None:
     """The same by `strace`, which answers the system call, on a member as users run it."""
-    cluster = arena.cluster
-    number = cluster.pick(arena.rng)
+    cluster = context.cluster
+    number = cluster.pick(context.rng)
     cluster.may_end[number] = "a failing sync"
     strace = await asyncio.create_subprocess_exec(
         *("strace", "-f", "-qq", "-o", "/dev/null", "-p", str(cluster.member(number).pid)),
         *("-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=1"),
     )
     try:
-        await _ends_and_returns(arena, number)
+        await _ends_and_returns(context, number)
     finally:
         with contextlib.suppress(ProcessLookupError):
             strace.terminate()
         await strace.wait()
 
 
-async def _ends_and_returns(arena: Arena, number: int) -> None:
+async def _ends_and_returns(context: FaultContext, number: int) -> None:
     """The process has to end and say why. Then it is started again."""
-    await steps.wait_for_end(arena, number, (FAILED,), steps.END_S)
-    member = arena.cluster.member(number)
+    await steps.wait_for_end(context, number, (FAILED,), steps.END_S)
+    member = context.cluster.member(number)
     if os.strerror(errno.EIO).lower() not in member.log_tail().lower():
         raise Violation(f"{member.name} ended without saying why:\n{member.log_tail()}")
-    await steps.start_again(arena, [number])
-    await steps.wait_for_writes(arena)
+    await steps.start_again(context, [number])
+    await steps.wait_for_writes(context)
 
 
-async def slow_down(arena: Arena, victims: Victims) -> None:
+async def slow_down(context: FaultContext, victims: Victims) -> None:
     """Each sync takes long; no member may end."""
-    delay_s = 0.1 * 100 ** arena.rng.random()
-    arena.note(f"each sync takes {delay_s:.1f} s")
-    await _disturb(arena, await victims(arena), delay_s)
+    delay_s = 0.1 * 100 ** context.rng.random()
+    context.note(f"each sync takes {delay_s:.1f} s")
+    await _disturb(context, await victims(context), delay_s)
 
 
-async def write_short(arena: Arena) -> None:
+async def write_short(context: FaultContext) -> None:
     """All disks take only a part of what is written; no member may end."""
-    await _disturb(arena, arena.cluster.numbers(), 0.0)
+    await _disturb(context, context.cluster.numbers(), 0.0)
 
 
-async def _disturb(arena: Arena, numbers: list[int], delay_s: float) -> None:
-    before = await steps.highest_term(arena)
+async def _disturb(context: FaultContext, numbers: list[int], delay_s: float) -> None:
+    before = await steps.highest_term(context)
     for number in numbers:
-        disk = arena.cluster.control(number).disk
+        disk = context.cluster.control(number).disk
         how = partial(disk, sync_delay_s=delay_s, short_writes=not delay_s)
-        await steps.tell(arena, number, how)
-    await asyncio.sleep(min(5.0, arena.rng.uniform(1.0, 2.0) + delay_s))
-    if not delay_s or _is_minority(arena, numbers):
-        await steps.wait_for_writes(arena)
-    await steps.heal(arena)
-    await steps.wait_for_writes(arena)
-    after = await steps.highest_term(arena)
+        await steps.call_harness(context, number, how)
+    await asyncio.sleep(min(5.0, context.rng.uniform(1.0, 2.0) + delay_s))
+    if not delay_s or _is_minority(context, numbers):
+        await steps.wait_for_writes(context)
+    await steps.heal(context)
+    await steps.wait_for_writes(context)
+    after = await steps.highest_term(context)
     steps.check_no_storm(before, after, "misbehaving disks")  # heartbeats go on
 
 
-async def run_full(arena: Arena, victims: Victims) -> None:
+async def run_full(context: FaultContext, victims: Victims) -> None:
     """There is no space any more, then there is again: on small file systems, or lossy disks."""
-    numbers, disks = await victims(arena), arena.cluster.disks
+    numbers, disks = await victims(context), context.cluster.disks
     for number in numbers:
         if disks is not None:
             await asyncio.to_thread(disks.fill, number)
         else:
-            await steps.tell(arena, number, partial(arena.cluster.control(number).disk, full=True))
-    minority = _is_minority(arena, numbers)
+            await steps.call_harness(
+                context, number, partial(context.cluster.control(number).disk, full=True)
+            )
+    minority = _is_minority(context, numbers)
     # While all disks are full nearly every answer is unknown, which proves little.
-    await asyncio.sleep(arena.rng.uniform(0.5, 3.0 if minority else 1.0))
+    await asyncio.sleep(context.rng.uniform(0.5, 3.0 if minority else 1.0))
     for number in numbers:
-        await _still_reads(arena, number)
+        await _still_reads(context, number)
     if minority:
-        await steps.wait_for_writes(arena)
-    await steps.heal(arena)
-    await steps.wait_for_writes(arena)
+        await steps.wait_for_writes(context)
+    await steps.heal(context)
+    await steps.wait_for_writes(context)
 
 
-def _is_minority(arena: Arena, numbers: list[int]) -> bool:
+def _is_minority(context: FaultContext, numbers: list[int]) -> bool:
     """Whether the others are enough to go on without these."""
-    return len(numbers) <= (arena.cluster.size - 1) // 2
+    return len(numbers) <= (context.cluster.size - 1) // 2
 
 
-async def _still_reads(arena: Arena, number: int) -> None:
-    member = arena.cluster.member(number)
+async def _still_reads(context: FaultContext, number: int) -> None:
+    member = context.cluster.member(number)
     try:
-        answer = await asyncio.to_thread(member.call, "GET", "/v2/keys/", None, READ_S)
+        response = await asyncio.to_thread(member.call, "GET", "/v2/keys/", None, READ_S)
     except OSError as error:
         raise Violation(f"{member.name} serves no reads on a full disk: {error}") from error
-    if answer.status != 200:
-        raise Violation(f"{member.name} reads on a full disk: {answer}")
+    if response.status != 200:
+        raise Violation(f"{member.name} reads on a full disk: {response}")
 
 
 def _failing(name: str, point: str) -> Fault:

@@ -12,7 +12,7 @@ from typing import Final
 
 from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Act, Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext, Inject
 
 ROUND: Final = (
     "before save",
@@ -79,63 +79,63 @@ AWAY_WRITES: Final = 600  # more than members under the harness keep behind a sn
 AWAY_S: Final = 30.0
 
 
-def in_turn(points: tuple[str, ...]) -> Act:
+def in_turn(points: tuple[str, ...]) -> Inject:
     """Kill a member at one of these failpoints after the other, in a random order each time."""
     deck: list[str] = []
 
-    async def strike(arena: Arena) -> None:
+    async def inject(context: FaultContext) -> None:
         if not deck:
             deck.extend(points)
-            arena.rng.shuffle(deck)
-        await kill_at(arena, deck.pop())
+            context.rng.shuffle(deck)
+        await kill_at(context, deck.pop())
 
-    return strike
+    return inject
 
 
-async def kill_at(arena: Arena, point: str) -> None:
+async def kill_at(context: FaultContext, point: str) -> None:
     """Kill a member at this failpoint, or anywhere if it does not get there in time."""
-    number = await _armed(arena, point)
-    arena.cluster.may_end[number] = f"killed {point}"
-    status = await arena.cluster.ended(number, REACHED_S)
+    number = await _armed(context, point)
+    context.cluster.may_end[number] = f"killed {point}"
+    status = await context.cluster.ended(number, REACHED_S)
     if status is None:
-        arena.note(f"{point}: not reached by member {number}")
-        await steps.disarm(arena)
-        await arena.cluster.kill([number])
+        context.note(f"{point}: not reached by member {number}")
+        await steps.disarm(context)
+        await context.cluster.kill([number])
     else:
-        await steps.wait_for_end(arena, number, (steps.KILLED,), 0.0)
-    await steps.start_again(arena, [number], 0.5)
-    await steps.wait_for_writes(arena)
+        await steps.wait_for_end(context, number, (steps.KILLED,), 0.0)
+    await steps.start_again(context, [number], 0.5)
+    await steps.wait_for_writes(context)
 
 
-async def _armed(arena: Arena, point: str) -> int:
+async def _armed(context: FaultContext, point: str) -> int:
     """Choose a member that will pass this point, and arm it."""
-    rng, cluster = arena.rng, arena.cluster
-    number = await steps.leader_or_any(arena)
+    rng, cluster = context.rng, context.cluster
+    number = await steps.leader_or_any(context)
     if point in START or point in BEHIND:
-        await (absent(arena, number) if point in BEHIND else cluster.kill([number]))
+        await (absent(context, number) if point in BEHIND else cluster.kill([number]))
         cluster.arm_start(number, f"{point}=kill")
         cluster.start([number])
     elif point in SENDING:
         behind = rng.choice([other for other in cluster.numbers() if other != number])
-        await absent(arena, behind)
-        number = await steps.a_leader(arena)
-        await _arm(arena, number, point, 1)
+        await absent(context, behind)
+        number = await steps.a_leader(context)
+        await _arm(context, number, point, 1)
         cluster.start([behind])
     else:
-        await _arm(arena, number, point, rng.choice((1, 1, 2, 5)))
+        await _arm(context, number, point, rng.choice((1, 1, 2, 5)))
     return number
 
 
-async def _arm(arena: Arena, number: int, point: str, after: int) -> None:
-    arena.cluster.may_end[number] = f"killed {point}"  # which may be at once
-    arm = arena.cluster.control(number).arm
-    await steps.tell(arena, number, partial(arm, point, "kill", after))
+async def _arm(context: FaultContext, number: int, point: str, after: int) -> None:
+    context.cluster.may_end[number] = f"killed {point}"  # which may be at once
+    arm = context.cluster.control(number).arm
+    await steps.call_harness(context, number, partial(arm, point, "kill", after))
 
 
-async def absent(arena: Arena, number: int) -> None:
+async def absent(context: FaultContext, number: int) -> None:
     """Kill a member, and wait until the others have moved on beyond what they keep for it."""
-    await arena.cluster.kill([number])
-    await steps.wait_for_writes(arena, AWAY_WRITES, AWAY_S)
+    await context.cluster.kill([number])
+    await steps.wait_for_writes(context, AWAY_WRITES, AWAY_S)
 
 
 FAULTS: Final = (

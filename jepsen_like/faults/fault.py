@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.check.history import Outcome
 from jepsen_like.cluster import probes
-from jepsen_like.cluster.config import Disk, Setting, Wires
+from jepsen_like.cluster.config import ClusterConfig, DiskMode, NetworkMode
 
 if TYPE_CHECKING:
     import random
@@ -28,7 +28,7 @@ RECENT: Final = 64  # more operations than are in flight at any time
 
 
 @dataclass
-class Strike:
+class Injection:
     """One strike of a fault, or a moment worth knowing (`until_s` equal to `at_s`)."""
 
     at_s: float
@@ -36,13 +36,13 @@ class Strike:
     what: str
 
 
-class Arena:
+class FaultContext:
     """The running test as a fault sees it. Times are seconds since `begin`."""
 
     def __init__(self, cluster: ProcessCluster, recorder: Recorder, rng: random.Random) -> None:
         self.cluster = cluster
         self.rng = rng
-        self.strikes: list[Strike] = []
+        self.strikes: list[Injection] = []
         self._recorder = recorder
         self._began_s = time.monotonic()
         self._until_s = 0.0
@@ -77,10 +77,10 @@ class Arena:
     def note(self, text: str) -> None:
         """Put a moment on the timeline of the report."""
         now_s = self.now_s
-        self.strikes.append(Strike(now_s, now_s, text))
+        self.strikes.append(Injection(now_s, now_s, text))
 
 
-Act = Callable[[Arena], Awaitable[None]]
+Inject = Callable[[FaultContext], Awaitable[None]]
 
 
 @dataclass(eq=False)
@@ -91,17 +91,17 @@ class Fault:
     """Unique, in plain words: `kill the leader`."""
     row: int
     """The row of the table of faults in the manual."""
-    strike: Act
+    inject: Inject
     """Begins, holds for a while, ends. Raises Violation if the cluster does not bear it."""
     smallest: int = 1
     """The smallest cluster in which it makes sense."""
-    setting: Setting = Setting()
+    config: ClusterConfig = ClusterConfig()
     needs: tuple[str, ...] = ()
     """Means that it needs beside those of the setting, see `probes`."""
 
     def missing(self) -> str:
         """Why this machine cannot do it; empty if it can. Asked once, before anything starts."""
-        return probes.missing(*self.setting.needs(), *self.needs)
+        return probes.missing(*self.config.needs(), *self.needs)
 
 
 ROWS: Final[dict[int, tuple[str, str]]] = {
@@ -146,9 +146,9 @@ class Mix:
     smallest: int = 1
 
     @property
-    def setting(self) -> Setting:
+    def config(self) -> ClusterConfig:
         """The same for all parts."""
-        return self.parts[0].setting
+        return self.parts[0].config
 
     def missing(self) -> str:
         """Nothing: only what can run here is mixed."""
@@ -165,7 +165,7 @@ def mixed(faults: Iterable[Fault], size: int) -> list[Fault | Mix]:
 
     What cannot run on this machine stays alone, so that it is reported by its own name.
     """
-    groups: dict[tuple[int, Setting], list[Fault]] = defaultdict(list)
+    groups: dict[tuple[int, ClusterConfig], list[Fault]] = defaultdict(list)
     found: list[Fault | Mix] = []
     for fault in faults:
         if fault.smallest > size:
@@ -173,10 +173,10 @@ def mixed(faults: Iterable[Fault], size: int) -> list[Fault | Mix]:
         if fault.missing():
             found.append(fault)
         else:
-            groups[fault.row, fault.setting].append(fault)
-    for (row, setting), parts in groups.items():
+            groups[fault.row, fault.config].append(fault)
+    for (row, config), parts in groups.items():
         rivals = sum(other == row and len(groups[other, its]) > 1 for other, its in groups)
-        found.append(_one(row, parts, _place(setting) if rivals > 1 else ""))
+        found.append(_one(row, parts, _place(config) if rivals > 1 else ""))
     return sorted(found, key=lambda fault: fault.row)
 
 
@@ -186,11 +186,11 @@ def _one(row: int, parts: Sequence[Fault], place: str) -> Fault | Mix:
     return Mix(ROWS[row][0] + place, row, tuple(parts))
 
 
-def _place(setting: Setting) -> str:
-    if setting.disk is Disk.SMALL:
+def _place(config: ClusterConfig) -> str:
+    if config.disk is DiskMode.SMALL:
         return ", small disks"
-    if setting.wires is Wires.NAMESPACES:
+    if config.network is NetworkMode.NAMESPACES:
         return ", hosts"
-    if setting.wires is Wires.PROXY:
+    if config.network is NetworkMode.PROXY:
         return ", proxies"
-    return ", lossy disks" if setting.harnessed else ""
+    return ", lossy disks" if config.harnessed else ""

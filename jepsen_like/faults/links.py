@@ -15,37 +15,37 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.config import Setting, Wires
+from jepsen_like.cluster.config import ClusterConfig, NetworkMode
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.cluster.proxy import Link
 from jepsen_like.faults import absence, steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majority, one
 
-SETTING: Final = Setting(wires=Wires.PROXY)
+CONFIG: Final = ClusterConfig(proxies=NetworkMode.PROXY)
 MEMORY_LIMIT_BYTES: Final = 512 << 20
 """A member of these clusters takes 60 MB; frames under way may add 64 MB per peer and direction."""
 REFUSED: Final = "closing the stream from member"
 """A member writes this into its log when it gets what is no frame."""
-STRUCK_S: Final = 30.0
+EFFECT_S: Final = 30.0
 HOLD_S: Final = (1.5, 4.0)
 LONG_S: Final = (4.0, 8.0)
 
 Draw = Callable[[random.Random], Rule]
 
 
-def links_of(arena: Arena, victims: Iterable[int]) -> list[Link]:
+def links_of(context: FaultContext, victims: Iterable[int]) -> list[Link]:
     """All links that begin or end at one of these members."""
-    struck, numbers = set(victims), arena.cluster.numbers()
+    affected, numbers = set(victims), context.cluster.numbers()
     return [
         (sender, to)
         for sender in numbers
         for to in numbers
-        if sender != to and (sender in struck or to in struck)
+        if sender != to and (sender in affected or to in affected)
     ]
 
 
@@ -90,8 +90,8 @@ def silent(rng: random.Random) -> Rule:
     return Rule(silent=True)
 
 
-async def spoil(
-    arena: Arena,
+async def degrade(
+    context: FaultContext,
     draw: Draw,
     victims: Victims = anybody,
     hold_s: tuple[float, float] = HOLD_S,
@@ -104,60 +104,60 @@ async def spoil(
     `works`: writes have to succeed while it lasts. Unless it holds `both_ways`, only what the
     victims send may be struck, or only what they get.
     """
-    proxies, rng = proxies_of(arena), arena.rng
-    struck = await victims(arena)
-    links = links_of(arena, struck)
+    proxies, rng = proxies_of(context), context.rng
+    affected = await victims(context)
+    links = links_of(context, affected)
     if not both_ways and rng.random() < 0.5:
         side = rng.choice((0, 1))
-        links = [link for link in links if link[side] in struck] or links
+        links = [link for link in links if link[side] in affected] or links
     rule = draw(rng)
-    before, refused = await _garbled_frames(proxies), refusals(arena.cluster)
-    arena.note(f"{describe(rule)} at {names(struck)}")
+    before, refused = await _garbled_frames(proxies), rejections(context.cluster)
+    context.note(f"{describe(rule)} at {names(affected)}")
     await asyncio.to_thread(proxies.set_rules, dict.fromkeys(links, rule))
     await asyncio.sleep(rng.uniform(*hold_s))
     if works:
-        await steps.wait_for_writes(arena)
+        await steps.wait_for_writes(context)
     sent = await _garbled_frames(proxies) - before
-    await steps.heal(arena)
+    await steps.heal(context)
     if sent:
         await steps.until(
             "a member that says it got no frame",
-            lambda: refusals(arena.cluster) > refused,
-            STRUCK_S,
+            lambda: rejections(context.cluster) > refused,
+            EFFECT_S,
         )
-    await steps.wait_for_writes(arena)
-    check_memory(arena.cluster)
+    await steps.wait_for_writes(context)
+    check_memory(context.cluster)
 
 
-async def hang_up(arena: Arena) -> None:
+async def hang_up(context: FaultContext) -> None:
     """Connections break again and again, with whatever is under way on them."""
-    proxies, rng = proxies_of(arena), arena.rng
+    proxies, rng = proxies_of(context), context.rng
     for _ in range(rng.randint(5, 20)):
-        links = links_of(arena, await anybody(arena))
+        links = links_of(context, await anybody(context))
         chosen = rng.sample(links, rng.randint(1, len(links)))
         await asyncio.to_thread(proxies.hang_up, chosen)
         await asyncio.sleep(rng.uniform(0.0, 0.3))
-    arena.note("connections broken")
-    await steps.wait_for_writes(arena)
+    context.note("connections broken")
+    await steps.wait_for_writes(context)
 
 
-async def break_snapshots(arena: Arena) -> None:
+async def break_snapshots(context: FaultContext) -> None:
     """A member needs a snapshot, and the transfers break or are damaged before one arrives."""
-    proxies, rng = proxies_of(arena), arena.rng
+    proxies, rng = proxies_of(context), context.rng
     rule = rng.choice((Rule(snapshot_cut=1.0), Rule(snapshot_flip=1.0)))
-    every_link = dict.fromkeys(links_of(arena, arena.cluster.numbers()), rule)
+    every_link = dict.fromkeys(links_of(context, context.cluster.numbers()), rule)
     before = await _transfers(proxies)
     await asyncio.to_thread(proxies.set_rules, every_link)
-    number = await absence.away(arena, absence.ENOUGH_WRITES)
-    arena.note(f"snapshots for {names([number])}: {describe(rule)}")
-    deadline = Deadline(STRUCK_S)
-    while not (struck := await _transfers(proxies) - before):
+    number = await absence.away(context, absence.ENOUGH_WRITES)
+    context.note(f"snapshots for {names([number])}: {describe(rule)}")
+    deadline = Deadline(EFFECT_S)
+    while not (affected := await _transfers(proxies) - before):
         await deadline.wait("nobody sends a snapshot: nothing is tested")
     await asyncio.sleep(rng.uniform(0.0, 3.0))
-    await steps.heal(arena)
-    arena.note(f"{struck} transfers were broken")
-    await steps.catch_up(arena.cluster, number)
-    check_memory(arena.cluster)
+    await steps.heal(context)
+    context.note(f"{affected} transfers were broken")
+    await steps.catch_up(context.cluster, number)
+    check_memory(context.cluster)
 
 
 async def _garbled_frames(proxies: Proxies) -> int:
@@ -174,10 +174,10 @@ async def _counted(proxies: Proxies, *names_: str) -> int:
     return sum(counts.get(name, 0) for name in names_)
 
 
-def proxies_of(arena: Arena) -> Proxies:
-    wires = arena.cluster.wires
-    assert isinstance(wires, Proxies), "the fault's setting asks for them"
-    return wires
+def proxies_of(context: FaultContext) -> Proxies:
+    proxies = context.cluster.network
+    assert isinstance(proxies, Proxies), "the fault's setting asks for them"
+    return proxies
 
 
 def describe(rule: Rule) -> str:
@@ -191,7 +191,7 @@ def describe(rule: Rule) -> str:
     return ", ".join(found)
 
 
-def refusals(cluster: ProcessCluster) -> int:
+def rejections(cluster: ProcessCluster) -> int:
     """How often members have refused what was no frame, in all their lives."""
     return sum(
         _lines_with(cluster.member(number).log_file, REFUSED) for number in cluster.numbers()
@@ -211,16 +211,16 @@ def check_memory(cluster: ProcessCluster) -> None:
 
 
 def _one_way(name: str, row: int, draw: Draw, hold_s: tuple[float, float] = HOLD_S) -> Fault:
-    return Fault(name, row, partial(spoil, draw=draw, hold_s=hold_s, both_ways=False), 3, SETTING)
+    return Fault(name, row, partial(degrade, draw=draw, hold_s=hold_s, both_ways=False), 3, CONFIG)
 
 
 def _slow(name: str, victims: Victims) -> Fault:
-    return Fault(name, 16, partial(spoil, draw=slow, victims=victims, works=True), 3, SETTING)
+    return Fault(name, 16, partial(degrade, draw=slow, victims=victims, works=True), 3, CONFIG)
 
 
 def _very_slow(name: str, victims: Victims, *, works: bool = False) -> Fault:
-    strike = partial(spoil, draw=very_slow, victims=victims, hold_s=LONG_S, works=works)
-    return Fault(name, 16, strike, 3, SETTING)
+    inject = partial(degrade, draw=very_slow, victims=victims, hold_s=LONG_S, works=works)
+    return Fault(name, 16, inject, 3, CONFIG)
 
 
 FAULTS: Final = (
@@ -239,12 +239,12 @@ FAULTS: Final = (
     _one_way("garbage instead of frames", 17, garbled),
     _one_way("oversized frames", 17, oversized),
     _one_way("half-open connections", 17, silent),
-    Fault("connections break", 17, hang_up, 3, SETTING),
+    Fault("connections break", 17, hang_up, 3, CONFIG),
     Fault(
         "snapshot transfers break",
         18,
         break_snapshots,
         3,
-        absence.SETTING._replace(wires=Wires.PROXY),
+        absence.CONFIG._replace(proxies=NetworkMode.PROXY),
     ),
 )

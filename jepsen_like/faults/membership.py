@@ -15,28 +15,28 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.config import Setting, Wires
+from jepsen_like.cluster.config import ClusterConfig, NetworkMode
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import free_ports
-from jepsen_like.cluster.membership import RETRY_S, STEP_S, Changes, ask
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.cluster.membership import RETRY_S, STEP_S, MembershipChanges, members_request
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.partition import between, network
 from jepsen_like.faults.processes import names, pause, restore
 from jepsen_like.faults.steps import a_leader, wait_for_writes, wait_until_all_vote
 
 SMALLEST: Final = 3
 LARGEST: Final = 6
-REFUSALS: Final = 3
+REJECTIONS: Final = 3
 LATER_S: Final = (0.0, 0.005, 0.02, 0.05, 0.1, 0.3)
 """From the beginning of a change to the fault meanwhile."""
 
 
-class Scene:
-    def __init__(self, arena: Arena) -> None:
-        self.arena = arena
-        self.cluster = arena.cluster
-        self.rng: random.Random = arena.rng
-        self.changes = Changes(arena.cluster, arena.rng)
+class Operator:
+    def __init__(self, context: FaultContext) -> None:
+        self.context = context
+        self.cluster = context.cluster
+        self.rng: random.Random = context.rng
+        self.changes = MembershipChanges(context.cluster, context.rng)
 
     def any_member(self) -> int:
         return self.cluster.pick(self.rng)
@@ -58,16 +58,16 @@ class Scene:
         finally:
             task.cancel()
 
-    async def strike_the_leader(self) -> None:
+    async def disrupt_leader(self) -> None:
         """Kill the leader and start it again, or pause it for a while."""
-        leader = await a_leader(self.arena)
+        leader = await a_leader(self.context)
         if leader not in self.cluster.running():
             return
         if self.rng.random() < 0.25:
-            await pause(self.arena, [leader])
+            await pause(self.context, [leader])
             return
         await self.cluster.kill([leader])
-        self.arena.note(f"killed {names([leader])}, the leader")
+        self.context.note(f"killed {names([leader])}, the leader")
         await asyncio.sleep(self.rng.uniform(0.0, 2.0))
         self.cluster.start([leader])
 
@@ -75,7 +75,7 @@ class Scene:
         """Kill all members, and start them one after the other."""
         numbers = self.cluster.running()
         await self.cluster.kill(numbers)
-        self.arena.note("killed all")
+        self.context.note("killed all")
         self.rng.shuffle(numbers)
         for number in numbers:
             await asyncio.sleep(self.rng.uniform(0.0, 0.5))
@@ -88,13 +88,13 @@ class Scene:
         """Add a member, and start it."""
         number = await self.changes.added()
         self.cluster.start([number])
-        self.arena.note(f"added {names([number])}")
+        self.context.note(f"added {names([number])}")
         return number
 
     async def remove(self, number: int) -> None:
         """Remove a member; its process has to end."""
         await self.changes.removed(number)
-        self.arena.note(f"removed {names([number])}")
+        self.context.note(f"removed {names([number])}")
 
     async def accepted(self, method: str, rest: str, body: dict[str, Any] | None) -> bool:
         """Ask for a change until the answer is clear; whether it was made.
@@ -104,18 +104,20 @@ class Scene:
         cluster = self.cluster
         deadline = Deadline(STEP_S, RETRY_S)
         last: object = None
-        refusals = 0
-        while refusals < REFUSALS:
+        rejections = 0
+        while rejections < REJECTIONS:
             via = self.rng.choice([n for n in cluster.running() if n in cluster.present])
             try:
-                status, text = await asyncio.to_thread(ask, cluster.member(via), method, rest, body)
+                status, text = await asyncio.to_thread(
+                    members_request, cluster.member(via), method, rest, body
+                )
             except OSError as error:
                 last = error
             else:
                 last = status, text
                 if status in (200, 201, 204):
                     return True
-                refusals += status == 500
+                rejections += status == 500
                 if method == "POST" and status == 409:
                     return True  # by an attempt whose answer was lost
             await deadline.wait(f"{method} {rest}: no definite answer; last: {last!r}")
@@ -138,7 +140,7 @@ class Scene:
         cluster = self.cluster
         restore(cluster)
         deadline = Deadline(STEP_S, RETRY_S)
-        goal = self.arena.acknowledged + 1
+        goal = self.context.acknowledged + 1
         while reasons := await self._reasons_to_wait(goal):
             await deadline.wait("; ".join(reasons))
         await wait_until_all_vote(cluster)
@@ -150,7 +152,7 @@ class Scene:
         staying = sorted(cluster.leaving.intersection(cluster.running()))
         if staying:
             reasons.append(f"{names(staying)} do not end although removed")
-        if self.arena.acknowledged < goal:
+        if self.context.acknowledged < goal:
             reasons.append("no write is acknowledged")
         listed = await self.changes.members()
         if len(listed) != cluster.size or not all(one["name"] for one in listed):
@@ -161,232 +163,232 @@ class Scene:
 WITHOUT_ONE: Final = 100  # writes that the others must take
 NOTICED_S: Final = 3.0  # after three election timeouts a leader knows who is not there
 
-Act = Callable[[Scene], Awaitable[None]]
+Scenario = Callable[[Operator], Awaitable[None]]
 
 
 # --- scenes ---------------------------------------------------------------------------------
 
 
-async def _add(scene: Scene) -> None:
-    await scene.room_to_add()
-    await scene.add()
+async def _add(operator: Operator) -> None:
+    await operator.room_to_add()
+    await operator.add()
 
 
-async def _add_and_kill_it(scene: Scene) -> None:
+async def _add_and_kill_it(operator: Operator) -> None:
     """Killed again and again while it joins, without ever losing its disk."""
-    await scene.room_to_add()
-    number = await scene.changes.added()
-    for _ in range(scene.rng.randint(1, 4)):
-        scene.cluster.start([number])
-        await asyncio.sleep(scene.rng.uniform(0.1, 1.6))
-        await scene.cluster.kill([number])
-    scene.cluster.start([number])
+    await operator.room_to_add()
+    number = await operator.changes.added()
+    for _ in range(operator.rng.randint(1, 4)):
+        operator.cluster.start([number])
+        await asyncio.sleep(operator.rng.uniform(0.1, 1.6))
+        await operator.cluster.kill([number])
+    operator.cluster.start([number])
 
 
-async def _add_while_the_leader_falls(scene: Scene) -> None:
-    await scene.room_to_add()
-    number = scene.cluster.add()
-    async with scene.meanwhile(scene.strike_the_leader):
-        await scene.changes.add_to(number)
-    scene.cluster.start([number])
-    if scene.rng.random() < 0.5:
-        await asyncio.sleep(scene.rng.uniform(0.2, 1.2))
-        await scene.strike_the_leader()
+async def _add_while_the_leader_falls(operator: Operator) -> None:
+    await operator.room_to_add()
+    number = operator.cluster.add()
+    async with operator.meanwhile(operator.disrupt_leader):
+        await operator.changes.add_to(number)
+    operator.cluster.start([number])
+    if operator.rng.random() < 0.5:
+        await asyncio.sleep(operator.rng.uniform(0.2, 1.2))
+        await operator.disrupt_leader()
 
 
-async def _remove(scene: Scene) -> None:
-    await scene.room_to_remove()
-    await scene.remove(scene.any_member())
+async def _remove(operator: Operator) -> None:
+    await operator.room_to_remove()
+    await operator.remove(operator.any_member())
 
 
-async def _remove_the_leader(scene: Scene) -> None:
-    await scene.room_to_remove()
-    await scene.remove(await a_leader(scene.arena))
+async def _remove_the_leader(operator: Operator) -> None:
+    await operator.room_to_remove()
+    await operator.remove(await a_leader(operator.context))
 
 
-async def _remove_while_the_leader_falls(scene: Scene) -> None:
-    await scene.room_to_remove()
-    number = scene.any_member()
-    if scene.rng.random() < 0.5:
-        async with scene.meanwhile(scene.strike_the_leader):
-            await scene.remove(number)
+async def _remove_while_the_leader_falls(operator: Operator) -> None:
+    await operator.room_to_remove()
+    number = operator.any_member()
+    if operator.rng.random() < 0.5:
+        async with operator.meanwhile(operator.disrupt_leader):
+            await operator.remove(number)
     else:
-        await scene.remove(number)
-        await scene.strike_the_leader()
+        await operator.remove(number)
+        await operator.disrupt_leader()
 
 
-async def _remove_the_absent(scene: Scene) -> None:
+async def _remove_the_absent(operator: Operator) -> None:
     """It learns of its removal when it comes back."""
-    await scene.room_to_remove()
-    number = scene.any_member()
-    await scene.cluster.kill([number])
-    await scene.remove(number)
-    await asyncio.sleep(scene.rng.uniform(0.0, 2.0))
-    scene.cluster.start([number])
+    await operator.room_to_remove()
+    number = operator.any_member()
+    await operator.cluster.kill([number])
+    await operator.remove(number)
+    await asyncio.sleep(operator.rng.uniform(0.0, 2.0))
+    operator.cluster.start([number])
 
 
-async def _remove_and_kill_it(scene: Scene) -> None:
+async def _remove_and_kill_it(operator: Operator) -> None:
     """Killed in its last moments, and started again later."""
-    await scene.room_to_remove()
-    number = scene.any_member()
-    await scene.remove(number)
-    await asyncio.sleep(scene.rng.uniform(0.0, 0.4))
-    if number in scene.cluster.running():
-        await scene.cluster.kill([number])
-        await asyncio.sleep(scene.rng.uniform(0.0, 2.0))
-        scene.cluster.start([number])
+    await operator.room_to_remove()
+    number = operator.any_member()
+    await operator.remove(number)
+    await asyncio.sleep(operator.rng.uniform(0.0, 0.4))
+    if number in operator.cluster.running():
+        await operator.cluster.kill([number])
+        await asyncio.sleep(operator.rng.uniform(0.0, 2.0))
+        operator.cluster.start([number])
 
 
-async def _remove_the_paused(scene: Scene) -> None:
-    await scene.room_to_remove()
-    number = scene.any_member()
-    scene.cluster.pause(number)
-    await scene.remove(number)
-    await asyncio.sleep(scene.rng.uniform(0.0, 3.0))
-    scene.cluster.resume(number)
+async def _remove_the_paused(operator: Operator) -> None:
+    await operator.room_to_remove()
+    number = operator.any_member()
+    operator.cluster.pause(number)
+    await operator.remove(number)
+    await asyncio.sleep(operator.rng.uniform(0.0, 3.0))
+    operator.cluster.resume(number)
 
 
-async def _replace(scene: Scene) -> None:
+async def _replace(operator: Operator) -> None:
     """One is lost for good, the others go on. While its successor joins, the leader may fall."""
-    number = scene.any_member()
-    await scene.cluster.kill([number])
-    await wait_for_writes(scene.arena, WITHOUT_ONE)
-    await scene.remove(number)
-    await scene.add()
-    if scene.rng.random() < 0.5:
-        await asyncio.sleep(scene.rng.uniform(0.0, 1.5))
-        await scene.strike_the_leader()
+    number = operator.any_member()
+    await operator.cluster.kill([number])
+    await wait_for_writes(operator.context, WITHOUT_ONE)
+    await operator.remove(number)
+    await operator.add()
+    if operator.rng.random() < 0.5:
+        await asyncio.sleep(operator.rng.uniform(0.0, 1.5))
+        await operator.disrupt_leader()
 
 
-async def _replace_the_leader(scene: Scene) -> None:
-    await scene.remove(await a_leader(scene.arena))
-    await scene.add()
+async def _replace_the_leader(operator: Operator) -> None:
+    await operator.remove(await a_leader(operator.context))
+    await operator.add()
 
 
-async def _replace_all(scene: Scene) -> None:
+async def _replace_all(operator: Operator) -> None:
     """One after the other. Then the cluster loses its leader until one member is left."""
-    size = scene.cluster.size
-    for number in scene.cluster.numbers():
-        await _removed(scene, number)
-        await _grow(scene)
-    await _grow(scene)
-    while scene.cluster.size > 1:
-        await _removed(scene, await a_leader(scene.arena))
-    while scene.cluster.size < size:
-        await _grow(scene)
+    size = operator.cluster.size
+    for number in operator.cluster.numbers():
+        await _removed(operator, number)
+        await _grow(operator)
+    await _grow(operator)
+    while operator.cluster.size > 1:
+        await _removed(operator, await a_leader(operator.context))
+    while operator.cluster.size < size:
+        await _grow(operator)
 
 
-async def _removed(scene: Scene, number: int) -> None:
-    await scene.remove(number)
-    await scene.wait_until_whole()
+async def _removed(operator: Operator, number: int) -> None:
+    await operator.remove(number)
+    await operator.wait_until_whole()
 
 
-async def _grow(scene: Scene) -> None:
-    await scene.add()
-    await scene.wait_until_whole()
+async def _grow(operator: Operator) -> None:
+    await operator.add()
+    await operator.wait_until_whole()
 
 
-async def _everybody_falls(scene: Scene) -> None:
-    adds = scene.cluster.size < LARGEST
-    number = scene.cluster.add() if adds else scene.any_member()
-    async with scene.meanwhile(scene.kill_all):
-        await (scene.changes.add_to(number) if adds else scene.remove(number))
+async def _everybody_falls(operator: Operator) -> None:
+    adds = operator.cluster.size < LARGEST
+    number = operator.cluster.add() if adds else operator.any_member()
+    async with operator.meanwhile(operator.kill_all):
+        await (operator.changes.add_to(number) if adds else operator.remove(number))
     if adds:
-        scene.cluster.start([number])
+        operator.cluster.start([number])
 
 
-async def _move(scene: Scene) -> None:
+async def _move(operator: Operator) -> None:
     """A member gets another peer address, and is restarted with it."""
-    cluster, number = scene.cluster, scene.any_member()
+    cluster, number = operator.cluster, operator.any_member()
     member = cluster.member(number)
-    target = await scene.changes.id_of(number)
+    target = await operator.changes.id_of(number)
     url = f"http://{member.host}:{free_ports(1)[0]}"
 
     def moved(members: list[dict[str, Any]]) -> bool:
         return any(one["peerURLs"] == [url] for one in members)
 
-    async with scene.meanwhile(scene.rng.choice((scene.strike_the_leader, scene.nothing))):
-        await scene.changes.change("PUT", "/" + target, {"peerURLs": [url]}, moved)
+    async with operator.meanwhile(operator.rng.choice((operator.disrupt_leader, operator.nothing))):
+        await operator.changes.change("PUT", "/" + target, {"peerURLs": [url]}, moved)
     member.peer_url = url
-    scene.arena.note(f"moved {names([number])}")
+    operator.context.note(f"moved {names([number])}")
     await cluster.kill([number])
     cluster.start([number])
 
 
-async def _never_started(scene: Scene) -> None:
+async def _never_started(operator: Operator) -> None:
     """Members are added that never come, until one more could cost the quorum: that is refused."""
-    cluster = scene.cluster
+    cluster = operator.cluster
     urls: list[str] = []
     while True:
         total = cluster.size + len(urls)
         url = f"http://127.0.0.1:{free_ports(1)[0]}"
-        if not await scene.accepted("POST", "", {"peerURLs": [url]}):
+        if not await operator.accepted("POST", "", {"peerURLs": [url]}):
             break
         urls.append(url)
         if (total + 1) // 2 + 1 > cluster.size:
             raise Violation(
                 f"{total + 1} members were allowed, of whom {cluster.size} have started"
             )
-    scene.arena.note(f"{len(urls)} members that never start, the next one is refused")
+    operator.context.note(f"{len(urls)} members that never start, the next one is refused")
     if not urls:
         raise Violation("a first member that has not started yet was refused")
-    for one in await scene.changes.members():
+    for one in await operator.changes.members():
         if one["peerURLs"][0] in urls:
-            await scene.changes.forgotten(one["id"])
+            await operator.changes.forgotten(one["id"])
 
 
-async def _too_few_left(scene: Scene) -> None:
+async def _too_few_left(operator: Operator) -> None:
     """With the smallest majority up, removing one of those would end it: that is refused.
 
     An even number of members has one more up than an odd number needs after the removal.
     """
-    cluster = scene.cluster
+    cluster = operator.cluster
     if cluster.size % 2 == 0:
-        await scene.remove(scene.any_member())
-        await scene.wait_until_whole()
-    down = scene.rng.sample(cluster.numbers(), (cluster.size - 1) // 2)
+        await operator.remove(operator.any_member())
+        await operator.wait_until_whole()
+    down = operator.rng.sample(cluster.numbers(), (cluster.size - 1) // 2)
     await cluster.kill(down)
     up = [number for number in cluster.numbers() if number not in down]
-    target = await scene.changes.id_of(scene.rng.choice(up))
+    target = await operator.changes.id_of(operator.rng.choice(up))
     await asyncio.sleep(NOTICED_S)
-    scene.arena.note(f"{names(down)} down, one more is to be removed")
-    if await scene.accepted("DELETE", f"/{target}", None):
+    operator.context.note(f"{names(down)} down, one more is to be removed")
+    if await operator.accepted("DELETE", f"/{target}", None):
         raise Violation(f"{target} was removed, and no quorum is left")
     cluster.start(down)
 
 
-async def _during_a_partition(scene: Scene) -> None:
+async def _during_a_partition(operator: Operator) -> None:
     """A minority, the leader in it or not, is cut off while members are changed."""
-    wires, cluster = network(scene.arena), scene.cluster
+    hosts, cluster = network(operator.context), operator.cluster
     numbers = cluster.numbers()
-    minority = scene.rng.sample(numbers, (len(numbers) - 1) // 2)
+    minority = operator.rng.sample(numbers, (len(numbers) - 1) // 2)
     rest = [number for number in numbers if number not in minority]
-    await asyncio.to_thread(wires.cut_all, between(minority, rest))
-    scene.arena.note(f"cut off {names(minority)}")
+    await asyncio.to_thread(hosts.cut_all, between(minority, rest))
+    operator.context.note(f"cut off {names(minority)}")
 
     async def heal_later() -> None:
-        await asyncio.sleep(scene.rng.uniform(1.0, 4.0))
-        await asyncio.to_thread(wires.heal)
+        await asyncio.sleep(operator.rng.uniform(1.0, 4.0))
+        await asyncio.to_thread(hosts.heal)
 
-    async with scene.meanwhile(heal_later):
-        if cluster.size >= LARGEST or (cluster.size > SMALLEST and scene.rng.random() < 0.5):
-            await scene.remove(scene.any_member())
+    async with operator.meanwhile(heal_later):
+        if cluster.size >= LARGEST or (cluster.size > SMALLEST and operator.rng.random() < 0.5):
+            await operator.remove(operator.any_member())
         else:
-            await scene.add()
+            await operator.add()
 
 
 # --- faults ---------------------------------------------------------------------------------
 
 
-def one_of(*scenes: Act) -> Callable[[Arena], Awaitable[None]]:
+def one_of(*scenarios: Scenario) -> Callable[[FaultContext], Awaitable[None]]:
     """Play one of these scenes at every strike."""
 
-    async def strike(arena: Arena) -> None:
-        scene = Scene(arena)
-        await arena.rng.choice(scenes)(scene)
-        await scene.wait_until_whole()
+    async def inject(context: FaultContext) -> None:
+        operator = Operator(context)
+        await context.rng.choice(scenarios)(operator)
+        await operator.wait_until_whole()
 
-    return strike
+    return inject
 
 
 FAULTS: Final = (
@@ -399,7 +401,7 @@ FAULTS: Final = (
     ),
     Fault("remove the leader", 20, one_of(_remove_the_leader, _remove_while_the_leader_falls), 3),
     Fault("replace members", 20, one_of(_replace, _replace_the_leader), 3),
-    Fault("replace all members", 20, one_of(_replace_all), 3, Setting(workloads=("steady",))),
+    Fault("replace all members", 20, one_of(_replace_all), 3, ClusterConfig(workloads=("steady",))),
     Fault("move members", 20, one_of(_move), 3),
     Fault("kill all during a change", 20, one_of(_everybody_falls), 3),
     Fault("too few members left", 20, one_of(_never_started, _too_few_left), 3),
@@ -408,6 +410,6 @@ FAULTS: Final = (
         20,
         one_of(_during_a_partition),
         3,
-        Setting(wires=Wires.NAMESPACES),
+        ClusterConfig(hosts=NetworkMode.NAMESPACES),
     ),
 )

@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
-from jepsen_like.cluster.config import Setting, Wires
+from jepsen_like.cluster.config import ClusterConfig, NetworkMode
 from jepsen_like.cluster.namespaces import Namespaces
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import names
 
-SETTING: Final = Setting(wires=Wires.NAMESPACES)
+CONFIG: Final = ClusterConfig(hosts=NetworkMode.NAMESPACES)
 SHORT_S: Final = (0.05, 0.8)
 LONG_S: Final = (2.0, 4.5)
 LONG_SHARE: Final = 0.7
@@ -32,11 +32,11 @@ class Cuts(NamedTuple):
     """Sources and destinations."""
     clients: tuple[int, ...] = ()
     """Members that no client reaches."""
-    answers: bool = True
+    responses: bool = True
     """See `Namespaces.cut`."""
 
 
-Shape = Callable[[Arena], Awaitable[Cuts]]
+Topology = Callable[[FaultContext], Awaitable[Cuts]]
 
 
 def between(one: Iterable[int], other: Iterable[int]) -> tuple[tuple[int, int], ...]:
@@ -44,110 +44,110 @@ def between(one: Iterable[int], other: Iterable[int]) -> tuple[tuple[int, int], 
     return tuple(pair for a in one for b in other for pair in ((a, b), (b, a)))
 
 
-async def halves(arena: Arena) -> Cuts:
+async def halves(context: FaultContext) -> Cuts:
     """Two sides of any size, whoever leads."""
-    numbers = arena.cluster.numbers()
-    side = set(arena.rng.sample(numbers, arena.rng.randint(1, len(numbers) - 1)))
+    numbers = context.cluster.numbers()
+    side = set(context.rng.sample(numbers, context.rng.randint(1, len(numbers) - 1)))
     rest = set(numbers) - side
     return Cuts(f"{names(side)} | {names(rest)}", between(side, rest))
 
 
-async def leader_in_minority(arena: Arena) -> Cuts:
+async def leader_in_minority(context: FaultContext) -> Cuts:
     """The leader keeps as many as possible without a majority."""
-    leader = await steps.a_leader(arena)
-    others = [number for number in arena.cluster.numbers() if number != leader]
-    arena.rng.shuffle(others)
-    company = (arena.cluster.size - 1) // 2 - 1
+    leader = await steps.a_leader(context)
+    others = [number for number in context.cluster.numbers() if number != leader]
+    context.rng.shuffle(others)
+    company = (context.cluster.size - 1) // 2 - 1
     side, rest = [leader, *others[:company]], others[company:]
     return Cuts(f"{names(side)}, which lead, | {names(rest)}", between(side, rest))
 
 
-async def leader_alone(arena: Arena) -> Cuts:
-    leader = await steps.a_leader(arena)
-    rest = [number for number in arena.cluster.numbers() if number != leader]
+async def leader_alone(context: FaultContext) -> Cuts:
+    leader = await steps.a_leader(context)
+    rest = [number for number in context.cluster.numbers() if number != leader]
     return Cuts(f"the leader {names([leader])} alone", between([leader], rest))
 
 
-async def everybody_alone(arena: Arena) -> Cuts:
-    numbers = arena.cluster.numbers()
+async def everybody_alone(context: FaultContext) -> Cuts:
+    numbers = context.cluster.numbers()
     pairs = tuple((a, b) for a in numbers for b in numbers if a != b)
     return Cuts("everybody alone", pairs)
 
 
-async def bridge(arena: Arena) -> Cuts:
+async def bridge(context: FaultContext) -> Cuts:
     """Two sides that only one member in the middle connects."""
-    numbers = arena.cluster.numbers()
-    arena.rng.shuffle(numbers)
+    numbers = context.cluster.numbers()
+    context.rng.shuffle(numbers)
     middle, *rest = numbers
     side, other = rest[: len(rest) // 2], rest[len(rest) // 2 :]
     text = f"{names(side)} | {names(other)}, {names([middle])} between them"
     return Cuts(text, between(side, other))
 
 
-async def deaf(arena: Arena) -> Cuts:
-    victim = await steps.leader_or_any(arena)
-    rest = [number for number in arena.cluster.numbers() if number != victim]
+async def deaf(context: FaultContext) -> Cuts:
+    victim = await steps.leader_or_any(context)
+    rest = [number for number in context.cluster.numbers() if number != victim]
     pairs = tuple((other, victim) for other in rest)
-    return Cuts(f"{names([victim])} hears nobody", pairs, answers=arena.rng.random() < 0.5)
+    return Cuts(f"{names([victim])} hears nobody", pairs, responses=context.rng.random() < 0.5)
 
 
-async def mute(arena: Arena) -> Cuts:
-    victim = await steps.leader_or_any(arena)
-    rest = [number for number in arena.cluster.numbers() if number != victim]
+async def mute(context: FaultContext) -> Cuts:
+    victim = await steps.leader_or_any(context)
+    rest = [number for number in context.cluster.numbers() if number != victim]
     pairs = tuple((victim, other) for other in rest)
-    return Cuts(f"nobody hears {names([victim])}", pairs, answers=arena.rng.random() < 0.5)
+    return Cuts(f"nobody hears {names([victim])}", pairs, responses=context.rng.random() < 0.5)
 
 
-async def no_clients(arena: Arena) -> Cuts:
+async def no_clients(context: FaultContext) -> Cuts:
     """Clients do not reach a member, or not even a majority; the members hear each other."""
-    victims = {await steps.leader_or_any(arena)}
-    if arena.rng.random() < 0.3:
-        numbers = arena.cluster.numbers()
-        victims.update(arena.rng.sample(numbers, len(numbers) // 2))
+    victims = {await steps.leader_or_any(context)}
+    if context.rng.random() < 0.3:
+        numbers = context.cluster.numbers()
+        victims.update(context.rng.sample(numbers, len(numbers) // 2))
     return Cuts(f"no client reaches {names(victims)}", clients=tuple(victims))
 
 
-async def any_shape(arena: Arena) -> Cuts:
-    shape: Shape = arena.rng.choice((halves, leader_alone, bridge, deaf, mute, no_clients))
-    return await shape(arena)
+async def any_shape(context: FaultContext) -> Cuts:
+    shape: Topology = context.rng.choice((halves, leader_alone, bridge, deaf, mute, no_clients))
+    return await shape(context)
 
 
-async def partition(arena: Arena, shape: Shape, *, majority: bool = True) -> None:
+async def partition(context: FaultContext, shape: Topology, *, majority: bool = True) -> None:
     """One shape, for a while; unless it is short, a `majority` that hears itself has to work."""
-    is_long = arena.rng.random() < LONG_SHARE
-    await apply_cuts(arena, await shape(arena))
-    await asyncio.sleep(arena.rng.uniform(*(LONG_S if is_long else SHORT_S)))
+    is_long = context.rng.random() < LONG_SHARE
+    await apply_cuts(context, await shape(context))
+    await asyncio.sleep(context.rng.uniform(*(LONG_S if is_long else SHORT_S)))
     if is_long and majority:
-        await steps.wait_for_writes(arena)
+        await steps.wait_for_writes(context)
 
 
-async def flap(arena: Arena) -> None:
+async def flap(context: FaultContext) -> None:
     """Cut and healed again and again, always too soon for members that just coped."""
-    for _ in range(arena.rng.randint(*FLAPS)):
-        await apply_cuts(arena, await any_shape(arena))
-        await asyncio.sleep(arena.rng.uniform(*FLAP_S))
-        await steps.heal(arena)
-        await asyncio.sleep(arena.rng.uniform(*FLAP_S))
+    for _ in range(context.rng.randint(*FLAPS)):
+        await apply_cuts(context, await any_shape(context))
+        await asyncio.sleep(context.rng.uniform(*FLAP_S))
+        await steps.heal(context)
+        await asyncio.sleep(context.rng.uniform(*FLAP_S))
 
 
-def network(arena: Arena) -> Namespaces:
-    wires = arena.cluster.wires
-    assert isinstance(wires, Namespaces), "the fault's setting asks for them"
-    return wires
+def network(context: FaultContext) -> Namespaces:
+    hosts = context.cluster.network
+    assert isinstance(hosts, Namespaces), "the fault's setting asks for them"
+    return hosts
 
 
-async def apply_cuts(arena: Arena, cuts: Cuts) -> None:
+async def apply_cuts(context: FaultContext, cuts: Cuts) -> None:
     """Cut, in addition to what is cut already."""
-    hosts = network(arena)
-    arena.note(cuts.text)
+    hosts = network(context)
+    context.note(cuts.text)
     if cuts.pairs:
-        await asyncio.to_thread(hosts.cut_all, cuts.pairs, answers=cuts.answers)
+        await asyncio.to_thread(hosts.cut_all, cuts.pairs, responses=cuts.responses)
     for number in cuts.clients:
         await asyncio.to_thread(hosts.cut_client, number)
 
 
-def _partition(name: str, shape: Shape, smallest: int = 3, *, majority: bool = True) -> Fault:
-    return Fault(name, 14, partial(partition, shape=shape, majority=majority), smallest, SETTING)
+def _partition(name: str, shape: Topology, smallest: int = 3, *, majority: bool = True) -> Fault:
+    return Fault(name, 14, partial(partition, shape=shape, majority=majority), smallest, CONFIG)
 
 
 FAULTS: Final = (
@@ -159,5 +159,5 @@ FAULTS: Final = (
     _partition("one-way in", deaf),
     _partition("one-way out", mute),
     _partition("clients cut off", no_clients),
-    Fault("a flapping network", 14, flap, 3, SETTING),
+    Fault("a flapping network", 14, flap, 3, CONFIG),
 )

@@ -12,7 +12,7 @@ from typing import Final
 
 from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 UNSYNCED: Final = (
@@ -47,64 +47,70 @@ RECOVERY: Final = (
 """Every start passes these once it recovers, some of them several times."""
 
 
-async def slow(arena: Arena, numbers: list[int]) -> None:
+async def slow(context: FaultContext, numbers: list[int]) -> None:
     """Let syncs take long for a moment: a cut then finds members that answer before the sync."""
-    delay_s = arena.rng.choice((0.0, 0.05, 0.3))
+    delay_s = context.rng.choice((0.0, 0.05, 0.3))
     for number in numbers if delay_s else ():
-        disk = arena.cluster.control(number).disk
-        await steps.tell(arena, number, partial(disk, sync_delay_s=delay_s))
-    await asyncio.sleep(delay_s * arena.rng.uniform(1.0, 3.0))
+        disk = context.cluster.control(number).disk
+        await steps.call_harness(context, number, partial(disk, sync_delay_s=delay_s))
+    await asyncio.sleep(delay_s * context.rng.uniform(1.0, 3.0))
 
 
-async def cut(arena: Arena, numbers: list[int], mode: str) -> None:
+async def cut(context: FaultContext, numbers: list[int], mode: str) -> None:
     """Cut the power of these members in the same moment, and wait until they are gone."""
     calls = []
     for number in numbers:
-        arena.cluster.may_end[number] = "power cut"
-        power_cut = arena.cluster.control(number).power_cut
-        calls.append(steps.tell(arena, number, partial(power_cut, mode, arena.rng.getrandbits(32))))
+        context.cluster.may_end[number] = "power cut"
+        power_cut = context.cluster.control(number).power_cut
+        calls.append(
+            steps.call_harness(
+                context, number, partial(power_cut, mode, context.rng.getrandbits(32))
+            )
+        )
     await asyncio.gather(*calls)
     for number in numbers:
-        await steps.wait_for_end(arena, number, (steps.KILLED,), steps.END_S)
+        await steps.wait_for_end(context, number, (steps.KILLED,), steps.END_S)
 
 
-async def lose(arena: Arena, victims: Victims, modes: tuple[str, ...]) -> None:
+async def lose(context: FaultContext, victims: Victims, modes: tuple[str, ...]) -> None:
     """The power goes; what was not synced is lost as far as one of these modes says."""
-    numbers = await victims(arena)
-    await slow(arena, numbers)
-    await cut(arena, numbers, arena.rng.choice(modes))
-    await steps.start_again(arena, numbers)
-    await steps.wait_for_writes(arena)
+    numbers = await victims(context)
+    await slow(context, numbers)
+    await cut(context, numbers, context.rng.choice(modes))
+    await steps.start_again(context, numbers)
+    await steps.wait_for_writes(context)
 
 
-async def cut_between_steps(arena: Arena) -> None:
+async def cut_between_steps(context: FaultContext) -> None:
     """The power goes while a name or a write is not synced yet."""
-    rng, cluster = arena.rng, arena.cluster
+    rng, cluster = context.rng, context.cluster
     number = cluster.pick(rng)
     cluster.may_end[number] = "power cut at a failpoint"
     control = cluster.control(number)
     point, mode = rng.choice(UNSYNCED), rng.choice(("nothing", "some", "torn"))
     after = rng.randint(1, 4)
-    await steps.tell(arena, number, partial(control.arm, point, "power", after, mode=mode))
+    await steps.call_harness(
+        context, number, partial(control.arm, point, "power", after, mode=mode)
+    )
     if await cluster.ended(number, 3.0) is None:
-        await steps.tell(arena, number, control.disarm)
-        await cut(arena, [number], mode)
-        arena.note(f"{point} was not reached")
-    await steps.start_again(arena, [number])
-    await steps.wait_for_writes(arena)
+        await steps.call_harness(context, number, control.disarm)
+        await cut(context, [number], mode)
+        context.note(f"{point} was not reached")
+    await steps.start_again(context, [number])
+    await steps.wait_for_writes(context)
 
 
-async def cut_in_recovery(arena: Arena, victims: Victims) -> None:
+async def cut_in_recovery(context: FaultContext, victims: Victims) -> None:
     """The power goes again and again while members recover from the last time."""
-    numbers = await victims(arena)
-    await cut(arena, numbers, arena.rng.choice(("nothing", "some", "torn")))
-    await asyncio.gather(*(_cut_in_starts(arena, number) for number in numbers))
-    await steps.start_again(arena, numbers, 0.1)
-    await steps.wait_for_writes(arena)
+    numbers = await victims(context)
+    await cut(context, numbers, context.rng.choice(("nothing", "some", "torn")))
+    await asyncio.gather(*(_cut_in_starts(context, number) for number in numbers))
+    await steps.start_again(context, numbers, 0.1)
+    await steps.wait_for_writes(context)
 
 
-async def _cut_in_starts(arena: Arena, number: int) -> None:
-    rng, cluster = arena.rng, arena.cluster
+async def _cut_in_starts(context: FaultContext, number: int) -> None:
+    rng, cluster = context.rng, context.cluster
     for _ in range(rng.randint(1, 3)):
         point = rng.choice(RECOVERY)
         do, after = rng.choice(("power", "power", "kill")), rng.choice((1, 1, 2, 3))
@@ -112,7 +118,7 @@ async def _cut_in_starts(arena: Arena, number: int) -> None:
         cluster.start([number])
         cluster.may_end[number] = f"{do} {point}"
         if await cluster.ended(number, 2.0) is None:
-            await cut(arena, [number], "some")
+            await cut(context, [number], "some")
 
 
 def _losing(

@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.config import Setting
+from jepsen_like.cluster.config import ClusterConfig
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Act, Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext, Inject
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
 PENDING_SHARE: Final = 10 / 11  # ten times likelier while a write is pending
@@ -22,7 +22,7 @@ PENDING_LIMIT_S: Final = 0.5
 PENDING_POLL_S: Final = 0.001
 DOWN_S: Final = 1.5  # the longest that a killed member stays down
 PAUSE_S: Final = (1.0, 30.0)
-ANSWERED_S: Final = 1.0  # until the last answers are in that were given before a kill
+IN_FLIGHT_S: Final = 1.0  # until the last answers are in that were given before a kill
 WITHOUT_MAJORITY_S: Final = 3.0
 
 
@@ -43,39 +43,39 @@ def restore_daemons(cluster: ProcessCluster) -> None:
             daemon.start()
 
 
-async def kill(arena: Arena, numbers: list[int]) -> None:
+async def kill(context: FaultContext, numbers: list[int]) -> None:
     """Kill them in one moment, and start them one after the other."""
-    if arena.rng.random() < PENDING_SHARE:
-        await a_write_is_pending(arena)
-    await arena.cluster.kill(numbers)
-    arena.note(f"killed {names(numbers)}")
-    arena.rng.shuffle(numbers)
+    if context.rng.random() < PENDING_SHARE:
+        await a_write_is_pending(context)
+    await context.cluster.kill(numbers)
+    context.note(f"killed {names(numbers)}")
+    context.rng.shuffle(numbers)
     for number in numbers:
-        await asyncio.sleep(DOWN_S * arena.rng.random() ** 2)
-        arena.cluster.start([number])
+        await asyncio.sleep(DOWN_S * context.rng.random() ** 2)
+        context.cluster.start([number])
 
 
-async def a_write_is_pending(arena: Arena) -> None:
+async def a_write_is_pending(context: FaultContext) -> None:
     """Wait until a write is sent, though not for long: there may be no member to take it."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + PENDING_LIMIT_S
-    while not arena.pending:
+    while not context.pending:
         if loop.time() > deadline_s:
             return
         await asyncio.sleep(PENDING_POLL_S)
 
 
-async def pause(arena: Arena, numbers: list[int]) -> None:
+async def pause(context: FaultContext, numbers: list[int]) -> None:
     """Pause them for 1 to 30 seconds, short pauses being likelier."""
     shortest_s, longest_s = PAUSE_S
-    longest_s = max(shortest_s, min(longest_s, arena.left_s))
-    seconds = shortest_s * (longest_s / shortest_s) ** arena.rng.random()
+    longest_s = max(shortest_s, min(longest_s, context.left_s))
+    seconds = shortest_s * (longest_s / shortest_s) ** context.rng.random()
     for number in numbers:
-        arena.cluster.pause(number)
-    arena.note(f"paused {names(numbers)} for {seconds:.1f} s")
+        context.cluster.pause(number)
+    context.note(f"paused {names(numbers)} for {seconds:.1f} s")
     await asyncio.sleep(seconds)
     for number in numbers:
-        arena.cluster.resume(number)
+        context.cluster.resume(number)
 
 
 def names(numbers: Iterable[int]) -> str:
@@ -83,53 +83,53 @@ def names(numbers: Iterable[int]) -> str:
     return ", ".join(f"m{number + 1}" for number in sorted(numbers))
 
 
-def on(victims: Victims, strike: Callable[[Arena, list[int]], Awaitable[None]]) -> Act:
+def on(victims: Victims, inject: Callable[[FaultContext, list[int]], Awaitable[None]]) -> Inject:
     """Strike the members that are chosen at that moment."""
 
-    async def act(arena: Arena) -> None:
-        await strike(arena, await victims(arena))
+    async def act(context: FaultContext) -> None:
+        await inject(context, await victims(context))
 
     return act
 
 
-async def _kill_again(arena: Arena) -> None:
+async def _kill_again(context: FaultContext) -> None:
     """Kill a member, and once more while it comes up."""
-    number = arena.cluster.pick(arena.rng)
-    for _ in range(arena.rng.randint(2, 4)):
-        await kill(arena, [number])
-        await asyncio.sleep(arena.rng.uniform(0.05, 1.0))
+    number = context.cluster.pick(context.rng)
+    for _ in range(context.rng.randint(2, 4)):
+        await kill(context, [number])
+        await asyncio.sleep(context.rng.uniform(0.05, 1.0))
 
 
-async def _without_majority(arena: Arena) -> None:
+async def _without_majority(context: FaultContext) -> None:
     """Until a majority is back no write is acknowledged, and the others answer plain reads."""
-    cluster = arena.cluster
-    numbers = await majority(arena)
+    cluster = context.cluster
+    numbers = await majority(context)
     await cluster.kill(numbers)
-    arena.note(f"killed {names(numbers)}, a majority, for {WITHOUT_MAJORITY_S:.0f} s")
-    await asyncio.sleep(ANSWERED_S)
-    before = arena.acknowledged
+    context.note(f"killed {names(numbers)}, a majority, for {WITHOUT_MAJORITY_S:.0f} s")
+    await asyncio.sleep(IN_FLIGHT_S)
+    before = context.acknowledged
     await asyncio.sleep(WITHOUT_MAJORITY_S)
     for number in set(cluster.numbers()).difference(numbers):
         if not await steps.store_index(cluster, number):
             raise Violation(f"{names([number])} answers no plain read without a majority")
-    if arena.acknowledged > before:
-        raise Violation(f"{arena.acknowledged - before} writes acknowledged without a majority")
+    if context.acknowledged > before:
+        raise Violation(f"{context.acknowledged - before} writes acknowledged without a majority")
     cluster.start(numbers)
-    await steps.wait_for_writes(arena)
+    await steps.wait_for_writes(context)
 
 
-async def _anything(arena: Arena) -> None:
+async def _anything(context: FaultContext) -> None:
     """Any of the others, kills of one being the most likely."""
-    acts = list(SHARES) if arena.cluster.size > 1 else list(SHARES_ALONE)
+    acts = list(SHARES) if context.cluster.size > 1 else list(SHARES_ALONE)
     shares = [SHARES[act] for act in acts]
-    await arena.rng.choices(acts, shares)[0](arena)
+    await context.rng.choices(acts, shares)[0](context)
 
 
 _kill_one, _kill_leader = on(one, kill), on(leader, kill)
 _kill_majority, _kill_all = on(majority, kill), on(everybody, kill)
 _pause_one, _pause_leader = on(one, pause), on(leader, pause)
 
-SHARES: Final[dict[Act, int]] = {
+SHARES: Final[dict[Inject, int]] = {
     _kill_one: 25,
     _kill_leader: 22,
     _kill_majority: 12,
@@ -156,6 +156,6 @@ FAULTS: Final = (
         24,
         _anything,
         3,
-        Setting(workloads=("consumers",)),
+        ClusterConfig(workloads=("consumers",)),
     ),
 )

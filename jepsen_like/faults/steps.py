@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import Deadline
-from jepsen_like.faults.fault import Arena
+from jepsen_like.faults.fault import FaultContext
 
 if TYPE_CHECKING:
     from jepsen_like.cluster.process_cluster import ProcessCluster
-    from jepsen_like.faults.fault import Arena
+    from jepsen_like.faults.fault import FaultContext
 
 PROGRESS_S: Final = 30.0  # ten elections on a loaded machine; beyond it the cluster hangs
 REACH_S: Final = 15.0  # until a process that was started listens to its harness
 END_S: Final = 15.0
 KILLED: Final = -9
 STORM_TERMS: Final = 6  # one election may be split once or twice; a storm goes on and on
-ASK_S: Final = 1.0
+REQUEST_TIMEOUT_S: Final = 1.0
 TERM_S: Final = 3.0  # a member that does not tell its term in time is not compared
 CATCH_UP_S: Final = 30.0
 
@@ -32,13 +32,17 @@ async def until(what: str, reached: Callable[[], bool], limit_s: float) -> None:
         await deadline.wait(f"not yet: {what}")
 
 
-async def wait_for_writes(arena: Arena, writes: int = 1, limit_s: float = PROGRESS_S) -> None:
+async def wait_for_writes(
+    context: FaultContext, writes: int = 1, limit_s: float = PROGRESS_S
+) -> None:
     """Wait for further acknowledged writes. Raises Violation if too few come."""
-    goal = arena.acknowledged + writes
-    await until(f"{writes} acknowledged writes", lambda: arena.acknowledged >= goal, limit_s)
+    goal = context.acknowledged + writes
+    await until(f"{writes} acknowledged writes", lambda: context.acknowledged >= goal, limit_s)
 
 
-async def tell(arena: Arena, number: int, call: Callable[[], Awaitable[None]]) -> bool:
+async def call_harness(
+    context: FaultContext, number: int, call: Callable[[], Awaitable[None]]
+) -> bool:
     """Tell the harness of a member something; it may still be starting.
 
     False if the member has ended, or ends while it is told. Raises Violation if it never hears, or
@@ -46,8 +50,8 @@ async def tell(arena: Arena, number: int, call: Callable[[], Awaitable[None]]) -
     """
     deadline = Deadline(REACH_S)
     while True:
-        arena.cluster.check_alive()
-        if number not in arena.cluster.running():
+        context.cluster.check_alive()
+        if number not in context.cluster.running():
             return False
         try:
             await call()
@@ -60,11 +64,11 @@ async def tell(arena: Arena, number: int, call: Callable[[], Awaitable[None]]) -
 
 
 async def wait_for_end(
-    arena: Arena, number: int, statuses: tuple[int, ...], within_s: float
+    context: FaultContext, number: int, statuses: tuple[int, ...], within_s: float
 ) -> None:
     """Wait for an end that was announced. Raises Violation if it does not come, or differs."""
-    status = await arena.cluster.ended(number, within_s)
-    member = arena.cluster.member(number)
+    status = await context.cluster.ended(number, within_s)
+    member = context.cluster.member(number)
     if status is None:
         raise Violation(f"{member.name} did not end within {within_s:.0f} s:\n{member.log_tail()}")
     if status not in statuses:
@@ -73,12 +77,12 @@ async def wait_for_end(
         )
 
 
-async def wait_until_serving(arena: Arena, number: int) -> None:
+async def wait_until_serving(context: FaultContext, number: int) -> None:
     """Wait until a member serves and knows a leader. Raises Violation if it does not come to it."""
-    member = arena.cluster.member(number)
+    member = context.cluster.member(number)
     deadline = Deadline(PROGRESS_S)
     while True:
-        arena.cluster.check_alive()  # which starts one again that joined too early
+        context.cluster.check_alive()  # which starts one again that joined too early
         with contextlib.suppress(OSError, LookupError, TypeError, AssertionError):
             if await asyncio.to_thread(member.ready):
                 return
@@ -99,33 +103,33 @@ async def wait_until_all_vote(cluster: ProcessCluster) -> None:
 
 async def _count_all(cluster: ProcessCluster) -> bool:
     """Whether all members know that all of them vote; a program that cannot tell is believed."""
-    answers = await cluster.get_all(cluster.numbers(), "/metrics", ASK_S)
-    return answers is not None and all(
-        answer.metric("kvraft_voters") in (cluster.size, None) for answer in answers
+    responses = await cluster.get_all(cluster.numbers(), "/metrics", REQUEST_TIMEOUT_S)
+    return responses is not None and all(
+        response.metric("kvraft_voters") in (cluster.size, None) for response in responses
     )
 
 
-async def a_leader(arena: Arena) -> int:
+async def a_leader(context: FaultContext) -> int:
     """The leader, or any member if none says that it leads."""
-    leader = await arena.cluster.leader()
-    return leader if leader in arena.cluster.numbers() else arena.cluster.pick(arena.rng)
+    leader = await context.cluster.leader()
+    return leader if leader in context.cluster.numbers() else context.cluster.pick(context.rng)
 
 
-async def leader_or_any(arena: Arena) -> int:
+async def leader_or_any(context: FaultContext) -> int:
     """The leader half of the time, else any member."""
-    if arena.rng.random() < 0.5:
-        return await a_leader(arena)
-    return arena.cluster.pick(arena.rng)
+    if context.rng.random() < 0.5:
+        return await a_leader(context)
+    return context.cluster.pick(context.rng)
 
 
 async def store_index(cluster: ProcessCluster, number: int) -> int:
     """The index of a member's own state; 0 if it does not answer."""
-    return await _header(cluster, number, "x-etcd-index", ASK_S)
+    return await _header(cluster, number, "x-etcd-index", REQUEST_TIMEOUT_S)
 
 
 async def _header(cluster: ProcessCluster, number: int, name: str, timeout_s: float) -> int:
-    answer = await cluster.get(number, "/v2/keys/", timeout_s)
-    return 0 if answer is None else int(answer.headers.get(name, "0"))
+    response = await cluster.get(number, "/v2/keys/", timeout_s)
+    return 0 if response is None else int(response.headers.get(name, "0"))
 
 
 async def catch_up(cluster: ProcessCluster, number: int) -> int:
@@ -141,9 +145,9 @@ async def catch_up(cluster: ProcessCluster, number: int) -> int:
     return goal
 
 
-async def highest_term(arena: Arena) -> int:
+async def highest_term(context: FaultContext) -> int:
     """The highest term that a member of the cluster knows of."""
-    cluster = arena.cluster
+    cluster = context.cluster
     return max([await _header(cluster, n, "x-raft-term", TERM_S) for n in cluster.numbers()])
 
 
@@ -153,58 +157,58 @@ def check_no_storm(before: int, after: int, cause: str) -> None:
         raise Violation(f"{after - before} terms because of {cause}")
 
 
-async def start_again(arena: Arena, numbers: list[int], spread_s: float = 1.0) -> None:
+async def start_again(context: FaultContext, numbers: list[int], spread_s: float = 1.0) -> None:
     """Start members that are down, in any order, at different moments."""
-    arena.rng.shuffle(numbers)
+    context.rng.shuffle(numbers)
     for number in numbers:
-        await asyncio.sleep(arena.rng.uniform(0.0, spread_s) ** 2)
-        if number not in arena.cluster.running():
-            arena.cluster.start([number])
+        await asyncio.sleep(context.rng.uniform(0.0, spread_s) ** 2)
+        if number not in context.cluster.running():
+            context.cluster.start([number])
 
 
-async def heal(arena: Arena) -> None:
+async def heal(context: FaultContext) -> None:
     """Undo what is still in force of any strike, at any time: no link is cut, spoiled or slow, all
     clocks are right, disks take what they are given, and no failpoint is armed."""
-    cluster = arena.cluster
-    if cluster.wires is not None:
-        await asyncio.to_thread(cluster.wires.heal)
+    cluster = context.cluster
+    if cluster.network is not None:
+        await asyncio.to_thread(cluster.network.heal)
     if cluster.clocks is not None:
         cluster.clocks.heal()
     if cluster.disks is not None:
         cluster.disks.heal()
-    if cluster.setting.harnessed:
-        await disarm(arena)
+    if cluster.config.harnessed:
+        await disarm(context)
 
 
-async def disarm(arena: Arena) -> None:
+async def disarm(context: FaultContext) -> None:
     """Disarm all failpoints, and mend all disks."""
-    for number in arena.cluster.running():
-        control = arena.cluster.control(number)
+    for number in context.cluster.running():
+        control = context.cluster.control(number)
         with contextlib.suppress(OSError, asyncio.IncompleteReadError):
             await control.disarm()
             await control.disk(sync_delay_s=0.0, failing_syncs=0, full=False, short_writes=False)
 
 
-Victims = Callable[[Arena], Awaitable[list[int]]]
+Victims = Callable[[FaultContext], Awaitable[list[int]]]
 
 
-async def one(arena: Arena) -> list[int]:
-    return [arena.cluster.pick(arena.rng)]
+async def one(context: FaultContext) -> list[int]:
+    return [context.cluster.pick(context.rng)]
 
 
-async def leader(arena: Arena) -> list[int]:
-    return [await a_leader(arena)]
+async def leader(context: FaultContext) -> list[int]:
+    return [await a_leader(context)]
 
 
-async def majority(arena: Arena) -> list[int]:
+async def majority(context: FaultContext) -> list[int]:
     """As few as can outvote the others."""
-    return arena.rng.sample(arena.cluster.numbers(), arena.cluster.size // 2 + 1)
+    return context.rng.sample(context.cluster.numbers(), context.cluster.size // 2 + 1)
 
 
-async def everybody(arena: Arena) -> list[int]:
-    return arena.cluster.numbers()
+async def everybody(context: FaultContext) -> list[int]:
+    return context.cluster.numbers()
 
 
-async def anybody(arena: Arena) -> list[int]:
-    chosen: Victims = arena.rng.choice((one, leader, majority, everybody))
-    return await chosen(arena)
+async def anybody(context: FaultContext) -> list[int]:
+    chosen: Victims = context.rng.choice((one, leader, majority, everybody))
+    return await chosen(context)

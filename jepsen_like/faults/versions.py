@@ -11,40 +11,40 @@ import os
 import signal
 from typing import Final
 
-from jepsen_like.cluster.config import Setting
+from jepsen_like.cluster.config import ClusterConfig
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import ANYTHING, names
 
 UPGRADE_SHARE: Final = 0.4
 STOPPED: Final = (0, -signal.SIGTERM)
 
 
-async def _strike(arena: Arena) -> None:
-    old = sorted(arena.cluster.others)
-    if len(old) > 1 and arena.rng.random() < UPGRADE_SHARE:
-        await _upgrade(arena, arena.rng.choice(old))
+async def _inject(context: FaultContext) -> None:
+    old = sorted(context.cluster.others)
+    if len(old) > 1 and context.rng.random() < UPGRADE_SHARE:
+        await _upgrade(context, context.rng.choice(old))
     else:
-        await ANYTHING.strike(arena)
+        await ANYTHING.inject(context)
 
 
-async def stop(arena: Arena, number: int) -> None:
+async def stop(context: FaultContext, number: int) -> None:
     """Stop it as an operator does; a leader hands over first. Raises Violation if it runs on."""
-    arena.cluster.may_end[number] = "it was asked to stop"
-    os.kill(arena.cluster.member(number).pid, signal.SIGTERM)
-    await steps.wait_for_end(arena, number, STOPPED, steps.END_S)
+    context.cluster.may_end[number] = "it was asked to stop"
+    os.kill(context.cluster.member(number).pid, signal.SIGTERM)
+    await steps.wait_for_end(context, number, STOPPED, steps.END_S)
 
 
-async def _upgrade(arena: Arena, number: int) -> None:
-    cluster = arena.cluster
-    if arena.rng.random() < 0.5:
+async def _upgrade(context: FaultContext, number: int) -> None:
+    cluster = context.cluster
+    if context.rng.random() < 0.5:
         await cluster.kill([number])
     else:
-        await stop(arena, number)
+        await stop(context, number)
     cluster.install(number)
-    arena.note(f"upgraded {names([number])}")
+    context.note(f"upgraded {names([number])}")
     cluster.start([number])
-    await steps.wait_until_serving(arena, number)
+    await steps.wait_until_serving(context, number)
 
 
-FAULTS: Final = (Fault("two versions together", 28, _strike, 3, Setting(released=True)),)
+FAULTS: Final = (Fault("two versions together", 28, _inject, 3, ClusterConfig(released=True)),)

@@ -15,7 +15,7 @@ from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.cluster.members import Proxy, release_ports
 from jepsen_like.faults import steps
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.model import Resync
@@ -77,33 +77,33 @@ class Worker:
                 self.setting = "" if node is None else node.value or ""
 
 
-async def _dependent(url: str, after_index: int, told: list[str]) -> None:
+async def _dependent(url: str, after_index: int, reported: list[str]) -> None:
     """A program that follows the announcements at one member, and notes what it is told."""
     async with (
         Client(url) as client,
         client.watch(SERVICES_KEY, recursive=True, after_index=after_index) as changes,
     ):
         async for change in changes:
-            told.append("lost" if isinstance(change, Resync) else change.action)
+            reported.append("lost" if isinstance(change, Resync) else change.action)
 
 
 async def _until(what: str, reached: Callable[[], bool]) -> None:
     await steps.until(what, reached, NEWS_S)
 
 
-async def _reboot(arena: Arena) -> None:
-    cluster = arena.cluster
+async def _reboot(context: FaultContext) -> None:
+    cluster = context.cluster
     urls = cluster.client_urls()
-    told: list[list[str]] = [[] for _ in urls]
+    reported: list[list[str]] = [[] for _ in urls]
 
-    async def all_told(*expected: str) -> None:
+    async def all_received(*expected: str) -> None:
         """Wait until all dependents were told this, and nothing else."""
 
         def reached() -> bool:
-            for actions in told:
+            for actions in reported:
                 if actions != list(expected[: len(actions)]):
                     raise Violation(f"told {actions}, not {expected}")
-            return all(len(actions) == len(expected) for actions in told)
+            return all(len(actions) == len(expected) for actions in reported)
 
         await _until(f"everybody is told {expected}", reached)
 
@@ -113,27 +113,27 @@ async def _reboot(arena: Arena) -> None:
     async with Client(urls) as operator:
         try:
             begin = (await operator.set(SETTING_KEY, "red")).node.modified_index
-            for url, actions in zip(urls, told, strict=True):
+            for url, actions in zip(urls, reported, strict=True):
                 tasks.append(asyncio.create_task(_dependent(url, begin, actions)))
             worker.boot()
             await _until("the worker works", lambda: worker.setting == "red")
-            await all_told("set")
+            await all_received("set")
             await asyncio.sleep(TTL_S + QUIET_S)  # longer than an announcement lasts by itself
-            await all_told("set")
+            await all_received("set")
             await worker.die()
-            arena.note("the worker is dead; it was announced all the time")
+            context.note("the worker is dead; it was announced all the time")
             await operator.set(SETTING_KEY, "green")
-            await all_told("set", "expire")
+            await all_received("set", "expire")
             worker.boot()
             await _until("the worker works again", lambda: worker.setting == "green")
-            await all_told("set", "expire", "set")
+            await all_received("set", "expire", "set")
             await operator.set(SETTING_KEY, "blue")
             await _until("the worker hears of the setting", lambda: worker.setting == "blue")
             await asyncio.sleep(QUIET_S)
-            await all_told("set", "expire", "set")
-            arena.note("the worker is back, announced once, and has what was set meanwhile")
+            await all_received("set", "expire", "set")
+            context.note("the worker is back, announced once, and has what was set meanwhile")
             await worker.die()
-            await all_told("set", "expire", "set", "expire")  # the next strike begins anew
+            await all_received("set", "expire", "set", "expire")  # the next strike begins anew
         finally:
             await worker.die()
             release_ports(proxy.ports[:1])

@@ -17,7 +17,7 @@ from typing import Any, Final, NoReturn
 
 from jepsen_like.member import wrapped_calls
 from jepsen_like.member.control import Calls, serve
-from jepsen_like.member.failpoints import FailpointOrder, Failpoints, parse_order
+from jepsen_like.member.failpoints import FailpointAction, Failpoints, parse_action
 from jepsen_like.member.file_failpoints import WatchedFiles
 from jepsen_like.sim.lossy_files import Faults, LossyFiles
 from kvraft import main
@@ -70,7 +70,7 @@ class Harness:
         lifecycle.run = running
 
     def _arm(self, point: str, do: str, after: int, seconds: float, mode: str) -> None:
-        self.points.arm(point, FailpointOrder(do, after, seconds, mode))
+        self.points.arm(point, FailpointAction(do, after, seconds, mode))
 
     def _block(self, seconds: float) -> None:
         if self._loop is None:
@@ -156,7 +156,7 @@ def run(arguments: list[str]) -> None:
     harness = Harness(options, words)
     harness.install(options.segment_bytes, options.kept_entries)
     for text in options.arm:
-        harness.points.arm(*parse_order(text))
+        harness.points.arm(*parse_action(text))
     serve(options.control, harness.calls())
     main.main(words)
 

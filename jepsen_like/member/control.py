@@ -72,10 +72,10 @@ class Control:
             writer.close()
             with contextlib.suppress(OSError):
                 await writer.wait_closed()
-        answer = json.loads(line)
-        if "error" in answer:
-            raise ConnectionError(f"{name}: {answer['error']}")
-        return answer["result"]
+        handle_call = json.loads(line)
+        if "error" in handle_call:
+            raise ConnectionError(f"{name}: {handle_call['error']}")
+        return handle_call["result"]
 
 
 class _Server(socketserver.ThreadingUnixStreamServer):
@@ -91,10 +91,10 @@ class _Handler(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         for line in self.rfile:
-            self.wfile.write(json.dumps(answer(self.server.calls, line)).encode() + b"\n")
+            self.wfile.write(json.dumps(handle_call(self.server.calls, line)).encode() + b"\n")
 
 
-def answer(calls: Calls, line: bytes) -> dict[str, Any]:
+def handle_call(calls: Calls, line: bytes) -> dict[str, Any]:
     try:
         arguments = json.loads(line)
         call = calls[arguments.pop("call")]

@@ -21,7 +21,7 @@ from kvraft.errors import DiskFailed
 ACTIONS: Final = ("kill", "power", "sleep", "error")
 
 
-class FailpointOrder(NamedTuple):
+class FailpointAction(NamedTuple):
     """What an armed failpoint does, and at which passing from now."""
 
     do: str
@@ -35,7 +35,7 @@ class Failpoints:
     def __init__(self, power_cut: Callable[[str], None] | None) -> None:
         """`power_cut` takes a mode and does not return; None where the disk loses nothing."""
         self._power_cut = power_cut
-        self._armed: dict[str, FailpointOrder] = {}
+        self._armed: dict[str, FailpointAction] = {}
         self._mutex = threading.Lock()
         self._errors: dict[str, Callable[[], Exception] | None] = {}
         self.passed: dict[str, int] = {}
@@ -51,7 +51,7 @@ class Failpoints:
     def names(self) -> list[str]:
         return sorted(self._errors)
 
-    def arm(self, name: str, order: FailpointOrder) -> None:
+    def arm(self, name: str, order: FailpointAction) -> None:
         """Raises ValueError for what does not exist."""
         if name not in self._errors:
             raise ValueError(f"no failpoint {name!r}; there are: {', '.join(self.names())}")
@@ -81,9 +81,9 @@ class Failpoints:
                 self._armed[name] = order._replace(after=order.after - 1)
                 return
             del self._armed[name]
-        self._strike(name, order)
+        self._inject(name, order)
 
-    def _strike(self, name: str, order: FailpointOrder) -> None:
+    def _inject(self, name: str, order: FailpointAction) -> None:
         if order.do == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
         elif order.do == "power":
@@ -97,7 +97,7 @@ class Failpoints:
             raise make()
 
 
-def parse_order(text: str) -> tuple[str, FailpointOrder]:
+def parse_action(text: str) -> tuple[str, FailpointAction]:
     """`NAME=DO[:AFTER[:SECONDS]]` as a name and an order. Raises ValueError."""
     name, _, rest = text.partition("=")
     do, *numbers = rest.split(":")
@@ -105,7 +105,7 @@ def parse_order(text: str) -> tuple[str, FailpointOrder]:
         raise ValueError(f"not NAME=DO[:AFTER[:SECONDS]]: {text}")
     after = int(numbers[0]) if numbers else 1
     seconds = float(numbers[1]) if len(numbers) > 1 else 0.0
-    return name, FailpointOrder(do, after, seconds)
+    return name, FailpointAction(do, after, seconds)
 
 
 def device_error() -> OSError:

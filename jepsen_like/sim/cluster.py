@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS, Violation
-from jepsen_like.check.committed_log import AgreedLog, TagOf
+from jepsen_like.check.committed_log import CommittedLog, TagOf
 from jepsen_like.sim.auth import AuthWorkload
 from jepsen_like.sim.ledger import Ledger
 from jepsen_like.sim.member import Member
@@ -35,7 +35,7 @@ class Cluster:
         self.world = world
         self.config = config
         self.network = Network(world)
-        self.agreed = AgreedLog(TagOf(), lambda: world.now_ns)
+        self.agreed = CommittedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
         self.reference = ReferenceStates()
         self.auth = AuthWorkload(self)

@@ -17,7 +17,7 @@ from jepsen_like.check.committed_log import check_commands
 from jepsen_like.check.history import History, Outcome
 from jepsen_like.check.order import check_local_reads, check_order
 from jepsen_like.check.registers import check_registers
-from jepsen_like.check.responses import check_answers, check_reads
+from jepsen_like.check.responses import check_reads, check_responses
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster
@@ -244,7 +244,7 @@ class Run:
             owner.drain()
             owner.watch.reached_index = member.replica.store.index
         model = cluster.agreed.model
-        check_answers(history.operations, cluster.agreed)
+        check_responses(history.operations, cluster.agreed)
         check_commands(history.commands, cluster.agreed)
         check_order(history.operations)
         check_reads(history.operations, model)

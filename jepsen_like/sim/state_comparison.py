@@ -23,7 +23,7 @@ from jepsen_like.check.model import Node
 from kvraft.core.store.stats import LOGGED_COUNTERS
 
 if TYPE_CHECKING:
-    from jepsen_like.check.committed_log import AgreedLog, Tally
+    from jepsen_like.check.committed_log import CommittedLog, Tally
     from jepsen_like.check.model import Change
     from jepsen_like.sim.observer import Observer
     from jepsen_like.sim.world import World
@@ -46,7 +46,7 @@ class ReferenceStates:
 class StateComparison:
     """Compares one member's state with the reference; also listens to its replica's checks."""
 
-    def __init__(self, number: int, reference: ReferenceStates, agreed: AgreedLog) -> None:
+    def __init__(self, number: int, reference: ReferenceStates, agreed: CommittedLog) -> None:
         self._number = number
         self._reference = reference
         self._agreed = agreed

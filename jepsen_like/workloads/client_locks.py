@@ -40,7 +40,7 @@ def parse_lines(who: str, text: str) -> list[HolderLine]:
     return [HolderLine(int(at), kind, who, int(fence)) for kind, at, fence in _LINE.findall(text)]
 
 
-def judge_holders(lines: Iterable[HolderLine]) -> list[str]:
+def check_holders(lines: Iterable[HolderLine]) -> list[str]:
     """Whether each holder was alone."""
     problems = []
     newest: HolderLine | None = None
@@ -99,7 +99,7 @@ class ClientLocks:
         text = (
             f"taken {taken} times by {len(KINDS)} programs, sure of it {len(lines) - taken} times"
         )
-        return CheckResult.from_problems(self._problems + judge_holders(lines), text, taken)
+        return CheckResult.from_problems(self._problems + check_holders(lines), text, taken)
 
     def _lines(self) -> list[HolderLine]:
         return [

@@ -15,32 +15,32 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.explain import previous_of, value_of
 from jepsen_like.check.history import History, Operation, Outcome
 from jepsen_like.cluster.connection import (
     CONNECT_TIMEOUT_S,
-    Answer,
-    BrokenError,
     Connection,
+    ConnectionLostError,
     NotSentError,
+    Response,
 )
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from kvraft.core.store.request import Op, Request
 
 if TYPE_CHECKING:
-    from jepsen_like.workloads.watch_client import Follower
+    from jepsen_like.workloads.watch_client import Watcher
 
 ROOT: Final = b"/c"
 TIMEOUT_S: Final = 2.0
 REFUSED_PAUSE_S: Final = 0.02  # between attempts while no member listens
-MOST_PATIENCE: Final = 16.0  # a client without answers waits up to so many timeouts
-MOST_WAIT_S: Final = 3.0  # but no longer than this, or its timeout
-LAST_ANSWER_S: Final = 10.0  # an answer after all faults may be long, and the machine busy
+MAX_TIMEOUT_FACTOR: Final = 16.0  # a client without answers waits up to so many timeouts
+MAX_TIMEOUT_S: Final = 3.0  # but no longer than this, or its timeout
+FINAL_TIMEOUT_S: Final = 10.0  # an answer after all faults may be long, and the machine busy
 LAST_LIMIT_S: Final = 60.0  # until one of a series of attempts must have been answered
 
-REFUSALS: Final = {
+KEY_ERRORS: Final = {
     100: "KEY_NOT_FOUND",
     101: "COMPARE_FAILED",
     102: "NOT_A_FILE",
@@ -57,11 +57,11 @@ class Recorder:
         self.history = History()
         self.acknowledged = 0
         self.highest_index = 0
-        self.server_watchers: dict[int, Follower] = {}
+        self.server_watchers: dict[int, Watcher] = {}
         """The watcher of everything at each server, by the server's number."""
         self.sessions: list[Session] = []
         """The events that these watchers received."""
-        self.events: dict[bytes, Seen] = {}
+        self.events: dict[bytes, ReceivedEvent] = {}
         """Every distinct event that any watcher received, by its text."""
         self._clients: list[Client] = []
 
@@ -105,10 +105,10 @@ class Client:
         self._recorder = recorder
         self._rng = rng
         self._timeout_s = timeout_s
-        self._patience = 1.0  # times the timeout
+        self._timeout_factor = 1.0  # times the timeout
         self._connection: Connection | None = None
         self._member = cluster.pick_server(rng)
-        self._life = 0
+        self._incarnation = 0
         self._count = 0
 
     def value(self) -> bytes:
@@ -116,7 +116,7 @@ class Client:
         self._count += 1
         return b"c%d-%d" % (self.number, self._count)
 
-    def go_to(self, member: int) -> None:
+    def pin_to(self, member: int) -> None:
         """Ask this member from now on, as long as it answers."""
         self.change_member()
         self._member = member
@@ -132,20 +132,20 @@ class Client:
         self._member = self._cluster.pick_server(self._rng)
 
     async def write(self, request: Request) -> Operation:
-        operation, _ = await self._carry_out(request, request.path, _http(request))
+        operation, _ = await self._execute(request, request.path, _http(request))
         return operation
 
     async def read(self, path: bytes, *, quorum: bool = False) -> Operation:
-        operation, _ = await self._carry_out(None, path, _http_of_read(path, quorum, {}), quorum)
+        operation, _ = await self._execute(None, path, _http_of_read(path, quorum, {}), quorum)
         return operation
 
-    async def look_into(
+    async def read_directory(
         self, path: bytes, *, quorum: bool = True, recursive: bool = False
     ) -> Operation:
         """Read a directory: into `listing` what is in it, or into `tree` all that is below it."""
         query = {"sorted": "true"} | ({"recursive": "true"} if recursive else {})
         http = _http_of_read(path, quorum, query)
-        operation, document = await self._carry_out(None, path, http, quorum)
+        operation, document = await self._execute(None, path, http, quorum)
         if operation.outcome is Outcome.OK and "value" not in document["node"]:
             nodes: list[dict[str, Any]] = document["node"].get("nodes", [])
             if recursive:
@@ -158,12 +158,12 @@ class Client:
         """A quorum read after all faults. Raises Violation if no member answers it."""
         return await self._retry(partial(self.read, path, quorum=True))
 
-    async def last_look(self, path: bytes) -> dict[bytes, tuple[bytes | None, int]]:
+    async def final_tree(self, path: bytes) -> dict[bytes, tuple[bytes | None, int]]:
         """All below a directory after all faults, as `Operation.tree` has it.
 
         Empty if there is no such directory. Raises Violation if no member answers.
         """
-        operation = await self._retry(partial(self.look_into, path, recursive=True))
+        operation = await self._retry(partial(self.read_directory, path, recursive=True))
         return operation.tree or {}
 
     async def last_write(self, make: Callable[[], Request]) -> Operation:
@@ -175,7 +175,7 @@ class Client:
 
     async def _retry(self, attempt: Callable[[], Awaitable[Operation]]) -> Operation:
         """Try until there is an answer: all faults are over."""
-        usual_s, self._timeout_s = self._timeout_s, LAST_ANSWER_S
+        usual_s, self._timeout_s = self._timeout_s, FINAL_TIMEOUT_S
         deadline = Deadline(LAST_LIMIT_S, 0.0)
         try:
             while True:
@@ -188,7 +188,7 @@ class Client:
             self._timeout_s = usual_s
             self.change_member()
 
-    async def _carry_out(
+    async def _execute(
         self,
         request: Request | None,
         path: bytes,
@@ -203,35 +203,37 @@ class Client:
         document: dict[str, Any] = {}
         try:
             connection = await self._connected()
-            operation.member = self._life
-            wait_s = min(self._timeout_s * self._patience, max(self._timeout_s, MOST_WAIT_S))
-            answer = await connection.ask(*http, wait_s)
-            document = answer.document()
-            outcome = read_answer(operation, answer, document)
+            operation.member = self._incarnation
+            wait_s = min(
+                self._timeout_s * self._timeout_factor, max(self._timeout_s, MAX_TIMEOUT_S)
+            )
+            response = await connection.request(*http, wait_s)
+            document = response.document()
+            outcome = read_response(operation, response, document)
         except NotSentError:
             self._recorder.end(operation, Outcome.FAILED)
             self.change_member()
             await asyncio.sleep(REFUSED_PAUSE_S)
             return operation, document
-        except (BrokenError, ValueError):  # what is no JSON is no answer of a member
+        except (ConnectionLostError, ValueError):  # what is no JSON is no answer of a member
             outcome = Outcome.UNKNOWN
         self._recorder.end(operation, outcome)
         if outcome is Outcome.UNKNOWN:
             # else a machine that is slow for a while works only for clients that have given up
-            self._patience = min(2 * self._patience, MOST_PATIENCE)
+            self._timeout_factor = min(2 * self._timeout_factor, MAX_TIMEOUT_FACTOR)
             self.change_member()
         else:
-            self._patience = max(self._patience / 2, 1.0)
+            self._timeout_factor = max(self._timeout_factor / 2, 1.0)
         return operation, document
 
     async def _connected(self) -> Connection:
         if self._connection is not None and self._connection.ended:
             self.hang_up()
         if self._connection is None:
-            self._life = self._cluster.life(self._member)
+            self._incarnation = self._cluster.incarnation(self._member)
             address = self._cluster.address(self._member)
             connection = await Connection.open(address, min(CONNECT_TIMEOUT_S, self._timeout_s))
-            if self._life != self._cluster.life(self._member):
+            if self._incarnation != self._cluster.incarnation(self._member):
                 connection.close()
                 raise NotSentError("the member was started again just now")
             self._connection = connection
@@ -275,9 +277,9 @@ def _target(path: bytes, query: dict[str, str]) -> str:
     return f"/v2/keys{path.decode()}" + (f"?{text}" if text else "")
 
 
-def read_answer(operation: Operation, answer: Answer, document: dict[str, Any]) -> Outcome:
+def read_response(operation: Operation, response: Response, document: dict[str, Any]) -> Outcome:
     """Take an answer into the operation; what it means for the client."""
-    if answer.status in (200, 201):
+    if response.status in (200, 201):
         node = document["node"]
         operation.action = document["action"]
         operation.node_path = node["key"].encode()
@@ -285,16 +287,16 @@ def read_answer(operation: Operation, answer: Answer, document: dict[str, Any]) 
         operation.node_modified = node["modifiedIndex"]
         operation.previous = previous_of(document)
         if operation.request is None:
-            operation.index = int(answer.headers["x-etcd-index"])
+            operation.index = int(response.headers["x-etcd-index"])
         else:
             operation.index = operation.node_modified
         return Outcome.OK
     code = document.get("errorCode", 0)
-    if code in REFUSALS:
-        operation.error = REFUSALS[code]
+    if code in KEY_ERRORS:
+        operation.error = KEY_ERRORS[code]
         operation.index = document["index"]
         return Outcome.REFUSED
-    operation.error = answer.body.decode(errors="replace")
+    operation.error = response.body.decode(errors="replace")
     return Outcome.UNKNOWN
 
 

@@ -21,7 +21,7 @@ CONFD: Final = (sys.executable, "-m", "kvraft.layers.confd")
 DAEMONS: Final = 2
 WRITERS: Final = 2
 KEYS: Final = 20
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 EQUAL_S: Final = 5.0  # after the last fault
 DELETED: Final = 0.2  # of the changes
 PADDING: Final = "# padding\n" * 2000  # a file of one block would be whole by chance
@@ -88,8 +88,8 @@ class ConfdFiles(ClientWorkload):
     def _daemon(self, number: int) -> Daemon:
         """One with its settings; each has a file of every kind."""
         place = self._context.cluster.directory / f"confd{number}"
-        for folder in ("conf.d", "templates"):
-            (place / folder).mkdir(parents=True)
+        for directory in ("conf.d", "templates"):
+            (place / directory).mkdir(parents=True)
         for name, text in TEMPLATES.items():
             (place / "templates" / name).write_text(text + PADDING + "end\n")
             (place / "conf.d" / f"{name}.toml").write_text(
@@ -114,7 +114,7 @@ class ConfdFiles(ClientWorkload):
                 daemon.at_work = True
             while not writing.done():
                 self._problems += filter(None, [file.read() for file in self._files])
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
 
     async def _change(self, client: Client) -> None:
         path = b"%b/k%d" % (self._context.root, self._context.rng.randrange(KEYS))
@@ -129,7 +129,7 @@ class ConfdFiles(ClientWorkload):
         """Compare the files with the keys until they are equal, or it has taken too long."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        tree = await self._clients[0].last_look(self._context.root)
+        tree = await self._clients[0].final_tree(self._context.root)
         keys = {
             path.removeprefix(self._context.root + b"/").decode(): value.decode()
             for path, (value, _) in tree.items()
@@ -141,7 +141,7 @@ class ConfdFiles(ClientWorkload):
                 names = [str(path) for path in others]
                 self._problems.append(f"{EQUAL_S:.0f} s after all faults not as the keys: {names}")
                 break
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         self._equal_s = loop.time() - began_s
         for file in self._files:
             file.close()

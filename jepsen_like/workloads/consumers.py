@@ -190,10 +190,10 @@ class Consumers(Keys):
             check_consumer(consumer, model)
         if self._fast.resyncs():
             raise Violation("a consumer that kept up was told to start over")
-        told = sum(len(consumer.items) for consumer in self._consumers)
+        reported = sum(len(consumer.items) for consumer in self._consumers)
         resyncs = sum(len(consumer.resyncs()) for consumer in self._consumers)
         return (
-            f"{len(model.changes)} changes, {told} times told to {len(self._consumers)} consumers, "
+            f"{len(model.changes)} changes, {reported} times told to {len(self._consumers)} consumers, "
             f"{resyncs} times as a Resync"
         )
 

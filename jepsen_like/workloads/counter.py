@@ -35,13 +35,13 @@ class Counter(ClientWorkload):
             if done.request is not None and done.outcome is Outcome.OK:
                 break
         self._total = (await client.last_read(self._swapped)).node_value
-        tree = await client.last_look(self._ordered)
+        tree = await client.final_tree(self._ordered)
         self._keys = {path: value for path, (value, _) in tree.items()}
 
     def check(self) -> CheckResult:
-        swaps = self._asked_for(Op.COMPARE_AND_SWAP, self._swapped)
-        posts = self._asked_for(Op.CREATE_IN_ORDER, self._ordered)
-        problems = judge_total(self._total, swaps) + judge_keys(self._keys, posts)
+        swaps = self._requested(Op.COMPARE_AND_SWAP, self._swapped)
+        posts = self._requested(Op.CREATE_IN_ORDER, self._ordered)
+        problems = check_total(self._total, swaps) + check_keys(self._keys, posts)
         acknowledged = _count(swaps, Outcome.OK) + _count(posts, Outcome.OK)
         unknown = _count(swaps, Outcome.UNKNOWN) + _count(posts, Outcome.UNKNOWN)
         counted = number_of(self._total) + len(self._keys)
@@ -72,7 +72,7 @@ def number_of(value: bytes | None) -> int:
     return int(value.split()[0]) if value else 0
 
 
-def judge_total(total: bytes | None, swaps: list[Operation]) -> list[str]:
+def check_total(total: bytes | None, swaps: list[Operation]) -> list[str]:
     least = _count(swaps, Outcome.OK)
     most = least + _count(swaps, Outcome.UNKNOWN)
     if least <= number_of(total) <= most:
@@ -80,19 +80,21 @@ def judge_total(total: bytes | None, swaps: list[Operation]) -> list[str]:
     return [f"the counter is at {total!r}, acknowledged {least}, possible {most}"]
 
 
-def judge_keys(keys: dict[bytes, bytes | None], posts: list[Operation]) -> list[str]:
-    asked = {
+def check_keys(keys: dict[bytes, bytes | None], posts: list[Operation]) -> list[str]:
+    requested = {
         post.request.value: post
         for post in posts
         if post.request is not None and post.outcome in (Outcome.OK, Outcome.UNKNOWN)
     }
     problems = [
         f"lost: {post.describe()}"
-        for value, post in asked.items()
+        for value, post in requested.items()
         if post.outcome is Outcome.OK and keys.get(post.node_path) != value
     ]
     values = list(keys.values())
-    problems += [f"nobody asked for {key!r}" for key, value in keys.items() if value not in asked]
+    problems += [
+        f"nobody asked for {key!r}" for key, value in keys.items() if value not in requested
+    ]
     if len(set(values)) < len(values):
         problems.append("an increment was done twice")
     return problems

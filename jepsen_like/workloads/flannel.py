@@ -32,12 +32,12 @@ HOSTS: Final = 3
 BACKENDS: Final = ("vxlan", "host-gw")
 BRIDGE: Final = "cbr0"
 PORT: Final = 7000
-ASK_S: Final = 0.25
-ASKED: Final = 8  # by each host at once: one process looks after all packets
+PING_S: Final = 0.25
+PINGED: Final = 8  # by each host at once: one process looks after all packets
 LATE_S: Final = 5.0  # a host of a busy machine answers by then
 
 
-class Question(NamedTuple):
+class Ping(NamedTuple):
     """A packet that waits for its answer."""
 
     at_s: float
@@ -49,7 +49,7 @@ class Traffic:
 
     def __init__(self, sockets: dict[str, socket.socket]) -> None:
         self._sockets = sockets
-        self._waiting: dict[int, Question] = {}
+        self._waiting: dict[int, Ping] = {}
         self._number = 0
         self._first = 0
         self.lost: Counter[str] = Counter()
@@ -68,14 +68,14 @@ class Traffic:
             loop.remove_reader(each)
             each.close()
 
-    def ask(self) -> None:
+    def ping(self) -> None:
         """Each asks those that follow it; of a few, all others."""
         ring = list(self._sockets.items())
         for place, (name, each) in enumerate(ring):
-            for step in range(1, min(len(ring), ASKED + 1)):
+            for step in range(1, min(len(ring), PINGED + 1)):
                 to, other = ring[(place + step) % len(ring)]
                 self._number += 1
-                self._waiting[self._number] = Question(time.monotonic(), f"{name} -> {to}")
+                self._waiting[self._number] = Ping(time.monotonic(), f"{name} -> {to}")
                 _send(each, b"?%d" % self._number, other.getsockname())
 
     def forget(self) -> None:
@@ -119,9 +119,9 @@ class FlannelPackets:
 
     def __init__(self, context: Context, size: int = HOSTS, first: int = FIRST) -> None:
         """On so many hosts; `first` is the number of the first one."""
-        wires = context.cluster.wires
-        assert isinstance(wires, Namespaces), "the trial sees to that"
-        self._hosts = wires
+        network = context.cluster.network
+        assert isinstance(network, Namespaces), "the trial sees to that"
+        self._hosts = network
         self._context = context
         backend = context.rng.choice(BACKENDS)
         self._config = json.dumps({"Network": "10.61.0.0/16", "Backend": {"Type": backend}})
@@ -166,7 +166,7 @@ class FlannelPackets:
     async def run(self, stopped: asyncio.Event) -> None:
         await self.begin()
         while not stopped.is_set():
-            await self._ask()
+            await self._ping()
 
     async def _container(self, number: int) -> socket.socket:
         """A socket at the first address of a host's subnet, as soon as it has one."""
@@ -179,17 +179,17 @@ class FlannelPackets:
 
     async def _connected(self) -> None:
         """Wait until all hosts know the way to each other; what was lost before does not count."""
-        deadline = Deadline(BEGIN_S, ASK_S)
-        self._traffic.ask()
+        deadline = Deadline(BEGIN_S, PING_S)
+        self._traffic.ping()
         while self._traffic.waiting:
             self._traffic.forget()
-            self._traffic.ask()
+            self._traffic.ping()
             await deadline.wait("hosts do not reach each other")
         self._traffic.forget()
 
-    async def _ask(self) -> None:
-        self._traffic.ask()
-        await asyncio.sleep(ASK_S)
+    async def _ping(self) -> None:
+        self._traffic.ping()
+        await asyncio.sleep(PING_S)
         self._traffic.count_lost()
 
     async def finish(self) -> None:

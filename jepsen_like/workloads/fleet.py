@@ -15,22 +15,22 @@ from typing import Any, Final
 
 from jepsen_like.base import Violation
 from jepsen_like.check.result import CheckResult
-from jepsen_like.check.units import NOT_AT_ALL, FleetLook, judge_units
+from jepsen_like.check.units import NOT_AT_ALL, FleetSample, check_units
 from jepsen_like.cluster.daemon import Daemon, retire
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import LOCALHOST, call, free_ports, release_ports
 from jepsen_like.workloads import fleet_machine
 from jepsen_like.workloads.fleet_machine import UnitProcesses
-from jepsen_like.workloads.workload import AGENT_TTL_S, BEGIN_S, MENDED_S, Context, set_within
+from jepsen_like.workloads.workload import AGENT_TTL_S, BEGIN_S, RECOVERY_S, Context, set_within
 
 MACHINES: Final = 4
 STEADY: Final = 6
 """Units that are to run all the time."""
 ORDERED: Final = 3
 """Units that the operator changes."""
-LOOK_S: Final = 0.5
+SAMPLE_S: Final = 0.5
 ORDER_S: Final = (2.0, 8.0)  # from one order to the next
-ANSWER_S: Final = 10.0
+RESPONSE_TIMEOUT_S: Final = 10.0
 TAKEN_S: Final = 90.0  # an order outlasts the longest fault
 RETRY_S: Final = 0.2
 
@@ -65,10 +65,10 @@ class FleetUnits:
         self._versions: dict[str, int] = defaultdict(int)
         self._orders = 0
         self._problems: list[str] = []
-        self._looks: list[FleetLook] = []
-        self._troubles = {machine.name: 0 for machine in self._machines}
+        self._samples: list[FleetSample] = []
+        self._fault_counts = {machine.name: 0 for machine in self._machines}
         self._silent: set[str] = set()
-        self._lives: list[int] = []
+        self._incarnations: list[int] = []
         self._written = 0
 
     # --- meanwhile ----------------------------------------------------------------------------
@@ -79,7 +79,7 @@ class FleetUnits:
             machine.start()
         for number in range(self._steady):
             await self._order(f"steady{number}.service", 1)
-        deadline = Deadline(BEGIN_S + self._steady, LOOK_S)
+        deadline = Deadline(BEGIN_S + self._steady, SAMPLE_S)
         while len(await asyncio.to_thread(self._processes.running)) < self._steady:
             await deadline.wait("the units do not run")
         for machine in self._machines:
@@ -90,35 +90,40 @@ class FleetUnits:
         async with asyncio.TaskGroup() as group:
             operating = group.create_task(self._operate(stopped))
             while not operating.done():
-                await self._look(clients_write=not stopped.is_set())
+                await self._sample(clients_write=not stopped.is_set())
 
-    async def _look(self, *, clients_write: bool) -> None:
+    async def _sample(self, *, clients_write: bool) -> None:
         """Take down what runs, and who was struck; then pause."""
         wanted = dict(self._wanted)
         running = await asyncio.to_thread(self._processes.running)
         certain = {unit: version for unit, version in wanted.items() if unit in self._wanted}
-        await asyncio.gather(*map(self._hear, self._machines))
+        await asyncio.gather(*map(self._update_silence, self._machines))
         cluster = self._cluster
-        lives, self._lives = self._lives, [cluster.life(number) for number in cluster.numbers()]
+        incarnations, self._incarnations = (
+            self._incarnations,
+            [cluster.incarnation(number) for number in cluster.numbers()],
+        )
         down = set(cluster.numbers()) - set(cluster.running()) | cluster.paused
         written, self._written = self._written, self._context.recorder.acknowledged
         stalled = clients_write and written == self._written  # behind a partition, say
-        fails = bool(down) or self._lives != lives or stalled
+        fails = bool(down) or self._incarnations != incarnations or stalled
         silent = frozenset(self._silent)
         leaving = frozenset(machine.name for machine in self._machines if machine.leaving)
-        self._looks.append(FleetLook(time.monotonic(), running, certain, silent, leaving, fails))
-        await asyncio.sleep(LOOK_S)
+        self._samples.append(
+            FleetSample(time.monotonic(), running, certain, silent, leaving, fails)
+        )
+        await asyncio.sleep(SAMPLE_S)
 
-    async def _hear(self, machine: Daemon) -> None:
+    async def _update_silence(self, machine: Daemon) -> None:
         """Note whether a machine is silent: from when it is struck until it answers again."""
-        struck = machine.troubles != self._troubles[machine.name]
-        self._troubles[machine.name] = machine.troubles
-        if struck:
+        affected = machine.fault_count != self._fault_counts[machine.name]
+        self._fault_counts[machine.name] = machine.fault_count
+        if affected:
             self._silent.add(machine.name)
         elif machine.name in self._silent and machine.running and not machine.paused:
             with contextlib.suppress(OSError):
                 url = self._urls[machine.name]
-                await asyncio.to_thread(call, url, "GET", "/metrics", None, LOOK_S)
+                await asyncio.to_thread(call, url, "GET", "/metrics", None, SAMPLE_S)
                 self._silent.discard(machine.name)
 
     async def _operate(self, stopped: asyncio.Event) -> None:
@@ -143,7 +148,7 @@ class FleetUnits:
             url = self._context.rng.choice(list(self._urls.values()))
             try:
                 status, _, body = await asyncio.to_thread(
-                    call, url, method, path, timeout_s=ANSWER_S, document=document
+                    call, url, method, path, timeout_s=RESPONSE_TIMEOUT_S, document=document
                 )
             except OSError as error:
                 status, body = 503, repr(error)
@@ -159,10 +164,10 @@ class FleetUnits:
 
     async def finish(self) -> None:
         """Look on until what runs is what was ordered, and each machine says so."""
-        deadline = Deadline(2 * MENDED_S, 0.0)
+        deadline = Deadline(2 * RECOVERY_S, 0.0)
         try:
             while problem := await self._differs():
-                await self._look(clients_write=False)
+                await self._sample(clients_write=False)
                 await deadline.wait(problem)
         except Violation as violation:
             self._problems.append(str(violation))
@@ -177,24 +182,24 @@ class FleetUnits:
             return f"ordered are {sorted(right)}, but {real} run"
         for name, url in self._urls.items():
             try:
-                answer = await asyncio.to_thread(
-                    call, url, "GET", "/kvraft/v1/fleet", None, ANSWER_S
+                response = await asyncio.to_thread(
+                    call, url, "GET", "/kvraft/v1/fleet", None, RESPONSE_TIMEOUT_S
                 )
-                told = active(answer.body)
+                reported = active(response.body)
             except (OSError, TypeError, KeyError) as error:
                 return f"{name} does not tell: {error!r}"
-            if told != real:
-                return f"{name} tells {told}, but {real} run"
+            if reported != real:
+                return f"{name} tells {reported}, but {real} run"
         return ""
 
     def check(self) -> CheckResult:
-        report = judge_units(self._looks, MENDED_S)
+        report = check_units(self._samples, RECOVERY_S)
         text = (
-            f"{self._orders} orders; {len(self._looks)} looks at {len(self._machines)} machines, "
+            f"{self._orders} orders; {len(self._samples)} looks at {len(self._machines)} machines, "
             f"{report.moves} starts of units, {report.longest_wait_s:.1f} s at most until one was "
             "as ordered"
         )
-        return CheckResult.from_problems(self._problems + report.problems, text, self._looks)
+        return CheckResult.from_problems(self._problems + report.problems, text, self._samples)
 
 
 def active(cluster: dict[str, Any]) -> dict[str, list[str]]:

@@ -93,13 +93,13 @@ def end_units(directory: Path) -> None:
 class UnitProcesses:
     """The processes of units, found by a mark that their files put into their environment."""
 
-    def __init__(self, trial: str) -> None:
-        self._mark = re.compile(rf"\0{MARK}={trial}:([^:]*):([^:]*):(\d+)\0".encode())
-        self._trial = trial
+    def __init__(self, run_id: str) -> None:
+        self._mark = re.compile(rf"\0{MARK}={run_id}:([^:]*):([^:]*):(\d+)\0".encode())
+        self._run_id = run_id
 
     def unit(self, version: int) -> list[dict[str, str]]:
         """A unit whose processes are found here."""
-        mark = f"{MARK}={self._trial}:%m:%n:{version}"
+        mark = f"{MARK}={self._run_id}:%m:%n:{version}"
         pairs = (("ExecStart", PROGRAM), ("ExecStop", STOP), ("Environment", mark))
         return [{"section": "Service", "name": name, "value": value} for name, value in pairs]
 

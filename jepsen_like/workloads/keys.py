@@ -60,8 +60,8 @@ class KeyWriter(Client):
             self.change_member()
 
     def _learn(self, operation: Operation) -> None:
-        answered = operation.outcome in (Outcome.OK, Outcome.REFUSED)
-        if answered and operation.node_value is not None:
+        completed = operation.outcome in (Outcome.OK, Outcome.REFUSED)
+        if completed and operation.node_value is not None:
             self._seen[operation.node_path] = (operation.node_value, operation.node_modified)
 
     def _draw(self) -> Request | None:

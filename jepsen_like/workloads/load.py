@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster import probes
-from jepsen_like.cluster.config import Setting, Wires
+from jepsen_like.cluster.config import ClusterConfig, NetworkMode
 from jepsen_like.workloads.client_locks import ClientLocks
 from jepsen_like.workloads.confd import ConfdFiles
 from jepsen_like.workloads.consumers import Consumers
@@ -24,7 +24,7 @@ from jepsen_like.workloads.register import Register
 from jepsen_like.workloads.steady import Steady
 from jepsen_like.workloads.tree import Tree
 from jepsen_like.workloads.ttl import Ttl
-from jepsen_like.workloads.watch import WatchWork
+from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.workload import LAYERS, Context, Workload
 
 OF_CLIENTS: Final[dict[str, Callable[[Context], Workload]]] = {
@@ -33,7 +33,7 @@ OF_CLIENTS: Final[dict[str, Callable[[Context], Workload]]] = {
     "counter": Counter,
     "queue": Queue,
     "lock": Lock,
-    "watch": WatchWork,
+    "watch": WatchWorkload,
     "tree": Tree,
     "ttl": Ttl,
     "membership": Membership,
@@ -64,8 +64,8 @@ SHARES: Final = {
     "steady": 25,
 }
 CLIENTS: Final = {"keys": 8, "register": 5, "consumers": 8}
-"""Of a workload; the others have `USUAL`."""
-USUAL: Final = 4
+"""Of a workload; the others have `DEFAULT_CLIENTS`."""
+DEFAULT_CLIENTS: Final = 4
 DEFAULT: Final = tuple(OF_CLIENTS)
 
 
@@ -102,7 +102,10 @@ class Load:
         for name in names:
             share_per_s = rate_per_s * SHARES.get(name, 0) / total
             self.add(
-                name, WORKLOADS[name], rate_per_s=share_per_s, clients=CLIENTS.get(name, USUAL)
+                name,
+                WORKLOADS[name],
+                rate_per_s=share_per_s,
+                clients=CLIENTS.get(name, DEFAULT_CLIENTS),
             )
 
     async def run(self, stopped: asyncio.Event) -> None:
@@ -121,36 +124,36 @@ class Load:
         return {name: workload.check() for name, workload in self.workloads.items()}
 
 
-class StageWork(NamedTuple):
+class WorkloadPlan(NamedTuple):
     """The workloads of a stage, and the cluster that they need."""
 
     names: tuple[str, ...]
     """Of workloads."""
-    setting: Setting
+    config: ClusterConfig
     rate_per_s: float
     skipped: dict[str, str]
     """Workloads that this machine or the fault does not allow, with the reason."""
 
 
-def work_of(wanted: Sequence[str], setting: Setting) -> StageWork:
+def plan_workloads(wanted: Sequence[str], config: ClusterConfig) -> WorkloadPlan:
     """The workloads that were asked for, or else what the fault is about, or all of clients."""
-    names = list(wanted or setting.workloads or DEFAULT)
+    names = list(wanted or config.workloads or DEFAULT)
     skipped = {}
     if "flannel" in names:
-        if reason := _no_hosts(setting):
+        if reason := _no_hosts(config):
             names.remove("flannel")
             skipped["flannel"] = reason
         else:
-            setting = setting._replace(wires=Wires.NAMESPACES)
+            config = config._replace(network=NetworkMode.NAMESPACES)
     if set(names) <= set(LAYERS):
         names.append(WITNESS)
     with_daemons = bool(set(names) & set(LAYERS))
     rate_per_s = BESIDE_DAEMONS_PER_S if with_daemons else RATE_PER_S
-    return StageWork(tuple(names), setting, rate_per_s, skipped)
+    return WorkloadPlan(tuple(names), config, rate_per_s, skipped)
 
 
-def _no_hosts(setting: Setting) -> str:
+def _no_hosts(config: ClusterConfig) -> str:
     """Why hosts of a container network cannot reach the members; empty if they can."""
-    if setting.wires is Wires.PROXY:
+    if config.network is NetworkMode.PROXY:
         return "this fault needs members that listen on the loopback device only"
     return probes.missing("namespaces", "iptables", "pyroute2")

@@ -103,7 +103,7 @@ class Lock:
 
     def check(self) -> CheckResult:
         """Compare tokens with the order of time and of indexes."""
-        problems = [problem for journal in self._journals for problem in judge(journal)]
+        problems = [problem for journal in self._journals for problem in check_lock(journal)]
         journals = self._journals
         changes = sum(len(journal.accepted) for journal in journals)
         text = (
@@ -212,14 +212,14 @@ def token_of(value: bytes | None) -> int:
     return int(value.split()[0]) if value else 0
 
 
-def judge(journal: LockJournal) -> list[str]:
-    problems = judge_grants(journal.grants) + judge_accepted(journal.accepted) + journal.early
+def check_lock(journal: LockJournal) -> list[str]:
+    problems = check_grants(journal.grants) + check_accepted(journal.accepted) + journal.early
     tokens = {grant.token for grant in journal.grants}
     unknown = set(journal.accepted.values()) - tokens
     return problems + [f"the resource was changed under {one}" for one in sorted(unknown)]
 
 
-def judge_grants(grants: Sequence[Grant]) -> list[str]:
+def check_grants(grants: Sequence[Grant]) -> list[str]:
     """Whether each later holder of the lock has a larger token."""
     largest = 0
     for grant, before in sweep(grants, lambda g: g.invoked_ns, lambda g: g.acquired_ns):
@@ -229,7 +229,7 @@ def judge_grants(grants: Sequence[Grant]) -> list[str]:
     return []
 
 
-def judge_accepted(accepted: Mapping[int, int]) -> list[str]:
+def check_accepted(accepted: Mapping[int, int]) -> list[str]:
     """Whether the resource took an older token after a newer one."""
     newest = 0
     for index in sorted(accepted):

@@ -21,12 +21,12 @@ from kvraft.client.sync import SyncClient
 
 TAKE: Final = "take"
 HOLD: Final = "hold"
-ASK_S: Final = 0.05
+POLL_S: Final = 0.05
 HOLDS: Final = 40
 """The longest time with a lock, in questions."""
 
 
-def say(word: str, at_ns: int, fence: int) -> None:
+def report(word: str, at_ns: int, fence: int) -> None:
     """One line, as soon as it is known."""
     print(word, at_ns, fence, flush=True)
 
@@ -37,15 +37,15 @@ async def hold(urls: list[str], name: str, ttl_s: int) -> None:
             try:
                 async with client.lock(name, ttl=ttl_s) as lock:
                     fence = lock.fencing_index
-                    say(TAKE, time.monotonic_ns(), fence)
+                    report(TAKE, time.monotonic_ns(), fence)
                     for _ in range(random.randrange(HOLDS)):
-                        asked_ns = time.monotonic_ns()
+                        checked_ns = time.monotonic_ns()
                         if lock.held:
-                            say(HOLD, asked_ns, fence)
-                        await asyncio.sleep(ASK_S)
+                            report(HOLD, checked_ns, fence)
+                        await asyncio.sleep(POLL_S)
             except (LockLost, ClientError) as error:
                 print(f"{type(error).__name__}: {error}", flush=True)
-            await asyncio.sleep(random.random() * ASK_S)
+            await asyncio.sleep(random.random() * POLL_S)
 
 
 def hold_sync(urls: list[str], name: str, ttl_s: int) -> None:
@@ -54,16 +54,16 @@ def hold_sync(urls: list[str], name: str, ttl_s: int) -> None:
             try:
                 with client.lock(name, ttl=ttl_s) as lock:
                     fence = lock.fencing_index
-                    say(TAKE, time.monotonic_ns(), fence)
+                    report(TAKE, time.monotonic_ns(), fence)
                     for _ in range(random.randrange(HOLDS)):
-                        asked_ns = time.monotonic_ns()
+                        checked_ns = time.monotonic_ns()
                         if not lock.held:
                             break
-                        say(HOLD, asked_ns, fence)
-                        time.sleep(ASK_S)
+                        report(HOLD, checked_ns, fence)
+                        time.sleep(POLL_S)
             except (LockLost, ClientError) as error:
                 print(f"{type(error).__name__}: {error}", flush=True)
-            time.sleep(random.random() * ASK_S)
+            time.sleep(random.random() * POLL_S)
 
 
 def main() -> None:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from jepsen_like.check.result import CheckResult
-from jepsen_like.cluster.connection import BrokenError, NotSentError, once
+from jepsen_like.cluster.connection import ConnectionLostError, NotSentError, get_once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.workloads.workload import Context, work
@@ -34,7 +34,7 @@ class Membership:
         self._final: Members = {}
 
     async def run(self, stopped: asyncio.Event) -> None:
-        await work(self._context, [partial(self._look, self._context.timeout_s)], stopped)
+        await work(self._context, [partial(self._poll, self._context.timeout_s)], stopped)
 
     async def finish(self) -> None:
         """Wait until all members show the same. Raises Violation."""
@@ -48,30 +48,36 @@ class Membership:
             await deadline.wait(f"the members do not agree about who they are: {lists}")
 
     def check(self) -> CheckResult:
-        problems = judge(self._seen, self._final)
-        looks = sum(map(len, self._seen.values()))
+        problems = check_member_lists(self._seen, self._final)
+        changes = sum(map(len, self._seen.values()))
         ever = {one for lists in self._seen.values() for members in lists for one in members}
-        text = f"{looks} changes of lists seen, {len(ever)} members in all, {len(self._final)} left"
+        text = (
+            f"{changes} changes of lists seen, {len(ever)} members in all, {len(self._final)} left"
+        )
         return CheckResult.from_problems(problems, text, self._final)
 
-    async def _look(self, timeout_s: float) -> None:
+    async def _poll(self, timeout_s: float) -> None:
         cluster = self._context.cluster
         number = cluster.pick(self._context.rng)
-        life = cluster.life(number)
+        incarnation = cluster.incarnation(number)
         found = await read_members(cluster, number, timeout_s)
-        seen = self._seen[life]
-        if found is not None and life == cluster.life(number) and seen[-1:] != [found]:
+        seen = self._seen[incarnation]
+        if (
+            found is not None
+            and incarnation == cluster.incarnation(number)
+            and seen[-1:] != [found]
+        ):
             seen.append(found)
 
 
 async def read_members(cluster: ProcessCluster, number: int, timeout_s: float) -> Members | None:
     """The list as one member shows it; None if it does not answer."""
     try:
-        answer = await once(cluster.address(number), TARGET, timeout_s)
-        if answer.status != 200:
+        response = await get_once(cluster.address(number), TARGET, timeout_s)
+        if response.status != 200:
             return None
-        return {one["id"]: _plain(one) for one in answer.document()["members"]}
-    except (NotSentError, BrokenError, json.JSONDecodeError):
+        return {one["id"]: _plain(one) for one in response.document()["members"]}
+    except (NotSentError, ConnectionLostError, json.JSONDecodeError):
         return None
 
 
@@ -79,14 +85,16 @@ def _plain(member: dict[str, Any]) -> tuple[str, ...]:
     return (member["name"], *sorted(member["peerURLs"]), *sorted(member["clientURLs"]))
 
 
-def judge(seen: Mapping[int, Sequence[Members]], final: Members) -> list[str]:
+def check_member_lists(seen: Mapping[int, Sequence[Members]], final: Members) -> list[str]:
     """Members that came back after their removal: at one member while it ran, or in the final
     list."""
     problems = []
-    for life, lists in seen.items():
+    for incarnation, lists in seen.items():
         gone: set[str] = set()
         for earlier, later in zip(lists, lists[1:], strict=False):
             gone |= earlier.keys() - later.keys()
-            problems += [f"{one} came back at life {life}" for one in sorted(gone & later.keys())]
+            problems += [
+                f"{one} came back at life {incarnation}" for one in sorted(gone & later.keys())
+            ]
         problems += [f"{one} was removed, and is there" for one in sorted(gone & final.keys())]
     return problems

@@ -37,14 +37,14 @@ class QueueJournal:
     def __init__(self) -> None:
         self.pushes: list[Operation] = []
         self.takes: list[Operation] = []
-        self.looks: list[ShownHead] = []
+        self.reads: list[ShownHead] = []
 
 
 class Queue(ClientWorkload):
     def __init__(self, context: Context) -> None:
         super().__init__(context, clients_of(context, CLIENTS), self._act)
         self._path = context.root + b"/items"
-        self._looks: list[ShownHead] = []
+        self._reads: list[ShownHead] = []
         self._length = 0
         self._left: dict[bytes, bytes | None] = {}
 
@@ -55,21 +55,21 @@ class Queue(ClientWorkload):
         for _ in range(LAST_ATTEMPTS):
             if await self._take(client):
                 break
-        tree = await self._clients[0].last_look(self._path)
+        tree = await self._clients[0].final_tree(self._path)
         self._left = {path: value for path, (value, _) in tree.items()}
 
     def check(self) -> CheckResult:
         journal = QueueJournal()
-        journal.pushes = self._asked_for(Op.CREATE_IN_ORDER, self._path)
-        journal.takes = self._asked_for(Op.COMPARE_AND_DELETE, self._path)
-        journal.looks = self._looks
-        problems = judge(journal.pushes, journal.takes, self._left) + judge_looks(journal)
+        journal.pushes = self._requested(Op.CREATE_IN_ORDER, self._path)
+        journal.takes = self._requested(Op.COMPARE_AND_DELETE, self._path)
+        journal.reads = self._reads
+        problems = check_items(journal.pushes, journal.takes, self._left) + check_heads(journal)
         pushed = Counter(push.outcome for push in journal.pushes)
         taken = Counter(take.outcome for take in journal.takes)
         text = (
             f"{pushed[Outcome.OK]} appended (and {pushed[Outcome.UNKNOWN]} perhaps), "
             f"{taken[Outcome.OK]} taken (and {taken[Outcome.UNKNOWN]} perhaps), "
-            f"{len(self._left)} left, {len(journal.looks)} looks at the head"
+            f"{len(self._left)} left, {len(journal.reads)} looks at the head"
         )
         return CheckResult.from_problems(problems, text, taken[Outcome.OK])
 
@@ -81,15 +81,15 @@ class Queue(ClientWorkload):
 
     async def _take(self, client: Client) -> bool:
         """Look at the head and take it; whether that was acknowledged."""
-        look = await client.look_into(self._path, recursive=True)
-        if look.outcome not in (Outcome.OK, Outcome.REFUSED):
+        read = await client.read_directory(self._path, recursive=True)
+        if read.outcome not in (Outcome.OK, Outcome.REFUSED):
             return False
-        items = look.tree or {}
+        items = read.tree or {}
         self._length = len(items)
         if not items:
             return False
         head = min(items)
-        self._looks.append(ShownHead(look.invoked_ns, look.ended_ns, head))
+        self._reads.append(ShownHead(read.invoked_ns, read.ended_ns, head))
         value, modified = items[head]
         take = Request(Op.COMPARE_AND_DELETE, head, prev_index=modified)
         if value and self._context.rng.random() < 0.5:
@@ -97,7 +97,7 @@ class Queue(ClientWorkload):
         return (await client.write(take)).outcome is Outcome.OK
 
 
-def judge(
+def check_items(
     pushes: Sequence[Operation], takes: Sequence[Operation], left: Mapping[bytes, bytes | None]
 ) -> list[str]:
     """Items that were lost, taken twice, made up, or put in the wrong place."""
@@ -122,10 +122,10 @@ def judge(
             problems.append(f"{path!r} held {value!r}: {appended[path].describe()}")
         elif path not in appended and value not in maybe:
             problems.append(f"nobody appended {value!r} at {path!r}")
-    return problems + _judge_order(list(appended.values()))
+    return problems + _check_order(list(appended.values()))
 
 
-def _judge_order(appended: list[Operation]) -> list[str]:
+def _check_order(appended: list[Operation]) -> list[str]:
     """A producer that began after another had ended must have got a larger key."""
     largest = b""
     for push, ended in sweep(appended, lambda o: o.invoked_ns, lambda o: o.ended_ns):
@@ -135,7 +135,7 @@ def _judge_order(appended: list[Operation]) -> list[str]:
     return []
 
 
-def judge_looks(journal: QueueJournal) -> list[str]:
+def check_heads(journal: QueueJournal) -> list[str]:
     """Whether a head was shown although something older was certainly waiting."""
     tried_ns: dict[bytes, int] = {}
     for take in journal.takes:
@@ -147,24 +147,24 @@ def judge_looks(journal: QueueJournal) -> list[str]:
     )
     waiting: list[bytes] = []
     place = 0
-    for look in sorted(journal.looks):
-        while place < len(pushes) and pushes[place].ended_ns < look.invoked_ns:
+    for read in sorted(journal.reads):
+        while place < len(pushes) and pushes[place].ended_ns < read.invoked_ns:
             heapq.heappush(waiting, pushes[place].node_path)
             place += 1
-        while waiting and tried_ns.get(waiting[0], NEVER_NS) <= look.invoked_ns:
+        while waiting and tried_ns.get(waiting[0], NEVER_NS) <= read.invoked_ns:
             heapq.heappop(waiting)
-        older = _certainly_waiting(waiting, tried_ns, look)
+        older = _certainly_waiting(waiting, tried_ns, read)
         if older:
-            return [f"the head was shown as {look.head!r} while {older!r} was waiting"]
+            return [f"the head was shown as {read.head!r} while {older!r} was waiting"]
     return []
 
 
 def _certainly_waiting(
-    waiting: list[bytes], tried_ns: Mapping[bytes, int], look: ShownHead
+    waiting: list[bytes], tried_ns: Mapping[bytes, int], read: ShownHead
 ) -> bytes:
     """An item older than the head that no consumer had begun to take when the look ended."""
-    older: Iterable[bytes] = (path for path in waiting if path < look.head)
-    return next((path for path in older if tried_ns.get(path, NEVER_NS) > look.ended_ns), b"")
+    older: Iterable[bytes] = (path for path in waiting if path < read.head)
+    return next((path for path in older if tried_ns.get(path, NEVER_NS) > read.ended_ns), b"")
 
 
 def _path(take: Operation) -> bytes:

@@ -12,8 +12,8 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.check.history import Outcome
-from jepsen_like.check.linearizability import Result
-from jepsen_like.check.registers import judge_registers
+from jepsen_like.check.linearizability import SearchResult
+from jepsen_like.check.registers import search_registers
 from jepsen_like.check.result import CheckResult, Verdict, worst
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
@@ -58,7 +58,7 @@ class Register(ClientWorkload):
             await self._clients[0].last_read(slot.path)
 
     def check(self) -> CheckResult:
-        return summary(judge_registers(self._operations()))
+        return summary(search_registers(self._operations()))
 
     async def _act(self, client: Client) -> None:
         rng = self._context.rng
@@ -78,7 +78,7 @@ class Register(ClientWorkload):
             slot.seen = operation.node_value
 
 
-def summary(results: dict[bytes, Result]) -> CheckResult:
+def summary(results: dict[bytes, SearchResult]) -> CheckResult:
     """Combine the searches of all keys; the worst one counts."""
     if not results:
         return CheckResult(Verdict.UNKNOWN, "no operation was recorded")

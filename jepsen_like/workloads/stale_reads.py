@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from jepsen_like.check.registers import judge_registers
+from jepsen_like.check.registers import search_registers
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import Context, work
@@ -64,7 +64,7 @@ class StaleReads:
         clients = {client.number for client in self._writers}
         clients |= {client.number for _, client in self._readers}
         mine = [o for o in self._context.recorder.history.operations if o.client in clients]
-        results = judge_registers(mine, local=True, clients_max=len(clients), calls_max=CALLS_MAX)
+        results = search_registers(mine, local=True, clients_max=len(clients), calls_max=CALLS_MAX)
         return sum(result.verdict is Verdict.FAILED for result in results.values())
 
     async def _write(self, client: Client) -> None:
@@ -72,5 +72,5 @@ class StaleReads:
         await client.write(Request(Op.SET, self._path, client.value()))
 
     async def _read(self, number: int, client: Client) -> None:
-        client.go_to(number)
+        client.pin_to(number)
         await client.read(self._path)

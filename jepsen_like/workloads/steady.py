@@ -18,13 +18,13 @@ from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
-ANSWER_S: Final = 3.0  # until a client asks the next member
+RESPONSE_TIMEOUT_S: Final = 3.0  # until a client asks the next member
 RATE_PER_S: Final = 100.0  # of each client: a pause is known to a hundredth of a second
 ALL_WRITE_S: Final = 30.0
 LONGEST_S: Final = 10.0  # that a client may wait for an acknowledged write, whatever happens
 
 
-class Loyal(Client):
+class StickyClient(Client):
     """Stays with its member while that answers, then tries the others in order."""
 
     def change_member(self) -> None:
@@ -38,14 +38,17 @@ class Steady(ClientWorkload):
         """`longest_s`: what a client may wait for its next acknowledged write."""
         members = context.cluster.numbers()
         context = context._replace(rate_per_s=RATE_PER_S * len(members))
-        clients = [Loyal(context.cluster, context.recorder, context.rng, ANSWER_S) for _ in members]
+        clients = [
+            StickyClient(context.cluster, context.recorder, context.rng, RESPONSE_TIMEOUT_S)
+            for _ in members
+        ]
         for client, member in zip(clients, members, strict=True):
-            client.go_to(member)
+            client.pin_to(member)
         super().__init__(context, clients, self._act)
         self.pauses_s: dict[str, float] = {}
         """What was done to the cluster -> the longest that a client waited meanwhile."""
         self._longest_s = longest_s
-        self._answered_ns = dict.fromkeys((client.number for client in clients), 0)
+        self._acknowledged_ns = dict.fromkeys((client.number for client in clients), 0)
         self._found: Mapping[bytes, tuple[bytes | None, int]] = {}
 
     async def during(self, name: str, change: Awaitable[None]) -> None:
@@ -67,11 +70,11 @@ class Steady(ClientWorkload):
         """Wait until each client has been answered once more. Raises Violation."""
         now_ns = time.monotonic_ns()
         deadline = Deadline(ALL_WRITE_S)
-        while min(self._answered_ns.values()) < now_ns:
+        while min(self._acknowledged_ns.values()) < now_ns:
             await deadline.wait("a client finds no member that takes its writes")
 
     async def finish(self) -> None:
-        self._found = await self._clients[0].last_look(self._context.root)
+        self._found = await self._clients[0].final_tree(self._context.root)
 
     def lost(self) -> list[bytes]:
         return lost(self._operations(), self._found)
@@ -82,9 +85,9 @@ class Steady(ClientWorkload):
         Pauses count while something was done by `during`, or else over the whole run.
         """
         if not self.pauses_s:
-            asked = self._operations()
+            requested = self._operations()
             self.pauses_s["in all"] = self._longest_pause_s(
-                asked[0].invoked_ns, asked[-1].invoked_ns
+                requested[0].invoked_ns, requested[-1].invoked_ns
             )
         problems = [f"{path.decode()} is lost" for path in self.lost()] + [
             f"a client waited for {pause_s:.2f} s: {name}"
@@ -100,7 +103,7 @@ class Steady(ClientWorkload):
         path = b"%b/%b" % (self._context.root, value)
         operation = await client.write(Request(Op.SET, path, value))
         if operation.outcome is Outcome.OK:
-            self._answered_ns[client.number] = operation.ended_ns
+            self._acknowledged_ns[client.number] = operation.ended_ns
 
 
 def longest_pause_s(

@@ -23,7 +23,7 @@ from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 3
 CHANGES: Final = 25  # in one subtree
-LOOK: Final = 0.2  # how often the subtree is read instead of changed
+READ_SHARE: Final = 0.2  # how often the subtree is read instead of changed
 TTL_SHARE: Final = 0.3  # of the subtrees get a time to live in the end, instead of being deleted
 TTL_S: Final = 1
 POLL_S: Final = 0.2
@@ -113,7 +113,7 @@ class Tree(ClientWorkload):
         self._numbers = itertools.count()
         self._ended: list[Subtree] = []
         self._problems: list[str] = []
-        self._looks = 0
+        self._reads = 0
         self._changes = 0
 
     async def finish(self) -> None:
@@ -122,22 +122,22 @@ class Tree(ClientWorkload):
         expiring = {subtree.root for subtree in subtrees if subtree.expiring}
         deadline_s = time.monotonic() + TTL_S + self._context.late_s
         while True:
-            tree = await self._clients[0].last_look(self._context.root)
+            tree = await self._clients[0].final_tree(self._context.root)
             if not expiring & tree.keys():
                 break
             if time.monotonic() > deadline_s:
                 self._problems.append(f"there after their time: {sorted(expiring & tree.keys())}")
                 break
             await asyncio.sleep(POLL_S)
-        self._looks += len(subtrees)
+        self._reads += len(subtrees)
 
     def check(self) -> CheckResult:
         doubtful = sum(subtree.doubtful for subtree in self._ended)
         text = (
             f"{len(self._ended) + len(self._subtrees)} subtrees ({doubtful} with a last change of "
-            f"unknown outcome), {self._changes} changes, compared {self._looks} times"
+            f"unknown outcome), {self._changes} changes, compared {self._reads} times"
         )
-        return CheckResult.from_problems(self._problems, text, self._looks)
+        return CheckResult.from_problems(self._problems, text, self._reads)
 
     async def _act(self, client: Client) -> None:
         subtree = self._subtrees.get(client.number)
@@ -147,7 +147,9 @@ class Tree(ClientWorkload):
             root = b"%b/s%06d" % (self._context.root, next(self._numbers))
             subtree = Subtree(root, self._context.rng)
             self._subtrees[client.number] = subtree
-        if subtree.state is not None and (subtree.expiring or self._context.rng.random() < LOOK):
+        if subtree.state is not None and (
+            subtree.expiring or self._context.rng.random() < READ_SHARE
+        ):
             await self._read(client, subtree)
             return
         operation = await client.write(subtree.next(client))
@@ -155,7 +157,7 @@ class Tree(ClientWorkload):
         subtree.record(operation)
 
     async def _read(self, client: Client, subtree: Subtree) -> None:
-        read = await client.look_into(subtree.root, recursive=True)
-        self._looks += read.outcome in (Outcome.OK, Outcome.REFUSED)
+        read = await client.read_directory(subtree.root, recursive=True)
+        self._reads += read.outcome in (Outcome.OK, Outcome.REFUSED)
         if read.outcome is Outcome.REFUSED:  # it has expired
             subtree.over = True

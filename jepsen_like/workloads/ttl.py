@@ -78,7 +78,7 @@ class Ttl(ClientWorkload):
                 self._last.append(lease)
         grace_s = LONGEST_S + self._context.late_s
         deadline_s = time.monotonic() + grace_s
-        while left := await client.last_look(self._context.root):
+        while left := await client.final_tree(self._context.root):
             if time.monotonic() > deadline_s:
                 self._problems.append(f"still there {grace_s:.0f} s after all: {sorted(left)[:5]}")
                 break
@@ -122,7 +122,7 @@ class Ttl(ClientWorkload):
             elif kind == 1:
                 await self._change(client, lease, Request(Op.UPDATE, lease.path, client.value()))
             else:
-                self._answered(lease, await client.read(lease.path, quorum=True))
+                self._check_not_gone_early(lease, await client.read(lease.path, quorum=True))
 
     async def _change(self, client: Client, lease: Lease, request: Request) -> None:
         ttl_s = self._context.rng.randint(SHORTEST_S, LONGEST_S)
@@ -130,9 +130,9 @@ class Ttl(ClientWorkload):
         if operation.outcome is Outcome.FAILED and not lease.kept_ns:
             lease.over = True
         lease.extend(operation)
-        self._answered(lease, operation)
+        self._check_not_gone_early(lease, operation)
 
-    def _answered(self, lease: Lease, operation: Operation) -> None:
+    def _check_not_gone_early(self, lease: Lease, operation: Operation) -> None:
         """Whether an answer says that the key is gone, and may."""
         if operation.outcome is not Outcome.REFUSED:
             return

@@ -21,7 +21,7 @@ from jepsen_like.check.history import Outcome
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.workloads.clients import Client
-from jepsen_like.workloads.watch_client import Follower, FollowerSettings
+from jepsen_like.workloads.watch_client import Watcher, WatcherSettings
 from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
@@ -29,7 +29,7 @@ CLIENTS: Final = 3
 HOT_KEYS: Final = 8
 QUIET_KEYS: Final = 20
 DIRECTORIES: Final = 4
-CROWD: Final = 200
+IDLE_WATCHERS: Final = 200
 QUIET_WRITE: Final = 0.002  # how often a write goes to a quiet key
 LONG_WRITE: Final = 0.15  # how often a value is long, so that slow readers fall behind
 LONG_BYTES: Final = 16_000
@@ -40,31 +40,29 @@ NEWS_LIMIT_S: Final = 30.0
 POLL_S: Final = 0.05
 
 
-class WatchWork(ClientWorkload):
-    def __init__(self, context: Context, crowd: int = CROWD) -> None:
+class WatchWorkload(ClientWorkload):
+    def __init__(self, context: Context, idle_watchers: int = IDLE_WATCHERS) -> None:
         root = context.root
         super().__init__(context, clients_of(context, CLIENTS), self._act)
-        self._crowd = crowd
+        self._idle_watchers = idle_watchers
         self._hot = [b"%b/hot/k%02d" % (root, number) for number in range(HOT_KEYS)]
         self._quiet = [b"%b/quiet/q%02d" % (root, number) for number in range(QUIET_KEYS)]
         self._directories = [b"%b/dirs/d%02d" % (root, number) for number in range(DIRECTORIES)]
         self._written: dict[bytes, int] = {}
         """In the end: key -> index of its last write."""
-        self._followers: list[Follower] = []
+        self._watchers: list[Watcher] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._behind: list[str] = []
 
     async def run(self, stopped: asyncio.Event) -> None:
-        self._followers = [
-            Follower(self._context, settings) for settings in self._follower_settings()
-        ]
-        self._tasks = [asyncio.create_task(follower.run()) for follower in self._followers]
+        self._watchers = [Watcher(self._context, settings) for settings in self._watcher_settings()]
+        self._tasks = [asyncio.create_task(watcher.run()) for watcher in self._watchers]
         await super().run(stopped)
 
     async def finish(self) -> None:
         """Write each key once more, and wait until all watchers were told."""
-        for follower in self._followers:
-            follower.hurry = True
+        for watcher in self._watchers:
+            watcher.hurry = True
         client = self._clients[0]
         for path in [*self._hot, *self._quiet]:
             operation = await client.last_write(partial(_fresh, path, client))
@@ -76,8 +74,8 @@ class WatchWork(ClientWorkload):
                 break
             await asyncio.sleep(POLL_S)
         self._behind = [
-            f"not told of index {self._goal(follower)}: {follower.settings}, at {follower.position}"
-            for follower in self._late()
+            f"not told of index {self._goal(watcher)}: {watcher.settings}, at {watcher.position}"
+            for watcher in self._late()
         ]
         failures = await end_tasks(self._tasks)
         if failures:
@@ -85,7 +83,7 @@ class WatchWork(ClientWorkload):
 
     def check(self) -> CheckResult:
         """All watchers agree on each event. Gaps, order and filters are `check/watches.py`'s."""
-        watches = [watch for follower in self._followers for watch in follower.watches]
+        watches = [watch for watcher in self._watchers for watch in watcher.watches]
         try:
             by_index(self._context.recorder.events.values())
         except Violation as violation:
@@ -95,7 +93,7 @@ class WatchWork(ClientWorkload):
         refused = sum(watch.refused_cause is not None for watch in watches)
         overflows = sum(watch.ended == "overflow" for watch in watches)
         text = (
-            f"{len(self._followers)} watchers, {len(watches)} watches, {shown} events shown of "
+            f"{len(self._watchers)} watchers, {len(watches)} watches, {shown} events shown of "
             f"{len(changes)} changes, {refused} too late for the history, "
             f"{overflows} ended for slowness"
         )
@@ -103,41 +101,41 @@ class WatchWork(ClientWorkload):
 
     # --- watchers ---------------------------------------------------------------------------
 
-    def _follower_settings(self) -> Iterator[FollowerSettings]:
+    def _watcher_settings(self) -> Iterator[WatcherSettings]:
         root, rng = self._context.root, self._context.rng
         members = self._context.cluster.servers()
         for member in members:
-            yield FollowerSettings(root, recursive=True, stream=True, member=member)
+            yield WatcherSettings(root, recursive=True, stream=True, member=member)
         for number, path in enumerate(self._hot):
-            yield FollowerSettings(path, member=members[number % len(members)])
-            yield FollowerSettings(path, stream=number % 2 == 0, leaves=LEAVES)
+            yield WatcherSettings(path, member=members[number % len(members)])
+            yield WatcherSettings(path, stream=number % 2 == 0, leaves=LEAVES)
         for path in self._directories:
-            yield FollowerSettings(path + b"/f0", leaves=LEAVES)
-        yield FollowerSettings(root + b"/hot", recursive=True, stream=True, leaves=LEAVES)
-        yield FollowerSettings(root + b"/dirs", recursive=True, leaves=LEAVES)
-        yield FollowerSettings(root + b"/hot", recursive=True, begins_now=True)
-        yield FollowerSettings(root + b"/hot", recursive=True, ahead=AHEAD)
-        yield FollowerSettings(root, recursive=True, stream=True, slow_s=SLOW_S)
-        yield FollowerSettings(self._hot[0], stream=True, slow_s=SLOW_S)
-        for _ in range(self._crowd):
-            yield FollowerSettings(rng.choice(self._quiet), member=rng.choice(members))
-        yield FollowerSettings(root, recursive=True, stream=True, abandons=True)
-        yield FollowerSettings(root + b"/hot", recursive=True, stream=True, abandons=True)
+            yield WatcherSettings(path + b"/f0", leaves=LEAVES)
+        yield WatcherSettings(root + b"/hot", recursive=True, stream=True, leaves=LEAVES)
+        yield WatcherSettings(root + b"/dirs", recursive=True, leaves=LEAVES)
+        yield WatcherSettings(root + b"/hot", recursive=True, begins_now=True)
+        yield WatcherSettings(root + b"/hot", recursive=True, ahead=AHEAD)
+        yield WatcherSettings(root, recursive=True, stream=True, slow_s=SLOW_S)
+        yield WatcherSettings(self._hot[0], stream=True, slow_s=SLOW_S)
+        for _ in range(self._idle_watchers):
+            yield WatcherSettings(rng.choice(self._quiet), member=rng.choice(members))
+        yield WatcherSettings(root, recursive=True, stream=True, abandons=True)
+        yield WatcherSettings(root + b"/hot", recursive=True, stream=True, abandons=True)
 
-    def _late(self) -> list[Follower]:
+    def _late(self) -> list[Watcher]:
         """Followers who ought to have been told of the last writes, and were not."""
         present = self._context.cluster.servers()
         return [
-            follower
-            for follower in self._followers
-            if follower.settings.must_follow()
-            and (follower.settings.member is None or follower.settings.member in present)
-            and follower.position < self._goal(follower)
+            watcher
+            for watcher in self._watchers
+            if watcher.settings.must_follow()
+            and (watcher.settings.member is None or watcher.settings.member in present)
+            and watcher.position < self._goal(watcher)
         ]
 
-    def _goal(self, follower: Follower) -> int:
+    def _goal(self, watcher: Watcher) -> int:
         """The index of the last write that a follower has to be told of."""
-        path, recursive = follower.settings.path, follower.settings.recursive
+        path, recursive = watcher.settings.path, watcher.settings.recursive
         return max(
             (
                 index

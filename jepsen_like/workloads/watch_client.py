@@ -18,10 +18,10 @@ import json
 import time
 from typing import Any, Final, NamedTuple
 
-from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.explain import previous_of
 from jepsen_like.check.history import ANY_INDEX, Delivered, Outcome, Watch
-from jepsen_like.cluster.connection import LINE_BYTES, BrokenError, Connection, NotSentError
+from jepsen_like.cluster.connection import LINE_BYTES, Connection, ConnectionLostError, NotSentError
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import Context
@@ -36,7 +36,7 @@ POLL_S: Final = 0.1
 CLEARED: Final = 401
 
 
-class FollowerSettings(NamedTuple):
+class WatcherSettings(NamedTuple):
     path: bytes
     recursive: bool = False
     stream: bool = False
@@ -60,10 +60,10 @@ class FollowerSettings(NamedTuple):
         return not (self.ahead or self.begins_now or self.abandons)
 
 
-class Follower:
+class Watcher:
     """Watches a key or a directory, and resumes after every interruption."""
 
-    def __init__(self, context: Context, settings: FollowerSettings, position: int = 0) -> None:
+    def __init__(self, context: Context, settings: WatcherSettings, position: int = 0) -> None:
         self.settings = settings
         self.position = position
         """The index of the last event it received, or after which it begins."""
@@ -78,7 +78,7 @@ class Follower:
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            with contextlib.suppress(NotSentError, BrokenError):
+            with contextlib.suppress(NotSentError, ConnectionLostError):
                 await self._connect()
             complete = self.settings.complete
             await asyncio.sleep(COMPLETE_RETRY_S if complete else self._rng.uniform(*RETRY_S))
@@ -87,17 +87,17 @@ class Follower:
         cluster, settings = self._context.cluster, self.settings
         member = cluster.pick_server(self._rng) if settings.member is None else settings.member
         buffer_bytes = SLOW_BUFFER_BYTES if self._slow or settings.abandons else LINE_BYTES
-        life = cluster.life(member)
+        incarnation = cluster.incarnation(member)
         connection = await Connection.open(cluster.address(member), buffer_bytes=buffer_bytes)
         try:
-            if life != cluster.life(member):
+            if incarnation != cluster.incarnation(member):
                 return
             while True:
-                watch = self._begin(life)
+                watch = self._begin(incarnation)
                 reusable = False
                 try:
                     reusable = await self._watch(connection, watch)
-                except BrokenError:
+                except ConnectionLostError:
                     watch.ended = "crash"
                     raise
                 finally:
@@ -109,9 +109,9 @@ class Follower:
         if self.watches[-1].refused_cause is not None:
             await self._catch_up(member)
 
-    def _begin(self, life: int) -> Watch:
+    def _begin(self, incarnation: int) -> Watch:
         history = self._context.recorder.history
-        watch = Watch(len(history.watches), life, self.settings.path)
+        watch = Watch(len(history.watches), incarnation, self.settings.path)
         watch.recursive = self.settings.recursive
         watch.stream = self.settings.stream and self._context.resuming_streams
         if self.settings.complete or (self.position and not self.settings.begins_now):
@@ -140,7 +140,7 @@ class Follower:
             if not line:
                 continue
             if status != 200:
-                return self._refused(watch, self._parse(line))
+                return self._rejected(watch, self._parse(line))
             seen = self._record(watch, line)
             if self.settings.complete:
                 session.events.append(seen)
@@ -157,12 +157,12 @@ class Follower:
             return False
         return self._rng.random() >= self.settings.leaves
 
-    def _record(self, watch: Watch, line: bytes) -> Seen:
+    def _record(self, watch: Watch, line: bytes) -> ReceivedEvent:
         """Record an event. Equal lines share one document: values are long, watchers many."""
         shown = self._context.recorder.events
         if line not in shown:
             document = self._parse(line)
-            shown[line] = Seen(document["node"]["modifiedIndex"], line, document)
+            shown[line] = ReceivedEvent(document["node"]["modifiedIndex"], line, document)
         seen = shown[line]
         index, previous = seen.change_index, previous_of(seen.document)
         action = seen.document["action"]
@@ -178,7 +178,7 @@ class Follower:
         except ValueError as error:
             if self.settings.complete:
                 raise
-            raise BrokenError(repr(error)) from error
+            raise ConnectionLostError(repr(error)) from error
         return document
 
     async def _pause(self) -> None:
@@ -186,7 +186,7 @@ class Follower:
         while time.monotonic() < until_s and not self.hurry:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
-    def _refused(self, watch: Watch, document: dict[str, Any]) -> bool:
+    def _rejected(self, watch: Watch, document: dict[str, Any]) -> bool:
         watch.ended = "closed"
         if document.get("errorCode") == CLEARED:
             watch.registered_index = document["index"]
@@ -198,7 +198,7 @@ class Follower:
         if self.settings.complete:  # the changes in between stay unseen at this member
             self.position = self.watches[-1].registered_index
             return
-        self._reader.go_to(member)
+        self._reader.pin_to(member)
         operation = await self._reader.read(self.settings.path)
         self._reader.change_member()
         if operation.outcome in (Outcome.OK, Outcome.REFUSED):
@@ -213,15 +213,15 @@ def _target(watch: Watch) -> str:
     return f"/v2/keys{watch.path.decode()}{query}"
 
 
-def watch_new_servers(context: Context) -> list[Follower]:
+def watch_new_servers(context: Context) -> list[Watcher]:
     """Create a watcher of everything for each member and observer that has none yet.
 
     Together they see all changes, acknowledged or not. The caller has to run them.
     """
     recorder = context.recorder
-    settings = FollowerSettings(context.root, recursive=True, stream=True, complete=True)
+    settings = WatcherSettings(context.root, recursive=True, stream=True, complete=True)
     new = {
-        number: Follower(context, settings._replace(member=number), recorder.highest_index)
+        number: Watcher(context, settings._replace(member=number), recorder.highest_index)
         for number in context.cluster.servers()
         if number not in recorder.server_watchers
     }

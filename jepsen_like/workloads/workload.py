@@ -29,7 +29,7 @@ LAYERS: Final = ("fleet", "confd", "flannel", "locks")
 """The workloads that run daemons or programs, by name."""
 BEGIN_S: Final = 120.0  # for all their interpreters to start together
 AGENT_TTL_S: Final = 10  # shorter, and a busy machine is taken for lost; longer, and few are struck
-MENDED_S: Final = AGENT_TTL_S + 5.0
+RECOVERY_S: Final = AGENT_TTL_S + 5.0
 """After any single fault everything has to work again by then."""
 
 
@@ -142,7 +142,7 @@ class ClientWorkload:
         operations = self._context.recorder.history.operations
         return [operation for operation in operations if operation.client in numbers]
 
-    def _asked_for(self, op: Op, below: bytes) -> list[Operation]:
+    def _requested(self, op: Op, below: bytes) -> list[Operation]:
         return [
             operation
             for operation in self._operations()

@@ -15,7 +15,7 @@ from typing import Final, Self
 import pytest
 
 from jepsen_like.cluster import released
-from jepsen_like.cluster.connection import Answer
+from jepsen_like.cluster.connection import Response
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member, wait_until
 from kvraft import ClientError, SyncClient
 from tests.released.contents import ROOT_PASSWORD, ask
@@ -102,7 +102,7 @@ def compared(members: list[Member]) -> None:
 
     def metrics(name: str) -> list[int | None]:
         answers = [member.call("GET", "/metrics") for member in members]
-        return [Answer(one.status, one.headers, one.body).metric(name) for one in answers]
+        return [Response(one.status, one.headers, one.body).metric(name) for one in answers]
 
     before = max(metrics("kvraft_applied_index"))
 

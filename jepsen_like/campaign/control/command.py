@@ -15,7 +15,7 @@ from benchmarks.runner import aligned
 from jepsen_like.campaign import plan
 from jepsen_like.campaign.report.formatting import OUTCOMES
 from jepsen_like.campaign.stages import run_test
-from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.campaign.testrun import Job, TestRun
 from jepsen_like.check.result import Verdict, worst
 from jepsen_like.cluster.members import ETCD, KVRAFT
 from jepsen_like.faults.fault import Fault
@@ -37,7 +37,7 @@ MEMBERS: Final = 3
 SERVERS: Final = {"kvraft": KVRAFT, "etcd": ETCD}
 WORKLOADS: Final = ("register", "watch")
 STALE_RATE_PER_S: Final = 120.0
-OWN_PROMISES: Final = ("settled", "recovery", "logs")
+KVRAFT_ONLY_CHECKS: Final = ("settled", "recovery", "logs")
 """Further verdicts of a stage, which do not apply to a real etcd."""
 
 
@@ -56,7 +56,7 @@ class ControlOutcome:
     kept: str = ""
 
 
-class Compared(Trial):
+class ControlRun(TestRun):
     """A test run with stale reads in addition to its workloads."""
 
     def add_workloads(self) -> None:
@@ -66,19 +66,19 @@ class Compared(Trial):
         )
 
 
-def run_trial(
+def run_control(
     server: str, fault: Fault, seed: int, seconds: float, directory: Path
 ) -> ControlOutcome:
     """Keeps the data of a run that found something. Raises nothing but an interruption."""
     job = Job(fault, MEMBERS, seed, seconds, kind=SERVERS[server], workloads=WORKLOADS)
-    stage, trial = run_test(Compared, job, directory)
+    stage, test_run = run_test(ControlRun, job, directory)
     outcome = ControlOutcome(server, fault.name, longest_gap_s=stage.longest_gap_s)
     for one in stage.verdicts:
-        if one.checker not in OWN_PROMISES:
+        if one.checker not in KVRAFT_ONLY_CHECKS:
             verdict = Verdict.UNKNOWN if one.checker == "harness" else one.verdict
             outcome.findings[one.checker] = [verdict, one.text]
     outcome.operations = {name: stage.counts.get(name, 0) for name in OUTCOMES}
-    outcome.stale_keys = 0 if trial is None else trial.stale.stale_keys()
+    outcome.stale_keys = 0 if test_run is None else test_run.stale.stale_keys()
     outcome.verdict = worst(Verdict(verdict) for verdict, _ in outcome.findings.values())
     if outcome.verdict == Verdict.PASSED:
         shutil.rmtree(directory, ignore_errors=True)
@@ -144,11 +144,13 @@ def run(options: argparse.Namespace) -> int:
                 continue
             for server in servers:
                 directory = place / f"{name.replace(' ', '-')}-{server}"
-                outcome = run_trial(server, BY_NAME[name], options.seed, options.seconds, directory)
+                outcome = run_control(
+                    server, BY_NAME[name], options.seed, options.seconds, directory
+                )
                 outcomes.append(outcome)
                 print(f"{name}, {server}: {outcome.verdict}", flush=True)
     print(table(outcomes))
-    for line in objections(outcomes):
+    for line in unexpected_results(outcomes):
         print(line)
     if options.json is not None:
         found = {"seed": options.seed, "outcomes": [asdict(outcome) for outcome in outcomes]}
@@ -160,7 +162,7 @@ def status(outcomes: Sequence[ControlOutcome]) -> int:
     """0 if nothing but stale reads was found, and these on both servers; 1 for a broken promise."""
     if any(outcome.verdict == Verdict.FAILED for outcome in outcomes):
         return 1
-    return NO_VERDICT if objections(outcomes) or not outcomes else 0
+    return NO_VERDICT if unexpected_results(outcomes) or not outcomes else 0
 
 
 def table(outcomes: Sequence[ControlOutcome]) -> str:
@@ -185,7 +187,7 @@ def _worst(outcome: ControlOutcome, *checkers: str) -> str:
     return worst(Verdict(outcome.findings.get(name, ["unknown"])[0]) for name in checkers)
 
 
-def objections(outcomes: Sequence[ControlOutcome]) -> list[str]:
+def unexpected_results(outcomes: Sequence[ControlOutcome]) -> list[str]:
     """Unexpected results: a broken promise, no verdict, or no stale read anywhere."""
     found = [
         f"{outcome.server} under `{outcome.fault}`: {checker} {verdict}: {text} "

@@ -63,15 +63,15 @@ def _badge(verdict: str) -> str:
 def _head(campaign: Campaign) -> Iterator[str]:
     ended = formatting.verdicts(campaign.stages)
     ran = formatting.ran(campaign)
-    told = formatting.operations(campaign)
+    outcomes = formatting.operations(campaign)
     recoveries_s = sorted(
         formatting.slowest_recovery_s(one) for one in ran if one.verdict == Verdict.PASSED
     )
     tiles = [
         (str(len(ran)), "stages run"),
         *((str(number), verdict) for verdict, number in ended.items() if number),
-        (formatting.count(sum(told.values())), "operations"),
-        (formatting.count(told["unknown"]), "of unknown outcome"),
+        (formatting.count(sum(outcomes.values())), "operations"),
+        (formatting.count(outcomes["unknown"]), "of unknown outcome"),
         *((formatting.seconds(slowest_s), "slowest recovery") for slowest_s in recoveries_s[-1:]),
         (formatting.duration(campaign.seconds), "in all"),
     ]
@@ -104,11 +104,11 @@ def _wrong(campaign: Campaign) -> Iterator[str]:
 
 def _matrix(campaign: Campaign) -> Iterator[str]:
     """The rows that were struck; the others are folded."""
-    struck = {stage.row for stage in campaign.stages}
-    others = ROWS.keys() - struck
+    affected = {stage.row for stage in campaign.stages}
+    others = ROWS.keys() - affected
     yield "<section><h2>Fault matrix</h2>"
-    if struck:
-        yield from _rows(campaign, struck, "stages, by members")
+    if affected:
+        yield from _rows(campaign, affected, "stages, by members")
     if others:
         count = "1 row" if len(others) == 1 else f"{len(others)} rows"
         yield f"<details><summary>{count} without a stage in this campaign</summary>"

@@ -15,7 +15,7 @@ from typing import Final
 from jepsen_like.campaign.report import formatting
 from jepsen_like.campaign.report.result import Stage
 from jepsen_like.check.perf import Slice
-from jepsen_like.faults.fault import Strike
+from jepsen_like.faults.fault import Injection
 
 COLUMNS: Final = 240
 WIDTH: Final = 960
@@ -39,7 +39,7 @@ def stage_plot(stage: Stage) -> str:
         return ""
     columns = merged(stage.slices)
     width_s = _width_s(columns)
-    end_s = max([columns[-1].at_s + width_s, *(strike.until_s for strike in stage.strikes)])
+    end_s = max([columns[-1].at_s + width_s, *(injection.until_s for injection in stage.strikes)])
 
     def across(at_s: float) -> float:
         return LEFT + at_s / end_s * (WIDTH - LEFT - RIGHT)
@@ -86,27 +86,27 @@ def _width_s(columns: Sequence[Slice]) -> float:
 # --- faults ----------------------------------------------------------------------------
 
 
-def _rows(strikes: Sequence[Strike], across: Across) -> list[int]:
+def _rows(strikes: Sequence[Injection], across: Across) -> list[int]:
     """The row of each name, so that names do not cover each other while there is room."""
     free = [0.0] * BAND_ROWS
     found = []
-    for strike in strikes:
-        at = across(strike.at_s)
+    for injection in strikes:
+        at = across(injection.at_s)
         row = next((row for row in range(BAND_ROWS) if free[row] <= at), BAND_ROWS - 1)
-        free[row] = at + 8 + len(strike.what) * CHAR_PX
+        free[row] = at + 8 + len(injection.what) * CHAR_PX
         found.append(row)
     return found
 
 
 def _bands(
-    strikes: Sequence[Strike], rows: Sequence[int], across: Across, bottom: float
+    strikes: Sequence[Injection], rows: Sequence[int], across: Across, bottom: float
 ) -> Iterator[str]:
     free = [0.0] * BAND_ROWS
-    for strike, row in zip(strikes, rows, strict=True):
-        at, until = across(strike.at_s), across(max(strike.until_s, strike.at_s))
-        what = html.escape(f"{strike.what}, {strike.at_s:.1f} to {strike.until_s:.1f} s")
+    for injection, row in zip(strikes, rows, strict=True):
+        at, until = across(injection.at_s), across(max(injection.until_s, injection.at_s))
+        what = html.escape(f"{injection.what}, {injection.at_s:.1f} to {injection.until_s:.1f} s")
         y = 2 + row * BAND_PX
-        lasting = strike.until_s > strike.at_s
+        lasting = injection.until_s > injection.at_s
         kind = "strike" if lasting else "moment"
         yield (
             f'<g class="{kind}"><title>{what}</title>'
@@ -115,7 +115,11 @@ def _bands(
         )
         if free[row] <= at:
             room = max(4, int((WIDTH - RIGHT - at) / CHAR_PX))
-            name = strike.what if len(strike.what) <= room else strike.what[: room - 1] + "\u2026"
+            name = (
+                injection.what
+                if len(injection.what) <= room
+                else injection.what[: room - 1] + "\u2026"
+            )
             free[row] = at + 8 + len(name) * CHAR_PX
             yield f'<text x="{at + 4:.1f}" y="{y + 10}">{html.escape(name)}</text>'
         yield "</g>"

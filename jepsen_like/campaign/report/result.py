@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from jepsen_like.check.perf import Slice
 from jepsen_like.check.result import CheckResult, Verdict, worst
-from jepsen_like.faults.fault import Strike
+from jepsen_like.faults.fault import Injection
 
 FORMAT: Final = 1
 
@@ -27,7 +27,7 @@ class Stage:
     reason: str = ""
     """Why it failed, is unknown, or was skipped."""
     seconds: float = 0.0
-    strikes: list[Strike] = field(default_factory=list)
+    strikes: list[Injection] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
     """Operations by outcome: ok, refused, failed, unknown; and further figures by name."""
     availability: float = 0.0
@@ -82,7 +82,7 @@ def load(path: Path) -> Campaign:
 
 
 def _stage(record: dict[str, Any]) -> Stage:
-    record["strikes"] = [Strike(**each) for each in record["strikes"]]
+    record["strikes"] = [Injection(**each) for each in record["strikes"]]
     record["slices"] = [Slice(**each) for each in record["slices"]]
     record["verdict"] = Verdict(record["verdict"])
     record["verdicts"] = [

@@ -2,7 +2,7 @@
 
 Started by `watcherload.py`. A watcher whose connection ends reconnects, perhaps to another server,
 and asks for what follows the last change that it was told. Every second the process prints its
-`CrowdStatus` as a line of JSON. A line on its stdin has the index of the last change. Once all have
+`PoolStatus` as a line of JSON. A line on its stdin has the index of the last change. Once all have
 been told that, or after `LAST_LIMIT_S`, the process prints its findings and exits.
 """
 
@@ -25,7 +25,7 @@ OPENING: Final = 200  # connections opened at once: less than any backlog
 CONNECT_S: Final = 5.0
 # A server that has fallen silent accepts some connections only as far as its kernel can. Of these
 # the client hears nothing for two minutes.
-ANSWER_S: Final = 10.0
+RESPONSE_TIMEOUT_S: Final = 10.0
 AVOID_S: Final = 1.0
 RETRY_S: Final = (0.1, 1.0)  # a thousand watchers must not return in one moment
 REPORT_S: Final = 1.0
@@ -53,7 +53,7 @@ class HolderSettings(NamedTuple):
     seed: str
 
 
-class CrowdStatus(NamedTuple):
+class PoolStatus(NamedTuple):
     open: int
     """Watchers that are being answered."""
     events: int
@@ -69,40 +69,40 @@ class DirectoryWatcher(asyncio.Protocol):
     """Follows a directory, over one connection after the other."""
 
     __slots__ = (
-        "_answered",
-        "_crowd",
+        "_streaming",
+        "_pool",
         "_server",
         "_lost_at_s",
         "_loop",
         "_path",
         "_rest",
         "_sequence",
-        "_told_at_s",
+        "_received_at_s",
         "_transport",
         "begun",
         "closed",
         "position",
     )
 
-    def __init__(self, crowd: Crowd, path: str, sequence: ChangeSequence, begin: int) -> None:
+    def __init__(self, pool: WatcherPool, path: str, sequence: ChangeSequence, begin: int) -> None:
         self.position = begin
         self.begun = asyncio.Event()  # it is being answered, or is closed
         self.closed = asyncio.Event()
-        self._crowd = crowd
+        self._pool = pool
         self._path = path
         self._sequence = sequence
         self._rest = b""
-        self._answered = False
+        self._streaming = False
         self._transport: asyncio.Transport
         self._loop = asyncio.get_running_loop()
-        self._told_at_s = self._lost_at_s = self._loop.time()
+        self._received_at_s = self._lost_at_s = self._loop.time()
         self._server = ""  # that has answered last
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Ask for all changes since the last one."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
         enable_keepalive(transport.get_extra_info("socket"))
-        self._rest, self._answered = b"", False
+        self._rest, self._streaming = b"", False
         self.begun.clear()
         self.closed.clear()
         query = f"wait=true&recursive=true&stream=true&waitIndex={self.position + 1}"
@@ -112,7 +112,7 @@ class DirectoryWatcher(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._rest:
             data = self._rest + data
-        if not self._answered and not self._read_head(data):
+        if not self._streaming and not self._read_head(data):
             return
         end = data.rfind(b"\n") + 1
         if end == len(data):
@@ -120,21 +120,21 @@ class DirectoryWatcher(asyncio.Protocol):
         else:
             data, self._rest = data[:end], data[end:]
         try:
-            self.position, events = self._sequence.tell(self.position, data)
+            self.position, events = self._sequence.advance(self.position, data)
         except Violation as violation:
-            self._crowd.note(f"{self._path}: {violation}")
+            self._pool.note(f"{self._path}: {violation}")
             self._transport.abort()
             return
-        self._crowd.events += events
+        self._pool.events += events
         if events:
-            self._told_at_s = self._loop.time()
+            self._received_at_s = self._loop.time()
         if data.startswith(LAST_CHUNK) or b"\n" + LAST_CHUNK in data:
             self._transport.abort()  # it was too slow: the rest has to be asked for
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._answered:
-            self._crowd.open -= 1
-            self._crowd.breaks += 1
+        if self._streaming:
+            self._pool.open -= 1
+            self._pool.breaks += 1
             self._lost_at_s = self._loop.time()
         self.begun.set()
         self.closed.set()
@@ -148,22 +148,22 @@ class DirectoryWatcher(asyncio.Protocol):
             self._rest = data
             return False
         if data.startswith(ACCEPTED):
-            self._answered = True
+            self._streaming = True
             self._server = self._transport.get_extra_info("peername")
             self.begun.set()
-            self._crowd.open += 1
+            self._pool.open += 1
             return True
         if data.startswith(REFUSED):
             now_s = self._loop.time()
-            self._crowd.note(
-                f"{self._path} after {self.position}, told {now_s - self._told_at_s:.0f} s ago, by "
+            self._pool.note(
+                f"{self._path} after {self.position}, told {now_s - self._received_at_s:.0f} s ago, by "
                 f"{self._server} until {now_s - self._lost_at_s:.0f} s ago: {data.decode()}"
             )
         self._transport.abort()
         return False
 
 
-class Crowd:
+class WatcherPool:
     def __init__(self, settings: HolderSettings) -> None:
         self.open = 0
         self.events = 0
@@ -186,12 +186,12 @@ class Crowd:
         if len(self._problems) < MAX_PROBLEMS:
             self._problems.append(problem)
 
-    def status(self, last: int = 0) -> CrowdStatus:
-        """See `CrowdStatus`; `last` is the index of the last change."""
+    def status(self, last: int = 0) -> PoolStatus:
+        """See `PoolStatus`; `last` is the index of the last change."""
         behind = sum(watcher.position < last for watcher in self._watchers)
-        return CrowdStatus(self.open, self.events, self.breaks, self._problems, behind)
+        return PoolStatus(self.open, self.events, self.breaks, self._problems, behind)
 
-    def findings(self, last: int) -> CrowdStatus:
+    def findings(self, last: int) -> PoolStatus:
         changes = {path: sequence.indexes() for path, sequence in self._sequences.items()}
         return self.status(last)._replace(changes=changes)
 
@@ -206,18 +206,18 @@ class Crowd:
             if usable := [one for one, until_s in self._avoid_until_s.items() if until_s < now_s]:
                 address = self._rng.choice(usable)
                 try:
-                    await self._ask(watcher, address)
+                    await self._connect(watcher, address)
                 except (OSError, TimeoutError):
                     self._avoid_until_s[address] = self._now_s() + AVOID_S
             await asyncio.sleep(self._rng.uniform(*RETRY_S))
 
-    async def _ask(self, watcher: DirectoryWatcher, address: tuple[str, int]) -> None:
+    async def _connect(self, watcher: DirectoryWatcher, address: tuple[str, int]) -> None:
         """One connection. Raises OSError or TimeoutError if no server answers."""
         loop = asyncio.get_running_loop()
         async with self._opening, asyncio.timeout(CONNECT_S):
             await loop.create_connection(lambda: watcher, *address)
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 await watcher.begun.wait()  # at once, whether there are events or not
         except TimeoutError:
             watcher.abort()
@@ -229,11 +229,11 @@ async def hold(settings: HolderSettings) -> None:
     loop = asyncio.get_running_loop()
     stdin = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
-    crowd = Crowd(settings)
-    running = asyncio.create_task(crowd.run())
+    pool = WatcherPool(settings)
+    running = asyncio.create_task(pool.run())
     reading = asyncio.create_task(stdin.readline())
     while not reading.done():
-        say(crowd.status())
+        report(pool.status())
         await asyncio.wait([reading, running], timeout=REPORT_S, return_when="FIRST_COMPLETED")
         if running.done():
             await running  # which has failed
@@ -241,13 +241,13 @@ async def hold(settings: HolderSettings) -> None:
         last = int(line)
         deadline = Deadline(LAST_LIMIT_S, REPORT_S)
         with contextlib.suppress(Violation):  # the findings say how many are behind
-            while crowd.status(last).behind:
+            while pool.status(last).behind:
                 await deadline.wait("watchers are behind")
-        say(crowd.findings(last))
+        report(pool.findings(last))
     await end_tasks([running])
 
 
-def say(status: CrowdStatus) -> None:
+def report(status: PoolStatus) -> None:
     """Print a line for the process that has started this one."""
     print(json.dumps(status), flush=True)
 
@@ -262,7 +262,7 @@ def settings_from(text: str) -> HolderSettings:
     )
 
 
-class ToldChanges(NamedTuple):
+class Progress(NamedTuple):
     position: int
     """The index of the last change that it knows now."""
     events: int
@@ -283,9 +283,9 @@ class ChangeSequence:
         self._begin = begin
         self._next: dict[int, int] = {}
         self._events: dict[int, bytes] = {}
-        self._steps: dict[tuple[int, bytes], ToldChanges] = {}
+        self._steps: dict[tuple[int, bytes], Progress] = {}
 
-    def tell(self, position: int, lines: bytes) -> ToldChanges:
+    def advance(self, position: int, lines: bytes) -> Progress:
         """A watcher that knows all changes up to `position` is told more, in whole lines.
 
         Raises Violation if that is not what others were told.
@@ -306,13 +306,13 @@ class ChangeSequence:
             found.append(index)
         return found
 
-    def _read(self, position: int, lines: bytes) -> ToldChanges:
+    def _read(self, position: int, lines: bytes) -> Progress:
         events = 0
         for line in lines.split(b"\n"):
             if line.startswith(EVENT):
                 position = self._take(position, line)
                 events += 1
-        return ToldChanges(position, events)
+        return Progress(position, events)
 
     def _take(self, position: int, event: bytes) -> int:
         index: int = json.loads(event)["node"]["modifiedIndex"]

@@ -20,7 +20,7 @@ from jepsen_like.check.coverage import Session, below, merge
 from jepsen_like.check.result import CheckResult
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.workloads.clients import ROOT, Client
-from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, CrowdStatus, Directory, HolderSettings
+from jepsen_like.workloads.fanout.holder import LAST_LIMIT_S, Directory, HolderSettings, PoolStatus
 from jepsen_like.workloads.workload import Context, always, clients_of, work
 from kvraft.core.store.request import Op, Request
 
@@ -47,10 +47,10 @@ def spread(watchers: int) -> list[Directory]:
 
 
 class Holder:
-    """A process that holds watchers, see `crowd.holder`."""
+    """A process that holds watchers, see `pool.holder`."""
 
     def __init__(self) -> None:
-        self.status = CrowdStatus(0, 0, 0, [])
+        self.status = PoolStatus(0, 0, 0, [])
         self.reports = 0
         self._process: asyncio.subprocess.Process
 
@@ -69,10 +69,10 @@ class Holder:
             line = await self._process.stdout.readline()
             if not line:
                 raise ChildProcessError("a process that held watchers has ended")
-            self.status = CrowdStatus(*json.loads(line))
+            self.status = PoolStatus(*json.loads(line))
             self.reports += 1
 
-    def tell_last(self, index: int) -> None:
+    def send_last_index(self, index: int) -> None:
         """Ask for the findings, once all watchers know the change at `index`."""
         assert self._process.stdin is not None
         self._process.stdin.write(b"%d\n" % index)
@@ -83,8 +83,8 @@ class Holder:
         await self._process.wait()
 
 
-class CrowdWork:
-    """See the module's description, and `campaign.trial.Work`."""
+class FanoutWorkload:
+    """See the module's description, and `campaign.run_id.Work`."""
 
     def __init__(self, context: Context, watchers: int) -> None:
         self.watchers = watchers
@@ -116,7 +116,7 @@ class CrowdWork:
         last = await client.last_write(lambda: self._change(len(REACHED) - 1, client))
         self._last = last.index
         for holder in self.holders:
-            holder.tell_last(last.index)
+            holder.send_last_index(last.index)
         async with asyncio.timeout(LAST_LIMIT_S + SLACK_S):
             await asyncio.gather(*self._listening)
 
@@ -177,9 +177,9 @@ class CrowdWork:
             problems += status.problems
             if status.behind:
                 problems.append(f"{status.behind} watchers were not told of {self._last}")
-            for path, told in (status.changes or {}).items():
-                if told != expected[path]:
-                    wrong = sorted(set(told).symmetric_difference(expected[path]))
+            for path, reported in (status.changes or {}).items():
+                if reported != expected[path]:
+                    wrong = sorted(set(reported).symmetric_difference(expected[path]))
                     problems.append(f"watchers of {path} were told other changes: {wrong[:10]}")
         return problems
 

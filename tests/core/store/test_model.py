@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from jepsen_like.check.committed_log import execute
-from jepsen_like.check.model import Change, Model, Node, RefusedRequest
+from jepsen_like.check.model import Change, Model, Node, Rejection
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
@@ -155,7 +155,7 @@ class Comparison(RuleBasedStateMachine):
         try:
             event = self.store.apply(request)
         except StoreError as error:
-            event, refused = None, RefusedRequest(error.kind.name, error.cause, error.index)
+            event, refused = None, Rejection(error.kind.name, error.cause, error.index)
         if event is None:
             assert refused == expected
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from jepsen_like.base import Violation
-from jepsen_like.faults.fault import Arena, Fault
+from jepsen_like.faults.fault import Fault, FaultContext
 
 
 class FakeFault(Fault):
@@ -19,15 +19,15 @@ class FakeFault(Fault):
         lacks: str = "",
         error: Exception | None = None,
     ) -> None:
-        super().__init__(name, row, self._strike, smallest)
+        super().__init__(name, row, self._inject, smallest)
         self._lacks = lacks
         self._error = error
 
     def missing(self) -> str:
         return self._lacks
 
-    async def _strike(self, arena: Arena) -> None:
-        arena.note("struck")
+    async def _inject(self, context: FaultContext) -> None:
+        context.note("struck")
         await asyncio.sleep(0.05)
         if self._error is not None:
             raise self._error

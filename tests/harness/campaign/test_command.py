@@ -21,7 +21,7 @@ from jepsen_like.campaign import runner
 from jepsen_like.campaign.plan import Planned
 from jepsen_like.campaign.report.result import Campaign
 from jepsen_like.campaign.stages import run_test
-from jepsen_like.campaign.testrun import Job, Trial
+from jepsen_like.campaign.testrun import Job, TestRun
 from tests.harness.campaign.faults import FakeFault
 
 PLACE: Final = "PLACE"  # stands for a directory of the test's own
@@ -199,7 +199,7 @@ sys.exit(program.guarded())
 
 @pytest.mark.parametrize("ends_with", [None, ValueError("a member has died")])
 def test_an_interruption_stays_one_whatever_else_it_breaks(ends_with: Exception | None) -> None:
-    async def struck() -> None:
+    async def affected() -> None:
         signal.raise_signal(signal.SIGINT)
         try:
             await asyncio.Event().wait()
@@ -208,7 +208,7 @@ def test_an_interruption_stays_one_whatever_else_it_breaks(ends_with: Exception 
                 raise ends_with from None
 
     with options.interruptible(), pytest.raises(KeyboardInterrupt):
-        options.run_interruptibly(struck())
+        options.run_interruptibly(affected())
 
 
 def test_a_task_that_fails_beside_others_is_no_interruption() -> None:
@@ -233,7 +233,7 @@ def test_without_an_interruption_errors_are_what_they_are() -> None:
 
 
 def test_an_interrupted_stage_leaves_nothing_behind(tmp_path: Path) -> None:
-    def make(job: Job, directory: Path) -> Trial:
+    def make(job: Job, directory: Path) -> TestRun:
         (directory / "log").touch()
         raise KeyboardInterrupt
 

@@ -13,7 +13,7 @@ from jepsen_like.campaign.idle_cost import (
     ProcessUsage,
     growth,
     rows,
-    taken_by,
+    usage_of,
 )
 from jepsen_like.cluster.daemon import Daemon
 
@@ -40,7 +40,7 @@ def test_a_row_has_the_mean_of_all_daemons_of_a_kind(tmp_path: Path) -> None:
             daemon.start()
         [row] = rows(12.0, daemons, {daemon.name: BEFORE for daemon in daemons}, 60.0)
         assert row.split()[:4] == ["12", "s", "confd", "2"]
-        usage = taken_by(daemons[0])
+        usage = usage_of(daemons[0])
         assert (usage.megabytes > 0, usage.descriptors > 2) == (True, True)
     finally:
         for daemon in daemons:

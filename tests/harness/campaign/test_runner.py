@@ -133,8 +133,8 @@ def test_kinds_of_one_fault_share_a_stage() -> None:
     for size in (3, 5):
         names = [fault.name for fault in mixed(FAULTS, size)]
         assert len(set(names)) == len(names)
-        struck = {part for fault in mixed(FAULTS, size) for part in parts_of(fault)}
-        assert len(struck) == sum(fault.smallest <= size for fault in FAULTS)
+        affected = {part for fault in mixed(FAULTS, size) for part in parts_of(fault)}
+        assert len(affected) == sum(fault.smallest <= size for fault in FAULTS)
 
 
 def test_names_are_looked_up_and_guessed() -> None:

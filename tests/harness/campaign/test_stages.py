@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.campaign.stages import again, place_of, run_stage, skipped
+from jepsen_like.campaign.stages import again, run_stage, skipped, stage_directory
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.cluster.members import ETCD
@@ -79,10 +79,10 @@ def test_the_command_repeats_the_stage() -> None:
 
 def test_directories_are_never_taken_twice(tmp_path: Path) -> None:
     job = Job(FakeFault("Kill  all!"), 3, 5, 1.0)
-    first = place_of(job, tmp_path)
+    first = stage_directory(job, tmp_path)
     first.mkdir()
     assert first.name == "kill-all-3-5"
-    assert place_of(job, tmp_path).name == "kill-all-3-5-1"
+    assert stage_directory(job, tmp_path).name == "kill-all-3-5-1"
 
 
 @pytest.mark.slow

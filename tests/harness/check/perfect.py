@@ -13,10 +13,10 @@ from typing import Any
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.check.committed_log import execute
-from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.explain import ACTIONS
-from jepsen_like.check.history import Delivered, Evidence, LastLook, Operation, Outcome, Watch
-from jepsen_like.check.model import Change, Model, Node, RefusedRequest
+from jepsen_like.check.history import Delivered, Evidence, FinalRead, Operation, Outcome, Watch
+from jepsen_like.check.model import Change, Model, Node, Rejection
 from jepsen_like.check.watches import owed
 from kvraft.core.store.request import Op, Request
 
@@ -53,7 +53,7 @@ class PerfectRun:
             self.model.put_record(b"version", b"%d" % self.model.index, create=False)
         if self.given_up and rng.random() < 0.05:
             late = self.given_up.pop(rng.randrange(len(self.given_up)))
-            self.carry_out(late)
+            self.execute(late)
         lagging = rng.randrange(MEMBERS)
         self.reached[lagging] = rng.randint(self.reached[lagging], self.model.index)
         client = rng.randrange(self.clients)
@@ -65,7 +65,7 @@ class PerfectRun:
         elif operation.number in self.done:
             self.end(operation)
         else:
-            self.carry_out(operation)
+            self.execute(operation)
 
     def expire(self) -> None:
         for change in self.model.sync(self.now_ns):
@@ -113,15 +113,15 @@ class PerfectRun:
             ]
         )
 
-    def carry_out(self, operation: Operation) -> None:
+    def execute(self, operation: Operation) -> None:
         self.done.add(operation.number)
         if operation.request is None:
             self.look(operation)
             return
         result = execute(self.model, operation.request)
-        assert isinstance(result, Change | RefusedRequest)
+        assert isinstance(result, Change | Rejection)
         operation.index = result.index
-        if isinstance(result, RefusedRequest):
+        if isinstance(result, Rejection):
             operation.error = result.kind
             return
         operation.action = ACTIONS[Op(operation.request.op)]
@@ -184,7 +184,7 @@ class PerfectRun:
         last = self.busy[self.clients]
         last.request = Request(Op.SET, b"/c/last", b"last")
         last.node_path, last.tag, last.quorum = b"/c/last", b"last", False
-        self.carry_out(last)
+        self.execute(last)
         self.now_ns += 1
         self.end(last)
         self.watch()
@@ -192,7 +192,7 @@ class PerfectRun:
             self.evidence.sessions += self.sessions_of(member)
             look = document(self.model, ROOT)
             self.evidence.finals.append(
-                LastLook(member, ROOT, self.model.index, self.now_ns, {"node": look})
+                FinalRead(member, ROOT, self.model.index, self.now_ns, {"node": look})
             )
         return self.evidence
 
@@ -234,7 +234,7 @@ def perfect(seed: int, steps: int = 400) -> Evidence:
     return run.finish()
 
 
-def event(change: Change, at_ns: int) -> Seen:
+def event(change: Change, at_ns: int) -> ReceivedEvent:
     node: dict[str, Any] = {"key": change.path.decode(), "modifiedIndex": change.index}
     if change.node is not None:
         node |= shown(change.node) | {"modifiedIndex": change.index}
@@ -244,7 +244,7 @@ def event(change: Change, at_ns: int) -> Seen:
     told: dict[str, Any] = {"action": change.action, "node": node}
     if change.previous is not None and change.action != "create":
         told["prevNode"] = shown(change.previous) | {"key": change.path.decode()}
-    return Seen(change.index, json.dumps(told).encode(), told, at_ns)
+    return ReceivedEvent(change.index, json.dumps(told).encode(), told, at_ns)
 
 
 def shown(node: Node) -> dict[str, Any]:

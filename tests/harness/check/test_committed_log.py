@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS, Violation
-from jepsen_like.check.committed_log import AgreedLog, TagOf
+from jepsen_like.check.committed_log import CommittedLog, TagOf
 from jepsen_like.check.history import Delivered, Operation, Outcome, Watch
-from jepsen_like.check.responses import check_answers
+from jepsen_like.check.responses import check_responses
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watch
 from jepsen_like.sim.world import World
@@ -20,7 +20,7 @@ class Story:
 
     def __init__(self) -> None:
         self.world = World(1)
-        self.agreed = AgreedLog(TagOf(), lambda: self.world.now_ns)
+        self.agreed = CommittedLog(TagOf(), lambda: self.world.now_ns)
         self.operations: list[Operation] = []
 
     def apply(self, request: Request, term: int = 1) -> None:
@@ -57,7 +57,7 @@ def _set(value: bytes, path: bytes = b"/a", ttl: int | None = None) -> Request:
     return Request(Op.SET, path, value, ttl_seconds=ttl)
 
 
-def _told() -> Story:
+def _reported() -> Story:
     story = Story()
     story.write(_set(b"one"))
     story.write(_set(b"two"))
@@ -65,37 +65,37 @@ def _told() -> Story:
 
 
 def _check_all(story: Story) -> None:
-    check_answers(story.operations, story.agreed)
+    check_responses(story.operations, story.agreed)
     check_ttls(story.operations, story.agreed)
 
 
 def test_a_right_history_passes() -> None:
-    _check_all(_told())
+    _check_all(_reported())
 
 
 def test_an_acknowledged_write_that_is_in_no_log() -> None:
-    story = _told()
+    story = _reported()
     story.operations[1].tag = b"nowhere"
     with pytest.raises(Violation, match="in no log"):
         _check_all(story)
 
 
 def test_a_write_applied_twice() -> None:
-    story = _told()
+    story = _reported()
     story.apply(_set(b"two"))
     with pytest.raises(Violation, match="applied 2 times"):
         _check_all(story)
 
 
 def test_a_failed_write_that_took_effect() -> None:
-    story = _told()
+    story = _reported()
     story.operations[1].outcome = Outcome.FAILED
     with pytest.raises(Violation, match="answered failed, yet applied"):
         _check_all(story)
 
 
 def test_an_unknown_write_may_have_happened_or_not() -> None:
-    story = _told()
+    story = _reported()
     story.operations[1].outcome = Outcome.UNKNOWN
     story.begin(_set(b"lost")).outcome = Outcome.UNKNOWN
     _check_all(story)
@@ -103,15 +103,15 @@ def test_an_unknown_write_may_have_happened_or_not() -> None:
 
 @pytest.mark.parametrize("field", ["index", "action", "node_value", "previous"])
 def test_an_answer_that_the_model_does_not_give(field: str) -> None:
-    story = _told()
+    story = _reported()
     wrong = {"index": 9, "action": "create", "node_value": b"x", "previous": (b"x", 1)}[field]
     setattr(story.operations[1], field, wrong)
     with pytest.raises(Violation, match="the model says"):
-        check_answers(story.operations, story.agreed)
+        check_responses(story.operations, story.agreed)
 
 
 def test_members_that_apply_different_entries() -> None:
-    story = _told()
+    story = _reported()
     other = Entry(1, 2, EntryKind.NORMAL, encode_request(2, _set(b"other")))
     with pytest.raises(Violation, match="was applied before"):
         story.agreed.observe(2, 1, [other])
@@ -120,7 +120,7 @@ def test_members_that_apply_different_entries() -> None:
 
 
 def test_stores_that_differ() -> None:
-    story = _told()
+    story = _reported()
     story.agreed.digest(1, 2, b"x")
     with pytest.raises(Violation, match="stores of members 1 and 2 differ"):
         story.agreed.digest(2, 2, b"y")

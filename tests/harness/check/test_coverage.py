@@ -5,14 +5,24 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.check.coverage import Coverage, Seen, Session, below, intersect, join, merge
+from jepsen_like.check.coverage import (
+    Coverage,
+    ReceivedEvent,
+    Session,
+    below,
+    intersect,
+    join,
+    merge,
+)
 
 
-def seen(index: int, key: str, at_ns: int = -1) -> Seen:
-    return Seen(index, b"%d" % index, {"node": {"key": key, "modifiedIndex": index}}, at_ns)
+def seen(index: int, key: str, at_ns: int = -1) -> ReceivedEvent:
+    return ReceivedEvent(
+        index, b"%d" % index, {"node": {"key": key, "modifiedIndex": index}}, at_ns
+    )
 
 
-def session(root: bytes, first: int, *events: Seen) -> Session:
+def session(root: bytes, first: int, *events: ReceivedEvent) -> Session:
     made = Session(0, first, root)
     made.events = list(events)
     return made

@@ -9,42 +9,42 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.check.linearizability import KEEP, Call, Keep, Needs, search
+from jepsen_like.check.linearizability import KEEP, Call, Keep, Precondition, search
 from jepsen_like.check.result import Verdict
 
 
 def read(value: bytes | None, start: int, end: int | None) -> Call:
-    return Call(f"read {value!r}", start, end, Needs.EQUAL, value, KEEP)
+    return Call(f"read {value!r}", start, end, Precondition.EQUAL, value, KEEP)
 
 
 def write(value: bytes, start: int, end: int | None) -> Call:
-    return Call(f"write {value!r}", start, end, Needs.ANYTHING, None, value)
+    return Call(f"write {value!r}", start, end, Precondition.ANYTHING, None, value)
 
 
 def swap(old: bytes, new: bytes, start: int, end: int | None) -> Call:
-    return Call(f"swap {old!r} {new!r}", start, end, Needs.EQUAL, old, new)
+    return Call(f"swap {old!r} {new!r}", start, end, Precondition.EQUAL, old, new)
 
 
 def not_swapped(old: bytes, start: int, end: int | None) -> Call:
-    return Call(f"swap {old!r} fails", start, end, Needs.OTHER, old, KEEP)
+    return Call(f"swap {old!r} fails", start, end, Precondition.OTHER, old, KEEP)
 
 
 def create(value: bytes, start: int, end: int | None) -> Call:
-    return Call(f"create {value!r}", start, end, Needs.EQUAL, None, value)
+    return Call(f"create {value!r}", start, end, Precondition.EQUAL, None, value)
 
 
 def update(value: bytes, start: int, end: int | None) -> Call:
-    return Call(f"update {value!r}", start, end, Needs.OTHER, None, value)
+    return Call(f"update {value!r}", start, end, Precondition.OTHER, None, value)
 
 
 def delete(start: int, end: int | None) -> Call:
-    return Call("delete", start, end, Needs.OTHER, None, None)
+    return Call("delete", start, end, Precondition.OTHER, None, None)
 
 
 def fits(call: Call, state: bytes | None) -> bool:
-    if call.needs is Needs.EQUAL:
+    if call.needs is Precondition.EQUAL:
         return state == call.value
-    return call.needs is Needs.ANYTHING or (state is not None and state != call.value)
+    return call.needs is Precondition.ANYTHING or (state is not None and state != call.value)
 
 
 def by_trying_all(calls: list[Call]) -> bool:

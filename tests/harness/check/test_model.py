@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from jepsen_like.check.model import SECOND_NS, Change, Model, RefusedRequest
+from jepsen_like.check.model import SECOND_NS, Change, Model, Rejection
 
 
-def _kind(result: Change | RefusedRequest) -> str:
-    return result.kind if isinstance(result, RefusedRequest) else result.action
+def _kind(result: Change | Rejection) -> str:
+    return result.kind if isinstance(result, Rejection) else result.action
 
 
 def test_indexes_grow_with_changes_only() -> None:

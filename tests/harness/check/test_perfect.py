@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jepsen_like.check.checkers import judge
+from jepsen_like.check.checkers import check_history
 from jepsen_like.check.result import Verdict
 from tests.harness.check.perfect import perfect
 
@@ -13,5 +13,7 @@ from tests.harness.check.perfect import perfect
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 1 << 32), steps=st.integers(20, 500))
 def test_a_perfect_run_passes(seed: int, steps: int) -> None:
-    objections = [one for one in judge(perfect(seed, steps)) if one.verdict != Verdict.PASSED]
+    objections = [
+        one for one in check_history(perfect(seed, steps)) if one.verdict != Verdict.PASSED
+    ]
     assert objections == []

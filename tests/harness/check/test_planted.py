@@ -15,8 +15,8 @@ import pytest
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check import records
-from jepsen_like.check.checkers import judge
-from jepsen_like.check.coverage import Seen, Session, merge
+from jepsen_like.check.checkers import check_history
+from jepsen_like.check.coverage import ReceivedEvent, Session, merge
 from jepsen_like.check.explain import Explanation
 from jepsen_like.check.history import Evidence, Operation, Outcome, Watch
 from jepsen_like.check.replay import replay
@@ -40,7 +40,7 @@ def plant(checker: str, words: str, verdict: str = Verdict.FAILED) -> Callable[[
 
 
 def test_nobody_objects_to_the_history_itself() -> None:
-    found = judge(records.load(CLEAN))
+    found = check_history(records.load(CLEAN))
     assert [one for one in found if one.verdict != Verdict.PASSED] == []
     texts = {one.checker: one.text for one in found}
     explained = "181 changes explained, 19 of them of unknown outcome, and 15 expiries"
@@ -94,7 +94,7 @@ def overwritten(evidence: Evidence, *, quorum: bool) -> Iterator[tuple[Operation
             yield read, done[0]
 
 
-def everywhere(evidence: Evidence, index: int) -> Iterator[tuple[Session, int, Seen]]:
+def everywhere(evidence: Evidence, index: int) -> Iterator[tuple[Session, int, ReceivedEvent]]:
     """An event in all sessions that show it: session, place, event."""
     for session in evidence.sessions:
         for place, seen in enumerate(session.events):
@@ -102,7 +102,7 @@ def everywhere(evidence: Evidence, index: int) -> Iterator[tuple[Session, int, S
                 yield session, place, seen
 
 
-def put_event(evidence: Evidence, seen: Seen) -> None:
+def put_event(evidence: Evidence, seen: ReceivedEvent) -> None:
     for session in evidence.sessions:
         if session.first_index <= seen.change_index <= session.last_index:
             session.events = sorted([*session.events, seen], key=lambda one: one.change_index)
@@ -116,10 +116,10 @@ def free_index(evidence: Evidence) -> int:
     return next(index for index in range(last - 1, 0, -1) if index not in taken)
 
 
-def event_of(path: bytes, value: bytes, index: int) -> Seen:
+def event_of(path: bytes, value: bytes, index: int) -> ReceivedEvent:
     node = {"key": path.decode(), "value": value.decode()}
     node |= {"modifiedIndex": index, "createdIndex": index}
-    return Seen(index, b"planted", {"action": "create", "node": node})
+    return ReceivedEvent(index, b"planted", {"action": "create", "node": node})
 
 
 def unknown_but_seen(evidence: Evidence) -> Operation:
@@ -411,7 +411,7 @@ def a_watch_is_refused_although_recent_enough(evidence: Evidence) -> None:
 # --- time ------------------------------------------------------------------------------
 
 
-def expiries(evidence: Evidence) -> list[Seen]:
+def expiries(evidence: Evidence) -> list[ReceivedEvent]:
     return [
         seen
         for session in evidence.sessions
@@ -522,7 +522,7 @@ def test_a_watch_that_ended_owes_nothing_more() -> None:
     watch = busy_stream(evidence)
     del watch.events[2:]
     watch.ended = "overflow"
-    assert [one for one in judge(evidence) if one.verdict != Verdict.PASSED] == []
+    assert [one for one in check_history(evidence) if one.verdict != Verdict.PASSED] == []
 
 
 @pytest.mark.parametrize("name", PLANTS)
@@ -530,6 +530,6 @@ def test_each_lie_is_found_by_its_checker(name: str) -> None:
     function, checker, words, verdict = PLANTS[name]
     evidence = records.load(CLEAN)
     function(evidence)
-    found = {finding.checker: finding for finding in judge(evidence)}
+    found = {finding.checker: finding for finding in check_history(evidence)}
     assert found[checker].verdict == verdict, found
     assert words in found[checker].text

@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.check import records
-from jepsen_like.check.checkers import judge
+from jepsen_like.check.checkers import check_history
 from jepsen_like.check.history import Moment, Operation
 from tests.harness.check.perfect import perfect
 
@@ -28,7 +28,7 @@ def test_nothing_is_lost(tmp_path: Path) -> None:
         assert fields(ours) == fields(theirs)
     assert again.moments == evidence.moments
     assert again.finals == evidence.finals
-    assert judge(again) == judge(evidence)
+    assert check_history(again) == check_history(evidence)
 
 
 def test_the_command_prints_a_verdict_per_checker(

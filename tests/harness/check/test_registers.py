@@ -8,8 +8,8 @@ import pytest
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.linearizability import KEEP, Needs
-from jepsen_like.check.registers import check_registers, judge_registers, registers_of
+from jepsen_like.check.linearizability import KEEP, Precondition
+from jepsen_like.check.registers import check_registers, registers_of, search_registers
 from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
 
@@ -62,8 +62,8 @@ def test_a_condition_on_an_index_needs_a_key() -> None:
     refused.outcome, refused.error = Outcome.REFUSED, "COMPARE_FAILED"
     calls = registers_of(told.operations)[b"/a"]
     assert [(call.needs, call.value, call.leaves) for call in calls] == [
-        (Needs.OTHER, None, b"2"),
-        (Needs.OTHER, None, KEEP),
+        (Precondition.OTHER, None, b"2"),
+        (Precondition.OTHER, None, KEEP),
     ]
     assert [call.ended_ns for call in calls] == [None, 15]
 
@@ -72,7 +72,7 @@ def test_the_previous_value_of_an_answer_is_believed() -> None:
     told = Told()
     told.write(Op.SET, b"/a", b"1")
     told.write(Op.SET, b"/a", b"2").previous = (b"something else", 1)
-    assert judge_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
+    assert search_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
 
 
 def test_plain_reads_count_only_on_demand() -> None:
@@ -80,8 +80,8 @@ def test_plain_reads_count_only_on_demand() -> None:
     told.write(Op.SET, b"/a", b"1")
     told.write(Op.SET, b"/a", b"2").previous = (b"1", 1)
     told.read(b"/a", b"1", quorum=False)
-    assert judge_registers(told.operations)[b"/a"].verdict is Verdict.PASSED
-    assert judge_registers(told.operations, local=True)[b"/a"].verdict is Verdict.FAILED
+    assert search_registers(told.operations)[b"/a"].verdict is Verdict.PASSED
+    assert search_registers(told.operations, local=True)[b"/a"].verdict is Verdict.FAILED
 
 
 def test_a_deleted_key_is_absent() -> None:
@@ -89,9 +89,9 @@ def test_a_deleted_key_is_absent() -> None:
     told.write(Op.SET, b"/a", b"1")
     told.write(Op.DELETE, b"/a").previous = (b"1", 1)
     told.read(b"/a", None)
-    assert judge_registers(told.operations)[b"/a"].verdict is Verdict.PASSED
+    assert search_registers(told.operations)[b"/a"].verdict is Verdict.PASSED
     check_registers(told.operations)
     told.read(b"/a", b"1")
-    assert judge_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
+    assert search_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
     with pytest.raises(Violation, match="/a is no register: the longest explanation"):
         check_registers(told.operations)

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from jepsen_like.check.units import NOT_AT_ALL, FleetLook, Program, judge_units
+from jepsen_like.check.units import NOT_AT_ALL, FleetSample, Program, check_units
 
-PATIENCE_S = 15.0
+GRACE_S = 15.0
 UNIT = "web.service"
 LOOK_S = 0.5
 
@@ -22,21 +22,21 @@ THERE = program("m2", 2)
 NEWER = program("m2", 2, 2)
 
 
-def looks(*spans: tuple[float, FleetLook]) -> Iterator[FleetLook]:
+def samples(*spans: tuple[float, FleetSample]) -> Iterator[FleetSample]:
     """Each of these for so many seconds, one after the other."""
     at_s = 0.0
-    for seconds, look in spans:
+    for seconds, sample in spans:
         for _ in range(round(seconds / LOOK_S)):
-            yield look._replace(at_s=at_s)
+            yield sample._replace(at_s=at_s)
             at_s += LOOK_S
 
 
 def seen(
     programs: frozenset[Program], *silent: str, fails: bool = False, wanted: int | None = 1
-) -> FleetLook:
+) -> FleetSample:
     orders = {} if wanted is None else {UNIT: wanted}
     running = {UNIT: programs} if programs else {}
-    return FleetLook(0.0, running, orders, frozenset(silent), store_fails=fails)
+    return FleetSample(0.0, running, orders, frozenset(silent), store_fails=fails)
 
 
 NOTHING: frozenset[Program] = frozenset()
@@ -87,8 +87,8 @@ LEAVING = {"leaving": frozenset({"m1"})}
         ),
     ],
 )
-def test_what_a_fleet_may_do(story: list[tuple[float, FleetLook]]) -> None:
-    assert judge_units(list(looks(*story)), PATIENCE_S).problems == []
+def test_what_a_fleet_may_do(story: list[tuple[float, FleetSample]]) -> None:
+    assert check_units(list(samples(*story)), GRACE_S).problems == []
 
 
 @pytest.mark.parametrize(
@@ -111,18 +111,18 @@ def test_what_a_fleet_may_do(story: list[tuple[float, FleetLook]]) -> None:
         ("runs, not 2", [(5, seen(HERE)), (17, seen(HERE, wanted=2))]),
     ],
 )
-def test_what_a_fleet_must_not_do(says: str, story: list[tuple[float, FleetLook]]) -> None:
-    problems = judge_units(list(looks(*story)), PATIENCE_S).problems
+def test_what_a_fleet_must_not_do(says: str, story: list[tuple[float, FleetSample]]) -> None:
+    problems = check_units(list(samples(*story)), GRACE_S).problems
     assert any(says in problem for problem in problems), problems
 
 
 def test_each_promise_is_told_once_for_a_unit() -> None:
     story = [(5, seen(HERE)), (5, seen(HERE | THERE)), (5, seen(HERE)), (5, seen(HERE | THERE))]
-    problems = judge_units(list(looks(*story)), PATIENCE_S).problems
+    problems = check_units(list(samples(*story)), GRACE_S).problems
     assert len([problem for problem in problems if "none of which" in problem]) == 1
 
 
 def test_the_longest_wait_and_all_moves_are_counted() -> None:
     story = [(5, seen(HERE)), (12, seen(NOTHING, "m1")), (10, seen(THERE, "m1"))]
-    report = judge_units(list(looks(*story)), PATIENCE_S)
+    report = check_units(list(samples(*story)), GRACE_S)
     assert (report.moves, report.longest_wait_s) == (1, 11.5)

@@ -45,7 +45,7 @@ def test_a_struck_daemon_is_brought_back(daemon: Daemon, tmp_path: Path) -> None
         cluster.check_alive()  # that was no end of its own
         restore(cluster)
         assert daemon.running
-        assert daemon.troubles == 2
+        assert daemon.fault_count == 2
     assert not daemon.running
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.link_faults import NOTHING, Carrier, Due, Rule, no_frame, too_long
+from jepsen_like.cluster.link_faults import NOTHING, Due, FaultyLink, Rule, no_frame, too_long
 from kvraft.core.raft.message import Heartbeat
 from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame
@@ -30,19 +30,19 @@ class Way:
 
     def __init__(self, seed: int = 1, *, snapshot: bool = False) -> None:
         self.counts: Counter[str] = Counter()
-        self.carrier = Carrier(random.Random(seed), self.counts, snapshot=snapshot)
+        self.faulty_link = FaultyLink(random.Random(seed), self.counts, snapshot=snapshot)
         self.now_s = 100.0
         self.out = b""
         self.broken = False
 
     def send(self, rule: Rule, frames: list[Heartbeat] = FRAMES) -> None:
         for frame in frames:
-            self.carrier.take(encoded(frame), rule, self.now_s)
+            self.faulty_link.take(encoded(frame), rule, self.now_s)
 
     def wait(self, seconds: float = 1000.0) -> list[Any]:
         """What has arrived after so long, with the end of the connection noted."""
         self.now_s += seconds
-        due: Due = self.carrier.due(self.now_s)
+        due: Due = self.faulty_link.due(self.now_s)
         self.broken |= due.breaks
         return decoded(due.data)
 
@@ -53,10 +53,10 @@ def test_untouched_frames_arrive_whatever_the_cut_of_the_stream(seed: int) -> No
     rest = encoded(*FRAMES)
     while rest:
         size = rng.randint(1, 100)
-        way.carrier.take(rest[:size], NOTHING, way.now_s)
+        way.faulty_link.take(rest[:size], NOTHING, way.now_s)
         rest = rest[size:]
     assert way.wait(0) == FRAMES
-    assert way.carrier.held_bytes == 0
+    assert way.faulty_link.held_bytes == 0
     assert not way.counts
 
 
@@ -99,19 +99,19 @@ def test_a_clogged_link_lets_everything_go_in_a_burst() -> None:
     way = Way()
     way.send(Rule(clogged=True, loss=0.0))
     assert way.wait() == []
-    assert way.carrier.held_bytes == len(encoded(*FRAMES))
-    assert way.carrier.next_s() is None
-    way.carrier.changed(Rule(clogged=True), way.now_s)
+    assert way.faulty_link.held_bytes == len(encoded(*FRAMES))
+    assert way.faulty_link.next_s() is None
+    way.faulty_link.changed(Rule(clogged=True), way.now_s)
     assert way.wait() == []
-    way.carrier.changed(NOTHING, way.now_s)
+    way.faulty_link.changed(NOTHING, way.now_s)
     assert way.wait(0) == FRAMES
-    assert way.carrier.held_bytes == 0
+    assert way.faulty_link.held_bytes == 0
 
 
 def test_once_healed_what_is_late_arrives_at_once_and_in_order() -> None:
     way = Way()
     way.send(Rule(delay_ms=5000, jitter_ms=500), FRAMES[:200])
-    way.carrier.changed(NOTHING, way.now_s)
+    way.faulty_link.changed(NOTHING, way.now_s)
     way.send(NOTHING, FRAMES[200:])
     assert way.wait(0) == FRAMES
 
@@ -119,8 +119,8 @@ def test_once_healed_what_is_late_arrives_at_once_and_in_order() -> None:
 def test_the_end_comes_after_everything_else() -> None:
     way = Way()
     way.send(Rule(delay_ms=1000))
-    way.carrier.end(way.now_s)
-    way.carrier.end(way.now_s)
+    way.faulty_link.end(way.now_s)
+    way.faulty_link.end(way.now_s)
     assert way.wait(0.999) == []
     assert not way.broken
     assert way.wait(0.002) == FRAMES
@@ -159,9 +159,9 @@ def test_damage_takes_the_place_of_a_frame(rule: Rule) -> None:
 def test_silence_swallows_and_says_so() -> None:
     way = Way()
     way.send(NOTHING, FRAMES[:10])
-    assert not way.carrier.swallowed
+    assert not way.faulty_link.swallowed
     way.send(Rule(silent=True), FRAMES[10:])
-    assert way.carrier.swallowed
+    assert way.faulty_link.swallowed
     assert way.wait() == FRAMES[:10]
     assert not way.broken
 
@@ -173,17 +173,17 @@ def test_a_snapshot_is_only_delayed_by_what_befalls_frames() -> None:
     way = Way(snapshot=True)
     for piece in PIECES:
         rule = Rule(loss=1, replay=1, reorder=1, garbage=1, truncate=1, delay_ms=10)
-        way.carrier.take(piece, rule, way.now_s)
-    assert way.carrier.due(way.now_s) == Due(b"", breaks=False)
-    assert way.carrier.due(way.now_s + 1) == Due(b"".join(PIECES), breaks=False)
+        way.faulty_link.take(piece, rule, way.now_s)
+    assert way.faulty_link.due(way.now_s) == Due(b"", breaks=False)
+    assert way.faulty_link.due(way.now_s + 1) == Due(b"".join(PIECES), breaks=False)
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_snapshot_can_be_cut(seed: int) -> None:
     way = Way(seed, snapshot=True)
     for piece in PIECES:
-        way.carrier.take(piece, Rule(snapshot_cut=1.0), way.now_s)
-    due = way.carrier.due(way.now_s)
+        way.faulty_link.take(piece, Rule(snapshot_cut=1.0), way.now_s)
+    due = way.faulty_link.due(way.now_s)
     assert due.breaks
     assert b"".join(PIECES).startswith(due.data)
     assert len(due.data) < len(b"".join(PIECES))
@@ -193,8 +193,8 @@ def test_a_snapshot_can_be_cut(seed: int) -> None:
 def test_a_bit_of_a_snapshot_can_be_flipped(seed: int) -> None:
     way = Way(seed, snapshot=True)
     for piece in PIECES:
-        way.carrier.take(piece, Rule(snapshot_flip=1.0), way.now_s)
-    arrived, whole = way.carrier.due(way.now_s).data, b"".join(PIECES)
+        way.faulty_link.take(piece, Rule(snapshot_flip=1.0), way.now_s)
+    arrived, whole = way.faulty_link.due(way.now_s).data, b"".join(PIECES)
     different = [a ^ b for a, b in zip(arrived, whole, strict=True) if a != b]
     assert len(different) == 1
     assert different[0].bit_count() == 1

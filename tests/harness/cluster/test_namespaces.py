@@ -97,7 +97,7 @@ def test_without_answers_only_what_the_source_opened_stands_still(network: Names
     own, heard = stream(network, caller=0, called=1, port=PORT)
     there, others = stream(network, caller=1, called=0, port=PORT)
     with own, heard, there, others:
-        network.cut(0, 1, answers=False)
+        network.cut(0, 1, responses=False)
         own.sendall(b"held")
         for _ in range(20):
             there.sendall(b"question")

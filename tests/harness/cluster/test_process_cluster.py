@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.cluster.config import Disk, Setting
+from jepsen_like.cluster.config import ClusterConfig, DiskMode
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.processes import restore
 
@@ -33,12 +33,12 @@ def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
 
 
 def test_every_life_has_a_number_of_its_own(cluster: ProcessCluster) -> None:
-    before = [cluster.life(number) for number in cluster.numbers()]
+    before = [cluster.incarnation(number) for number in cluster.numbers()]
     asyncio.run(cluster.kill([1]))
     assert cluster.running() == [0, 2]
     cluster.check_alive()  # it was killed: that is no end of its own
     cluster.start([1])
-    after = [cluster.life(number) for number in cluster.numbers()]
+    after = [cluster.incarnation(number) for number in cluster.numbers()]
     assert len({*before, *after}) == 4
     assert before[0] == after[0]
 
@@ -82,7 +82,7 @@ def test_members_come_later(cluster: ProcessCluster) -> None:
 
 
 def test_observers_serve_clients_and_belong_to_no_cluster(tmp_path: Path) -> None:
-    with ProcessCluster(3, tmp_path, setting=Setting(observers=2), kind=SLEEPER) as cluster:
+    with ProcessCluster(3, tmp_path, config=ClusterConfig(observers=2), kind=SLEEPER) as cluster:
         assert cluster.size == 3
         assert cluster.numbers() == [0, 1, 2]
         assert cluster.servers() == [0, 1, 2, 3, 4]
@@ -101,7 +101,9 @@ def test_observers_serve_clients_and_belong_to_no_cluster(tmp_path: Path) -> Non
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
 def test_small_disks_are_full_soon_and_gone_in_the_end(tmp_path: Path) -> None:
     try:
-        cluster = ProcessCluster(1, tmp_path, setting=Setting(disk=Disk.SMALL), kind=SLEEPER)
+        cluster = ProcessCluster(
+            1, tmp_path, config=ClusterConfig(disk=DiskMode.SMALL), kind=SLEEPER
+        )
     except subprocess.CalledProcessError as error:
         pytest.skip(f"cannot mount here: {error.stderr!r}")
     with cluster:
@@ -113,4 +115,4 @@ def test_small_disks_are_full_soon_and_gone_in_the_end(tmp_path: Path) -> None:
 
 def test_only_kvraft_runs_under_the_harness(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="only kvraft"):
-        ProcessCluster(1, tmp_path, setting=Setting(harnessed=True), kind=SLEEPER)
+        ProcessCluster(1, tmp_path, config=ClusterConfig(harnessed=True), kind=SLEEPER)

@@ -13,14 +13,14 @@ from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
 
 @pytest.mark.parametrize("spoil", [corruption.last_segment, corruption.last_record])
-def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, spoil: corruption.Spoil) -> None:
+def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, corrupt: corruption.Corrupt) -> None:
     framer = Framer()
     records = b"".join(framer.frame(1, number, b"a record") for number in range(5))
     segment = tmp_path / "member" / "wal" / "0.wal"
     segment.parent.mkdir(parents=True)
     for seed in range(100):
         segment.write_bytes(records + bytes(4096))
-        assert spoil(tmp_path, random.Random(seed)) == segment
+        assert corrupt(tmp_path, random.Random(seed)) == segment
         judged = scan(segment.read_bytes(), WAL_RECORD_BYTES)
         assert len(judged.records) < 5, seed
         assert judged.tail is Tail.DAMAGED, seed

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.config import Setting
+from jepsen_like.cluster.config import ClusterConfig
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import observers
 from tests.harness.workloads.scripted import answer, server
@@ -24,20 +24,22 @@ TRIES = 200
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
-    with ProcessCluster(len(MEMBERS), tmp_path, setting=Setting(observers=len(OBSERVERS))) as made:
+    with ProcessCluster(
+        len(MEMBERS), tmp_path, config=ClusterConfig(observers=len(OBSERVERS))
+    ) as made:
         yield made
 
 
-def arena(cluster: ProcessCluster) -> Any:
+def context(cluster: ProcessCluster) -> Any:
     return SimpleNamespace(cluster=cluster, rng=random.Random(1))
 
 
 async def test_some_observers_or_some_of_all(cluster: ProcessCluster) -> None:
-    struck = arena(cluster)
-    some = [await observers.some(struck) for _ in range(TRIES)]
+    affected = context(cluster)
+    some = [await observers.some(affected) for _ in range(TRIES)]
     assert {len(victims) for victims in some} == {1, 2}
     assert set().union(*some) == OBSERVERS
-    mixed = [await observers.mixed(struck) for _ in range(TRIES)]
+    mixed = [await observers.mixed(affected) for _ in range(TRIES)]
     assert {len(victims) for victims in mixed} == {1, 2}
     assert set().union(*mixed) == MEMBERS | OBSERVERS
 
@@ -46,7 +48,7 @@ async def test_who_is_alone_hears_only_the_others_that_are(cluster: ProcessClust
     async def two(_: Any) -> list[int]:
         return [0, 3]
 
-    cuts = await observers.alone(two)(arena(cluster))
+    cuts = await observers.alone(two)(context(cluster))
     assert set(cuts.pairs) == {
         pair for one in (0, 3) for other in (1, 2, 4, 5, 6) for pair in ((one, other), (other, one))
     }

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.faults import partition
-from jepsen_like.faults.partition import Cuts, Shape
+from jepsen_like.faults.partition import Cuts, Topology
 
 SIZES = (3, 5)
 
@@ -36,9 +36,9 @@ def heard(cuts: Cuts, size: int) -> dict[int, set[int]]:
     }
 
 
-async def drawn(shape: Shape, size: int, seed: int) -> Cuts:
-    arena: Any = SimpleNamespace(cluster=FakeFleet(size), rng=random.Random(seed))
-    return await shape(arena)
+async def drawn(shape: Topology, size: int, seed: int) -> Cuts:
+    context: Any = SimpleNamespace(cluster=FakeFleet(size), rng=random.Random(seed))
+    return await shape(context)
 
 
 @pytest.mark.asyncio

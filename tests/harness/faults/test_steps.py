@@ -65,10 +65,10 @@ async def test_a_program_without_this_figure_is_believed() -> None:
 @pytest.mark.asyncio
 async def test_whatever_a_cluster_lets_faults_break_is_healed() -> None:
     control = AsyncMock()
-    cluster = Mock(setting=HARNESSED, running=lambda: [0], control=lambda number: control)
-    arena: Any = SimpleNamespace(cluster=cluster)
-    await heal(arena)
-    for broken in (cluster.wires, cluster.clocks, cluster.disks):
+    cluster = Mock(config=HARNESSED, running=lambda: [0], control=lambda number: control)
+    context: Any = SimpleNamespace(cluster=cluster)
+    await heal(context)
+    for broken in (cluster.network, cluster.clocks, cluster.disks):
         broken.heal.assert_called_once_with()
     control.disarm.assert_awaited_once_with()
     mended = {"sync_delay_s": 0.0, "failing_syncs": 0, "full": False, "short_writes": False}

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from jepsen_like.member import wrapped_calls
-from jepsen_like.member.control import answer
-from jepsen_like.member.failpoints import FailpointOrder, Failpoints, device_error, parse_order
+from jepsen_like.member.control import handle_call
+from jepsen_like.member.failpoints import FailpointAction, Failpoints, device_error, parse_action
 from kvraft.core.storage.wal import Wal
 
 
@@ -29,7 +29,7 @@ def points() -> Failpoints:
 
 
 def test_it_strikes_at_the_passing_it_was_told_and_only_once(points: Failpoints) -> None:
-    points.arm("here", FailpointOrder("power", after=3, mode="torn"))
+    points.arm("here", FailpointAction("power", after=3, mode="torn"))
     points.hit("here")
     points.hit("there")
     points.hit("here")
@@ -40,22 +40,22 @@ def test_it_strikes_at_the_passing_it_was_told_and_only_once(points: Failpoints)
 
 
 def test_an_error_is_one_of_a_disk(points: Failpoints) -> None:
-    points.arm("here", FailpointOrder("error"))
+    points.arm("here", FailpointAction("error"))
     with pytest.raises(OSError, match="Input/output error"):
         points.hit("here")
     with pytest.raises(ValueError, match="no call can fail"):
-        points.arm("there", FailpointOrder("error"))
+        points.arm("there", FailpointAction("error"))
 
 
 def test_sleeping_holds_up_whoever_passes(points: Failpoints) -> None:
-    points.arm("there", FailpointOrder("sleep", seconds=0.05))
+    points.arm("there", FailpointAction("sleep", seconds=0.05))
     began_s = time.monotonic()
     points.hit("there")
     assert time.monotonic() - began_s >= 0.05
 
 
 def test_disarmed_it_does_nothing(points: Failpoints) -> None:
-    points.arm("here", FailpointOrder("kill"))
+    points.arm("here", FailpointAction("kill"))
     points.disarm()
     points.hit("here")
 
@@ -63,12 +63,12 @@ def test_disarmed_it_does_nothing(points: Failpoints) -> None:
 @pytest.mark.parametrize(
     ("name", "order"),
     [
-        ("nowhere", FailpointOrder("kill")),
-        ("here", FailpointOrder("jump")),
-        ("here", FailpointOrder("kill", after=0)),
+        ("nowhere", FailpointAction("kill")),
+        ("here", FailpointAction("jump")),
+        ("here", FailpointAction("kill", after=0)),
     ],
 )
-def test_nonsense_is_refused(points: Failpoints, name: str, order: FailpointOrder) -> None:
+def test_nonsense_is_refused(points: Failpoints, name: str, order: FailpointAction) -> None:
     with pytest.raises(ValueError, match=r"no failpoint|cannot do"):
         points.arm(name, order)
 
@@ -77,14 +77,14 @@ def test_a_disk_that_loses_nothing_has_no_power_cut() -> None:
     points = Failpoints(None)
     points.declare(["here"], None)
     with pytest.raises(ValueError, match="does not lose"):
-        points.arm("here", FailpointOrder("power"))
+        points.arm("here", FailpointAction("power"))
 
 
 def test_orders_of_the_command_line() -> None:
-    assert parse_order("before apply=kill") == ("before apply", FailpointOrder("kill"))
-    assert parse_order("a=sleep:2:0.5") == ("a", FailpointOrder("sleep", 2, 0.5))
+    assert parse_action("before apply=kill") == ("before apply", FailpointAction("kill"))
+    assert parse_action("a=sleep:2:0.5") == ("a", FailpointAction("sleep", 2, 0.5))
     with pytest.raises(ValueError, match="NAME=DO"):
-        parse_order("=kill")
+        parse_action("=kill")
 
 
 def test_a_place_that_is_gone_fails_loudly(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,6 +101,6 @@ def test_a_place_that_is_gone_fails_loudly(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_requests_of_the_control_socket() -> None:
     calls = {"add": lambda a, b: a + b}
-    assert answer(calls, b'{"call": "add", "a": 1, "b": 2}') == {"result": 3}
+    assert handle_call(calls, b'{"call": "add", "a": 1, "b": 2}') == {"result": 3}
     for wrong in (b"{", b"[]", b'{"call": "sub"}', b'{"call": "add", "c": 1}'):
-        assert "error" in answer(calls, wrong)
+        assert "error" in handle_call(calls, wrong)

@@ -11,7 +11,7 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.base import MILLISECOND_NS, Violation
-from jepsen_like.check.committed_log import AgreedLog
+from jepsen_like.check.committed_log import CommittedLog
 from jepsen_like.mutants import situations
 from jepsen_like.sim.auth import RECORDS
 from jepsen_like.sim.config import FAULTS, OBSERVER_FAULTS, SimConfig, draw_config
@@ -100,11 +100,11 @@ def test_frames_that_stay_objects_make_the_same_run() -> None:
 def test_a_failure_prints_seed_reason_events_and_the_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def wrong_index(agreed: AgreedLog, member: int, applied: int, index: int) -> None:
+    def wrong_index(agreed: CommittedLog, member: int, applied: int, index: int) -> None:
         if applied > 20:
             raise Violation("planted")
 
-    monkeypatch.setattr(AgreedLog, "store_index", wrong_index)
+    monkeypatch.setattr(CommittedLog, "store_index", wrong_index)
     status = main(["sim", "--seed", "3", "--safety-ms", "3000"])
     output = capsys.readouterr().out
     assert status == 1

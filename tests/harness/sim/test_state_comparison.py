@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.check.committed_log import AgreedLog, TagOf, Tally, check_commands
+from jepsen_like.check.committed_log import CommittedLog, TagOf, Tally, check_commands
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
@@ -17,7 +17,7 @@ from kvraft.core.store.store import Store
 
 def pair() -> tuple[StateComparison, StateComparison]:
     """Two members of a cluster whose log sets /a to x, then to y."""
-    reference, agreed = ReferenceStates(), AgreedLog(TagOf())
+    reference, agreed = ReferenceStates(), CommittedLog(TagOf())
     for index, value in enumerate((b"x", b"y"), 1):
         data = encode_request(index, Request(Op.SET, b"/a", value))
         agreed.observe(1, index - 1, [Entry(1, index, EntryKind.NORMAL, data)])
@@ -99,7 +99,7 @@ def command(tag: bytes, outcome: Outcome, index: int = 0, answer: str = "") -> O
 
 
 def test_commands_are_judged() -> None:
-    agreed = AgreedLog(TagOf())
+    agreed = CommittedLog(TagOf())
     for index, tag in enumerate((b"a", b"b"), 1):
         data = encode_request(index, Request(Op.COMMAND, b"", tag))
         agreed.observe(1, index - 1, [Entry(1, index, EntryKind.NORMAL, data)])

@@ -30,7 +30,7 @@ class OneMember:
     def servers(self) -> list[int]:
         return [0]
 
-    def life(self, number: int) -> int:
+    def incarnation(self, number: int) -> int:
         return number + self.starts
 
     def address(self, number: int) -> tuple[str, int]:

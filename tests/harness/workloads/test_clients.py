@@ -53,7 +53,7 @@ async def test_acknowledged() -> None:
 async def test_refused_by_the_key_space(code: int) -> None:
     operation = await told(lambda _: answer(404, error(code)))
     assert operation.outcome is Outcome.REFUSED
-    assert operation.error == clients.REFUSALS[code]
+    assert operation.error == clients.KEY_ERRORS[code]
     assert operation.index == 30
 
 
@@ -139,8 +139,8 @@ async def test_a_tree_is_recorded_with_all_below_it() -> None:
     root = {"key": "/c/d", "dir": True, "modifiedIndex": 4, "nodes": nodes}
     async with server(lambda _: answer(200, {"action": "get", "node": root}, 40)) as member:
         client = client_of(member)
-        deep = await client.look_into(b"/c/d", recursive=True)
-        flat = await client.look_into(b"/c/d")
+        deep = await client.read_directory(b"/c/d", recursive=True)
+        flat = await client.read_directory(b"/c/d")
         client.change_member()
     assert deep.tree == {b"/c/d/a": (b"1", 5), b"/c/d/b": (None, 6), b"/c/d/b/c": (b"2", 7)}
     assert flat.listing == [b"/c/d/a", b"/c/d/b"]

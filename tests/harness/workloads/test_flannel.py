@@ -27,7 +27,7 @@ def sockets() -> Iterator[dict[str, socket.socket]]:
 async def test_answered_questions_are_not_lost(sockets: dict[str, socket.socket]) -> None:
     traffic = Traffic(sockets)
     traffic.listen()
-    traffic.ask()
+    traffic.ping()
     await until(lambda: not traffic.waiting)
     traffic.count_lost()
     assert (traffic.sent, dict(traffic.lost)) == (2, {})
@@ -39,7 +39,7 @@ async def test_a_question_without_an_answer_is_lost_after_a_while(
     sockets: dict[str, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     traffic = Traffic(sockets)  # no socket listens
-    traffic.ask()
+    traffic.ping()
     traffic.count_lost()
     assert not traffic.lost
     monkeypatch.setattr(flannel, "LATE_S", -1.0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.history import Outcome
-from jepsen_like.workloads.lock import Grant, LockJournal, judge, judge_grants, overlaps
+from jepsen_like.workloads.lock import Grant, LockJournal, check_grants, check_lock, overlaps
 from kvraft.core.store.request import Op, Request
 from tests.harness.workloads.made import done
 
@@ -24,26 +24,26 @@ def journal_of(accepted: dict[int, int], *tokens: int) -> LockJournal:
 
 
 def test_tokens_that_rise() -> None:
-    assert judge(journal_of({11: 10, 12: 10, 21: 20}, 10, 20)) == []
+    assert check_lock(journal_of({11: 10, 12: 10, 21: 20}, 10, 20)) == []
 
 
 def test_an_older_token_accepted_after_a_newer_one() -> None:
-    assert "accepted after 20" in judge(journal_of({11: 10, 21: 20, 22: 10}, 10, 20))[0]
+    assert "accepted after 20" in check_lock(journal_of({11: 10, 21: 20, 22: 10}, 10, 20))[0]
 
 
 def test_a_token_that_nobody_was_given() -> None:
-    assert "under 15" in judge(journal_of({11: 10, 16: 15}, 10))[0]
+    assert "under 15" in check_lock(journal_of({11: 10, 16: 15}, 10))[0]
 
 
 def test_a_later_holder_with_a_smaller_token() -> None:
-    assert "after 20" in judge_grants([grant(20, 1), grant(10, 2)])[0]
-    assert "after 20" in judge_grants([grant(20, 1), grant(20, 2)])[0]
+    assert "after 20" in check_grants([grant(20, 1), grant(10, 2)])[0]
+    assert "after 20" in check_grants([grant(20, 1), grant(20, 2)])[0]
 
 
 def test_what_the_lock_was_taken_away_for() -> None:
     journal = journal_of({11: 10}, 10)
     journal.early.append("taken away too early")
-    assert judge(journal)
+    assert check_lock(journal)
 
 
 def test_holders_side_by_side_are_counted() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.history import Outcome
 from jepsen_like.workloads.ttl import Lease, check_not_early, check_not_late, expiry_times
 from kvraft.core.store.request import Op, Request
@@ -27,7 +27,7 @@ def expired(*times_s: float) -> dict[bytes, int]:
     """The key's expiry, as members have reported it at these times."""
     session = Session(0, 1)
     document = {"action": "expire", "node": {"key": KEY.decode()}}
-    session.events = [Seen(20, b"", document, round(at_s * SECOND_NS)) for at_s in times_s]
+    session.events = [ReceivedEvent(20, b"", document, round(at_s * SECOND_NS)) for at_s in times_s]
     return expiry_times([session], {KEY})
 
 

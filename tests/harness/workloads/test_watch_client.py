@@ -14,7 +14,7 @@ from jepsen_like.base import Violation
 from jepsen_like.check.model import Model
 from jepsen_like.check.watches import check_watch
 from jepsen_like.workloads.clients import Recorder
-from jepsen_like.workloads.watch_client import Follower, FollowerSettings
+from jepsen_like.workloads.watch_client import Watcher, WatcherSettings
 from jepsen_like.workloads.workload import Context
 from tests.harness.workloads.scripted import Answering, OneMember, answer, server, stream
 
@@ -28,27 +28,27 @@ def event(index: int) -> dict[str, Any]:
     return {"action": "set", "node": node}
 
 
-def follower_of(member: OneMember, settings: FollowerSettings) -> Follower:
+def watcher_of(member: OneMember, settings: WatcherSettings) -> Watcher:
     cluster = member.as_cluster()
     context = Context(cluster, Recorder(), random.Random(1), b"/c/watch")
-    return Follower(context, settings)
+    return Watcher(context, settings)
 
 
 async def follow(
-    answering: Answering, settings: FollowerSettings, done: Callable[[Follower], bool]
-) -> Follower:
+    answering: Answering, settings: WatcherSettings, done: Callable[[Watcher], bool]
+) -> Watcher:
     """Let it watch until something has come about."""
     async with server(answering) as member:
-        follower = follower_of(member, settings)
-        task = asyncio.create_task(follower.run())
+        watcher = watcher_of(member, settings)
+        task = asyncio.create_task(watcher.run())
         deadline_s = time.monotonic() + 20
-        while not done(follower):
-            assert time.monotonic() < deadline_s, [one.describe() for one in follower.watches]
+        while not done(watcher):
+            assert time.monotonic() < deadline_s, [one.describe() for one in watcher.watches]
             await asyncio.sleep(0.01)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         await asyncio.sleep(0)
-    return follower
+    return watcher
 
 
 async def test_single_events_are_chained() -> None:
@@ -58,11 +58,11 @@ async def test_single_events_are_chained() -> None:
         lines.append(line)
         return stream(event(20 + len(lines)), index=10)
 
-    follower = await follow(answering, FollowerSettings(KEY), lambda one: one.position >= 23)
+    watcher = await follow(answering, WatcherSettings(KEY), lambda one: one.position >= 23)
     assert lines[0] == "GET /v2/keys/c/watch/k?wait=true"
     assert lines[1] == "GET /v2/keys/c/watch/k?wait=true&waitIndex=22"
-    assert [watch.first_index for watch in follower.watches[:3]] == [11, 22, 23]
-    assert not any(watch.stream for watch in follower.watches)
+    assert [watch.first_index for watch in watcher.watches[:3]] == [11, 22, 23]
+    assert not any(watch.stream for watch in watcher.watches)
 
 
 async def test_a_received_snapshot_may_tell_more_than_a_live_watch_is_owed() -> None:
@@ -76,8 +76,8 @@ async def test_a_received_snapshot_may_tell_more_than_a_live_watch_is_owed() -> 
     def answering(line: str) -> bytes:
         return stream(removal, index=0) if "waitIndex" not in line else b""
 
-    follower = await follow(answering, FollowerSettings(KEY), lambda one: one.position >= 2)
-    (watch, *_) = follower.watches
+    watcher = await follow(answering, WatcherSettings(KEY), lambda one: one.position >= 2)
+    (watch, *_) = watcher.watches
     check_watch(watch, model)
     watch.recalled_index = watch.registered_index
     with pytest.raises(Violation, match="owed is nothing more"):
@@ -92,10 +92,10 @@ async def test_a_stream_that_ends_is_resumed_behind_its_last_event() -> None:
         lines.append(line)
         return next(texts, b"")
 
-    settings = FollowerSettings(KEY, recursive=True, stream=True)
-    follower = await follow(answering, settings, lambda one: one.position >= 24)
+    settings = WatcherSettings(KEY, recursive=True, stream=True)
+    watcher = await follow(answering, settings, lambda one: one.position >= 24)
     assert "recursive=true&stream=true&waitIndex=24" in lines[1]
-    first = follower.watches[0]
+    first = watcher.watches[0]
     assert [seen.index for seen in first.events] == [21, 23]
     assert (first.ended, first.reached_index) == ("closed", 23)
 
@@ -110,25 +110,25 @@ async def test_who_is_too_late_reads_and_goes_on_behind_that() -> None:
             return answer(400, cleared, 1900)
         return stream(event(21 if "waitIndex" not in line else 1950))
 
-    follower = await follow(answering, FollowerSettings(KEY), lambda one: one.position >= 1950)
-    refused = follower.watches[1]
+    watcher = await follow(answering, WatcherSettings(KEY), lambda one: one.position >= 1950)
+    refused = watcher.watches[1]
     assert refused.refused_cause == b"cleared [900/22]"
     assert refused.registered_index == 1900
-    assert follower.watches[2].first_index == 1906
+    assert watcher.watches[2].first_index == 1906
 
 
 async def test_a_broken_watch_is_noted_as_such() -> None:
     texts = iter([stream(event(21))[:-5], stream(event(22))])
-    settings = FollowerSettings(KEY, stream=True)
+    settings = WatcherSettings(KEY, stream=True)
 
     def answering(line: str) -> bytes | None:
         del line
         text = next(texts, None)
         return text if text is None or text.endswith(b"0\r\n\r\n") else text + b"not chunked\r\n"
 
-    follower = await follow(answering, settings, lambda one: one.position >= 22)
-    assert follower.watches[0].ended == "crash"
-    assert follower.watches[1].first_index == 22
+    watcher = await follow(answering, settings, lambda one: one.position >= 22)
+    assert watcher.watches[0].ended == "crash"
+    assert watcher.watches[1].first_index == 22
 
 
 async def test_a_watch_of_the_future_asks_for_it() -> None:
@@ -138,16 +138,16 @@ async def test_a_watch_of_the_future_asks_for_it() -> None:
         lines.append(line)
         return stream(event(100 * len(lines)), index=10)
 
-    await follow(answering, FollowerSettings(KEY, ahead=30), lambda one: one.position >= 200)
+    await follow(answering, WatcherSettings(KEY, ahead=30), lambda one: one.position >= 200)
     assert "waitIndex=131" in lines[1]
 
 
 async def test_a_watcher_of_everything_records_sessions_and_skips_cleared_history() -> None:
     cleared = answer(400, {"errorCode": 401, "index": 1900})
     responses = iter([stream(event(21)), cleared, stream(event(1950))])
-    settings = FollowerSettings(KEY, stream=True, complete=True)
-    follower = await follow(lambda _: next(responses, b""), settings, lambda w: w.position >= 1950)
-    sessions = follower._context.recorder.sessions
+    settings = WatcherSettings(KEY, stream=True, complete=True)
+    watcher = await follow(lambda _: next(responses, b""), settings, lambda w: w.position >= 1950)
+    sessions = watcher._context.recorder.sessions
     assert [(one.first_index, one.last_index) for one in sessions] == [
         (1, 21),
         (22, 21),

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from jepsen_like.cluster.members import Answer, Member, call, wait_until
+from jepsen_like.cluster.members import Response, Member, call, wait_until
 from tests.system.integration.conftest import StartCluster
 
 pytestmark = pytest.mark.timeout(180)
@@ -16,7 +16,7 @@ def put(member: Member, key: str, value: str) -> None:
     assert call(member.client_url, "PUT", f"/v2/keys/{key}", {"value": value}).status == 201
 
 
-def get(member: Member, key: str) -> Answer:
+def get(member: Member, key: str) -> Response:
     return call(member.client_url, "GET", f"/v2/keys/{key}?quorum=true&sorted=true")
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, Member, call, free_ports, wait_until
-from jepsen_like.cluster.membership import Changes, ask
+from jepsen_like.cluster.membership import MembershipChanges, members_request
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.system.integration import ctl
 from tests.system.integration.conftest import StartCluster
@@ -35,7 +35,7 @@ def change(via: Member, method: str, rest: str, body: dict[str, Any] | None = No
     """One change of the members; repeated while the cluster holds it for too early."""
 
     def made() -> bool:
-        status, answer = ask(via, method, rest, body)
+        status, answer = members_request(via, method, rest, body)
         assert status in (201, 204, 500), answer
         return status != 500
 
@@ -44,7 +44,7 @@ def change(via: Member, method: str, rest: str, body: dict[str, Any] | None = No
 
 def test_a_removed_member_ends_and_stays_out(tmp_path: Path) -> None:
     async def two_of_three_are_removed(cluster: ProcessCluster) -> list[int]:
-        changes = Changes(cluster, random.Random())
+        changes = MembershipChanges(cluster, random.Random())
         _, present, absent = cluster.numbers()
         await cluster.kill([absent])
         await changes.removed(absent)

@@ -64,10 +64,10 @@ class Debian(machines.Machine):
         self._disk = disk
 
     def _boot_command(self) -> list[str | Path]:
-        return [*machines.NAMESPACES, "--net", "sh", _BOOT, self._disk, self.folder]
+        return [*machines.NAMESPACES, "--net", "sh", _BOOT, self._disk, self.directory]
 
     def _is_up(self) -> bool:
-        self._init = int((self.folder / "init").read_text() or 0)
+        self._init = int((self.directory / "init").read_text() or 0)
         return self.systemctl("is-system-running") in ("running\n", "degraded\n")
 
     def command(self, *words: str) -> list[str]:

@@ -67,7 +67,7 @@ class Host(machines.Machine):
         script = script.replace("/usr/share/debconf/confmodule", "/dev/null")
         script = script.replace("/var/lib/kvraft", "/run/data").replace("db_purge", ":")
         script = script.replace("@SERVICES@", "etcd2.service fleet.service")
-        script = f"PATH={self.folder}:$PATH; adduser() {{ :; }}\n{script}"
+        script = f"PATH={self.directory}:$PATH; adduser() {{ :; }}\n{script}"
         subprocess.run(self.command("sh", "-c", script, "script", *words), check=True)
 
     def script(self, name: str, *words: str) -> None:
@@ -126,7 +126,7 @@ def test_an_upgrade_kills_fleetd_without_a_failure(host: Host) -> None:
     unit = (DEB.parent / "systemd" / "kvraft-fleetd.service").read_text()
     record = "ExecStopPost=sh -c 'echo $EXIT_STATUS $SERVICE_RESULT >/run/end'"
     unit += f"[Service]\nExecStart=\n{record}\n"
-    (host.folder / "lib" / "kvraft-fleetd.service").write_text(unit + SLEEPS)
+    (host.directory / "lib" / "kvraft-fleetd.service").write_text(unit + SLEEPS)
     host.systemctl("daemon-reload")
     host.systemctl("start", "kvraft-fleetd")
     host.upgrade()
@@ -137,10 +137,10 @@ def test_a_purge_removes_the_links_of_the_package_and_no_others(host: Host) -> N
     host.systemctl("enable", "kvraft", "kvraft-backup", "etcd2", "etcd")
     host.systemctl("add-wants", "multi-user.target", "kvraft-confd", "kvraft-backup")
     for unit in ("kvraft", "kvraft-confd", "etcd2"):
-        (host.folder / "lib" / f"{unit}.service").unlink()
+        (host.directory / "lib" / f"{unit}.service").unlink()
     host.script("names/postrm", "purge")
     host.script("kvraft/postrm", "purge")
-    links = sorted(link.stem for link in (host.folder / "etc").rglob("*.service"))
+    links = sorted(link.stem for link in (host.directory / "etc").rglob("*.service"))
     assert links == ["etcd", "fleet", "kvraft-backup", "kvraft-backup"]
 
 

@@ -24,12 +24,12 @@ def outcome(server: str, stale_keys: int = 1) -> ControlOutcome:
 
 
 def test_stale_reads_are_expected() -> None:
-    assert command.objections([outcome("kvraft"), outcome("etcd")]) == []
+    assert command.unexpected_results([outcome("kvraft"), outcome("etcd")]) == []
     assert command.status([outcome("kvraft"), outcome("etcd")]) == 0
 
 
 def test_no_stale_reads_anywhere_are_suspicious() -> None:
-    found = command.objections([outcome("kvraft"), outcome("etcd", stale_keys=0)])
+    found = command.unexpected_results([outcome("kvraft"), outcome("etcd", stale_keys=0)])
     assert found == ["etcd: no stale read was found, although they must be there"]
     assert command.status([outcome("kvraft"), outcome("etcd", stale_keys=0)]) == 3
     assert command.status([]) == 3, "nothing that ran is no pass"
@@ -40,7 +40,7 @@ def test_a_broken_promise_is_reported() -> None:
     bad.findings["registers"] = ["failed", "/c/a: no order"]
     bad.verdict = "failed"
     bad.kept = "/tmp/x"
-    found = command.objections([bad])
+    found = command.unexpected_results([bad])
     assert found == ["etcd under `kill all`: registers failed: /c/a: no order (kept: /tmp/x)"]
     assert command.status([bad]) == 1
     row = command.table([bad]).splitlines()[-1]

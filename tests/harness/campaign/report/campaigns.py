@@ -5,7 +5,7 @@ from __future__ import annotations
 from jepsen_like.campaign.report.result import Campaign, Stage
 from jepsen_like.check.perf import Slice
 from jepsen_like.check.result import CheckResult, Verdict
-from jepsen_like.faults.fault import Strike
+from jepsen_like.faults.fault import Injection
 
 NASTY = "</title><script>alert(1)</script> \"quoted\" & 'single' <b>"
 
@@ -36,7 +36,7 @@ def stage(
         verdict,
         "" if verdict == Verdict.PASSED else "somebody is wrong",
         12.5,
-        [Strike(2.0, 3.1, "kills m2"), Strike(4.0, 4.0, "healed")],
+        [Injection(2.0, 3.1, "kills m2"), Injection(4.0, 4.0, "healed")],
         {"ok": 4550, "refused": 300, "failed": 100, "unknown": 50, "strikes": 1},
         0.9123,
         1.25,

@@ -11,7 +11,7 @@ from jepsen_like.campaign.report.plot import COLUMNS, merged, stage_plot
 from jepsen_like.campaign.report.result import Campaign
 from jepsen_like.check.perf import Slice
 from jepsen_like.check.result import CheckResult, Verdict
-from jepsen_like.faults.fault import Strike
+from jepsen_like.faults.fault import Injection
 from tests.harness.campaign.report.campaigns import ALL, NASTY, campaign, skipped, stage
 from tests.support.pages import check_page
 
@@ -53,7 +53,7 @@ def test_what_went_wrong_is_told_first_with_the_last_line_of_a_log() -> None:
 def test_all_that_came_from_outside_is_escaped() -> None:
     one = stage(NASTY, Verdict.FAILED)
     one.reason = one.kept = one.again = NASTY
-    one.strikes = [Strike(1.0, 2.0, NASTY)]
+    one.strikes = [Injection(1.0, 2.0, NASTY)]
     one.verdicts = [CheckResult(NASTY, NASTY, NASTY)]
     one.latencies_ms = {NASTY: [1.0, 2.0, 3.0, 4.0]}
     one.counts[NASTY] = 1

@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import Violation
-from jepsen_like.workloads.fanout.holder import MAX_STEPS, ChangeSequence, ToldChanges
+from jepsen_like.workloads.fanout.holder import MAX_STEPS, ChangeSequence, Progress
 from tests.harness.workloads.fanout.events import chunk
 
 
 def test_each_watcher_continues_where_it_is() -> None:
     sequence = ChangeSequence(4)
-    assert sequence.tell(4, chunk(5)) == ToldChanges(5, 1)
-    assert sequence.tell(5, chunk(7) + chunk(9)) == ToldChanges(9, 2)
-    assert sequence.tell(4, b"a head\r\n\r\n" + chunk(5) + chunk(7)) == ToldChanges(7, 2)
-    assert sequence.tell(7, b"0\r\n\r\n") == ToldChanges(7, 0)
-    assert sequence.tell(7, chunk(9)) == ToldChanges(9, 1)
+    assert sequence.advance(4, chunk(5)) == Progress(5, 1)
+    assert sequence.advance(5, chunk(7) + chunk(9)) == Progress(9, 2)
+    assert sequence.advance(4, b"a head\r\n\r\n" + chunk(5) + chunk(7)) == Progress(7, 2)
+    assert sequence.advance(7, b"0\r\n\r\n") == Progress(7, 0)
+    assert sequence.advance(7, chunk(9)) == Progress(9, 1)
     assert sequence.indexes() == [5, 7, 9]
 
 
@@ -31,9 +31,9 @@ def test_each_watcher_continues_where_it_is() -> None:
 )
 def test_a_difference_is_found(position: int, lines: bytes, why: str) -> None:
     sequence = ChangeSequence(4)
-    sequence.tell(4, chunk(5) + chunk(7))
+    sequence.advance(4, chunk(5) + chunk(7))
     with pytest.raises(Violation, match=why):
-        sequence.tell(position, lines)
+        sequence.advance(position, lines)
 
 
 def test_more_changes_than_are_remembered() -> None:
@@ -41,5 +41,5 @@ def test_more_changes_than_are_remembered() -> None:
     for _ in range(2):
         position = 0
         for index in range(1, MAX_STEPS + 10):
-            position = sequence.tell(position, chunk(index)).position
+            position = sequence.advance(position, chunk(index)).position
     assert sequence.indexes() == list(range(1, MAX_STEPS + 10))

@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.fanout import holder
-from jepsen_like.workloads.fanout.holder import Crowd, CrowdStatus, Directory, HolderSettings
+from jepsen_like.workloads.fanout.holder import Directory, HolderSettings, PoolStatus, WatcherPool
 from tests.harness.workloads.fanout.events import document
 from tests.harness.workloads.scripted import Answering, answer, server, stream
 from tests.support import scripted
@@ -37,16 +37,16 @@ def told_one_by_one(request: str) -> bytes:
     return stream(document(following[0])) if following else scripted.head(200)
 
 
-async def watched(answering: Answering, *, until_problem: bool = False) -> CrowdStatus:
+async def watched(answering: Answering, *, until_problem: bool = False) -> PoolStatus:
     """What is found when all watchers know the last change, or when something is wrong."""
     last = CHANGES[-1]
     async with server(answering) as one:
-        crowd = Crowd(HolderSettings([one.address(0)], [Directory("/c", WATCHERS)], 4, "seed"))
-        running = asyncio.create_task(crowd.run())
+        pool = WatcherPool(HolderSettings([one.address(0)], [Directory("/c", WATCHERS)], 4, "seed"))
+        running = asyncio.create_task(pool.run())
         deadline = Deadline(LIMIT_S, POLL_S)
-        while crowd.status(last).behind and not (until_problem and crowd.status().problems):
-            await deadline.wait(lambda: f"{crowd.status(last)}")
-        findings = crowd.findings(last)
+        while pool.status(last).behind and not (until_problem and pool.status().problems):
+            await deadline.wait(lambda: f"{pool.status(last)}")
+        findings = pool.findings(last)
         await end_tasks([running])
         return findings
 
@@ -72,7 +72,7 @@ async def test_a_history_that_was_forgotten_is_noted() -> None:
 
 
 async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holder, "ANSWER_S", 0.2)
+    monkeypatch.setattr(holder, "RESPONSE_TIMEOUT_S", 0.2)
     requests = itertools.count()
     findings = await watched(
         lambda request: b"" if next(requests) < WATCHERS else told_one_by_one(request)

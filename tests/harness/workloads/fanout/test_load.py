@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from jepsen_like.__main__ import main
-from jepsen_like.check.coverage import Seen, Session
+from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.faults import observers
 from jepsen_like.workloads.fanout.load import REACHED, behind_s, paths, spread
 
@@ -21,8 +21,14 @@ def test_a_change_reaches_some_or_all() -> None:
 
 def test_the_longest_time_behind_counts_from_the_first_sight() -> None:
     near, far = Session(0, 1), Session(1, 1)
-    near.events = [Seen(5, b"", {}, 1_000_000_000), Seen(6, b"", {}, 2_000_000_000)]
-    far.events = [Seen(5, b"", {}, 4_500_000_000), Seen(6, b"", {}, 4_600_000_000)]
+    near.events = [
+        ReceivedEvent(5, b"", {}, 1_000_000_000),
+        ReceivedEvent(6, b"", {}, 2_000_000_000),
+    ]
+    far.events = [
+        ReceivedEvent(5, b"", {}, 4_500_000_000),
+        ReceivedEvent(6, b"", {}, 4_600_000_000),
+    ]
     assert behind_s([near, far]) == 3.5
     assert behind_s([near]) == 0.0
 

@@ -50,7 +50,7 @@ def _inside(machine, monkeypatch):
 @asynccontextmanager
 async def opened(machine):
     """A backend as a new fleetd has it; all units are gone at the end."""
-    backend = SystemdBackend(str(machine.folder / "units"))
+    backend = SystemdBackend(str(machine.directory / "units"))
     try:
         yield backend
     finally:
@@ -77,7 +77,7 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(machine):
         assert await backend.units() == {HELLO: SLEEPER.hash}
         assert await backend.states([HELLO, "b.service"]) == {HELLO: IDLE, "b.service": NOT_FOUND}
         assert machine.systemctl("is-enabled", HELLO) == "linked-runtime\n"
-        assert (machine.folder / "units" / HELLO).read_text() == SLEEPER.text
+        assert (machine.directory / "units" / HELLO).read_text() == SLEEPER.text
         await backend.start(HELLO)
         await reached(backend, HELLO, RUNNING)
         await backend.stop(HELLO)
@@ -86,12 +86,12 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(machine):
         assert await backend.units() == {}
         await reached(backend, HELLO, NOT_FOUND)
         await backend.unload(HELLO)
-    assert list((machine.folder / "units").iterdir()) == []
+    assert list((machine.directory / "units").iterdir()) == []
 
 
 async def test_units_go_on_without_a_fleetd_and_the_next_one_finds_them(machine):
     async with opened(machine) as later:
-        earlier = SystemdBackend(str(machine.folder / "units"))
+        earlier = SystemdBackend(str(machine.directory / "units"))
         await load(earlier, HELLO, SLEEPER)
         await earlier.start(HELLO)
         await earlier.close()
@@ -133,8 +133,8 @@ async def test_a_name_that_no_running_unit_has_leaves_nothing(machine):
 
 
 async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine):
-    ended = machine.folder / "ended"
-    go = machine.folder / "go"
+    ended = machine.directory / "ended"
+    go = machine.directory / "go"
     file = parse(
         "[Service]\nExecStart=/bin/sleep 1000\n"
         f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
@@ -153,7 +153,7 @@ async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine):
 
 
 async def test_a_unit_that_comes_back_while_it_stops_is_there_again(machine):
-    go = machine.folder / "again"
+    go = machine.directory / "again"
     stop = f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
     file = parse(f"{SLEEPER.text}{stop}")
     async with opened(machine) as backend:

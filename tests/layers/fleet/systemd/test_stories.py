@@ -111,7 +111,7 @@ def fleet(tmp_path_factory):
 @pytest.fixture(scope="module")
 def web(fleet):
     """Three units that may run anywhere, and do."""
-    template = str(fleet.machines[IDS[0]].folder / "web@.service")
+    template = str(fleet.machines[IDS[0]].directory / "web@.service")
     names = [f"web@{number}.service" for number in (1, 2, 3)]
     fleet.ctl("submit", template)
     text = fleet.ctl("start", *names)
@@ -141,7 +141,7 @@ def test_units_are_spread_over_the_machines(fleet, web):
 
 
 def test_a_global_unit_runs_on_every_machine(fleet, measured):
-    fleet.ctl("start", str(fleet.machines[IDS[0]].folder / EVERYWHERE))
+    fleet.ctl("start", str(fleet.machines[IDS[0]].directory / EVERYWHERE))
     measured("a global unit runs everywhere", lambda: fleet.places()[EVERYWHERE] == list(IDS))
     fleet.ctl("destroy", EVERYWHERE)
     measured("it is gone everywhere", lambda: EVERYWHERE not in fleet.places())
@@ -149,7 +149,7 @@ def test_a_global_unit_runs_on_every_machine(fleet, measured):
 
 def test_a_bound_unit_runs_again_after_the_other_one(fleet, web, measured):
     unit = "bound@1.service"
-    fleet.ctl("start", str(fleet.machines[IDS[0]].folder / unit))
+    fleet.ctl("start", str(fleet.machines[IDS[0]].directory / unit))
     wait_until("it is active", lambda: unit in fleet.places(), WAIT_S)
     [machine] = [fleet.machines[machine_id] for machine_id in fleet.places()[unit]]
 
