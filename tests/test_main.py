@@ -22,7 +22,7 @@ from kvraft.server.bootstrap import server_flags
         (["help", "dev"], "usage: kvraft dev"),
     ],
 )
-def test_words_that_ask(
+def test_help_and_version_as_subcommands(
     words: list[str], first_line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -56,7 +56,7 @@ def loaded(written: str) -> set[str]:
     return {line.rpartition("|")[2].strip() for line in written.splitlines()}
 
 
-def test_the_version_is_told_without_a_server() -> None:
+def test_the_version_is_printed_without_loading_the_server() -> None:
     command = (*KVRAFT, "--version")
     done = subprocess.run(
         command, env=os.environ | LISTING, capture_output=True, text=True, check=True

@@ -75,7 +75,7 @@ async def test_another_member_leads_when_the_leader_is_killed(peer_sockets: bool
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("peer_sockets", [False, True])
-async def test_a_cluster_with_a_directory_goes_on_where_it_ended(
+async def test_a_cluster_with_a_directory_keeps_its_data(
     tmp_path: Path, peer_sockets: bool
 ) -> None:
     urls = [f"http://127.0.0.1:{port}" for port in free_ports(3)] if peer_sockets else None

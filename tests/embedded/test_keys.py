@@ -1,4 +1,4 @@
-"""The operations on keys give the same answers, whichever way they are called."""
+"""Operations on keys have the same results when called directly, in memory and over TCP."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ SCRIPT: list[Call] = [
 
 
 @each_loop
-async def test_all_ways_give_the_same_answers() -> None:
+async def test_direct_memory_and_tcp_calls_have_the_same_results() -> None:
     outcomes: dict[str, list[object]] = {}
     for way in WAYS:
         outcomes[way] = []

@@ -1,4 +1,4 @@
-"""The usual client on connections without sockets."""
+"""The client on in-memory connections, and the transport of those connections."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_other_routes_and_watches() -> None:
         assert (await client.store_stats())["watchers"] == 0
 
 
-async def test_a_paused_node_answers_when_it_goes_on() -> None:
+async def test_a_paused_node_responds_once_resumed() -> None:
     async with Node() as node, node.client() as client:
         await client.set("/a", "1")
         node.pause()

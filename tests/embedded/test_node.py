@@ -1,4 +1,4 @@
-"""One node: its data, its company, its end, and the program's own state in its log."""
+"""One node: its data, its peers, its failures, and the application's state machine."""
 
 from __future__ import annotations
 

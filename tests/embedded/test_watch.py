@@ -1,4 +1,4 @@
-"""Watches on a node lose nothing in silence while it fails."""
+"""Watches on a node lose no event silently, even when it fails."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def test_a_watch_shows_its_key() -> None:
         assert repr(events) == "<NodeWatch /a, closed>"
 
 
-async def test_each_change_is_told_once_and_in_order() -> None:
+async def test_each_change_is_yielded_once_and_in_order() -> None:
     async with Node() as node, node.watch("/a", recursive=True) as events:
         indices = await write(node, "/a/b", 3)
         await node.set("/elsewhere", "x")
@@ -50,7 +50,7 @@ async def test_each_change_is_told_once_and_in_order() -> None:
         assert events.index == gone.etcd_index
 
 
-async def test_a_client_tells_the_same_events() -> None:
+async def test_a_client_yields_the_same_events() -> None:
     async with Node() as node, node.client() as client:
         start = node.etcd_index
         await node.set("/a/1", "x", ttl=50)
@@ -70,7 +70,7 @@ async def test_more_events_than_a_watcher_holds_are_taken_from_the_history() -> 
         assert [event.index for event in await take(events, len(indices))] == indices
 
 
-async def test_a_cleared_history_is_told_with_the_present_state() -> None:
+async def test_a_cleared_history_causes_a_resync() -> None:
     async with Node() as node, node.watch("/a", recursive=True) as events:
         await write(node, "/a/b", HISTORY_EVENTS + 2 * WATCH_QUEUE)
         first = await take(events, WATCH_QUEUE)
@@ -109,7 +109,7 @@ async def test_the_present_tree_may_come_first() -> None:
             node.watch("/a", after_index=-1)
 
 
-async def test_a_watch_goes_on_after_its_node_was_killed() -> None:
+async def test_a_watch_resumes_after_its_node_was_killed() -> None:
     async with Cluster(3, sockets=False) as cluster:
         node = next(node for node in cluster.nodes if not node.is_leader)
         other = cluster.leader()

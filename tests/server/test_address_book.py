@@ -50,7 +50,7 @@ def test_nonsense_is_no_address(urls: tuple[str, ...]) -> None:
     assert not AddressBook().add_hint(1, urls)
 
 
-def test_there_is_a_bound() -> None:
+def test_the_number_of_hints_is_limited() -> None:
     book = AddressBook()
     for member in range(MAX_ADDRESS_HINTS):
         assert book.add_hint(member, A)

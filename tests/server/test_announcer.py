@@ -81,7 +81,7 @@ def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
     assert taken(lines) == [f"member {member:x} has caught up and takes part in votes"]
 
 
-def test_a_removal_is_told_once(lines: pytest.LogCaptureFixture) -> None:
+def test_a_removal_is_logged_once(lines: pytest.LogCaptureFixture) -> None:
     logger = Announcer(Cluster(1)[1], 0xC1)
     logger.log_removal()
     logger.log_removal()

@@ -61,7 +61,7 @@ def reports(moment: datetime) -> Act:
     return says(200, {"OK": True, "Now": text})
 
 
-async def test_a_clock_that_is_right_is_no_news(
+async def test_a_correct_clock_is_not_logged(
     peer: Scripted, metrics: Metrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = datetime(2026, 11, 20, 17, 56, 33, 418592, UTC)
@@ -98,7 +98,7 @@ async def test_a_clock_that_is_far_off_is_warned_of(
         (0, -60, -60, 0.01, None),  # the own clock was set meanwhile
     ],
 )
-async def test_an_answer_that_waited_tells_nothing(
+async def test_a_slow_response_is_ignored(
     asked: float, read: float, answered: float, took_s: float, ahead: float | None
 ) -> None:
     moments = (datetime(2026, 11, 20, tzinfo=UTC) + timedelta(seconds=s) for s in (asked, read))
@@ -119,7 +119,7 @@ async def test_an_answer_that_waited_tells_nothing(
         b"[" * 4000,
     ],
 )
-async def test_a_malformed_answer_tells_no_time(
+async def test_a_malformed_response_is_ignored(
     peer: Scripted, metrics: Metrics, body: bytes
 ) -> None:
     peer.act = reports(datetime.now(UTC))
@@ -131,7 +131,7 @@ async def test_a_malformed_answer_tells_no_time(
     assert PEER not in metrics.probes
 
 
-async def test_a_member_that_cannot_be_asked_tells_no_time(metrics: Metrics) -> None:
+async def test_an_unreachable_member_has_no_probe(metrics: Metrics) -> None:
     (port,) = free_ports(1)
     for url in (None, f"http://127.0.0.1:{port}", f"https://127.0.0.1:{port}"):
         await make_probe(url, metrics).probe_round()

@@ -1,4 +1,4 @@
-"""Members compare their data while they run; planted damage is found, and stops the right one."""
+"""Running members compare their data; injected corruption stops the right member."""
 
 from __future__ import annotations
 
@@ -200,7 +200,7 @@ async def test_checks_are_made_again_and_again(cluster: Cluster) -> None:
     assert not any(m.member.metrics.check_failures or m.fatal for m in cluster.members)
 
 
-async def test_only_the_present_leader_is_believed(cluster: Cluster) -> None:
+async def test_only_the_current_leaders_verdict_counts(cluster: Cluster) -> None:
     leader = await filled(cluster)
     await leader.member.corruption.compare()
     follower = cluster.others(leader)[0]

@@ -1,4 +1,4 @@
-"""Members over real sockets and files: order of disk and answers, faults of the disk, snapshots."""
+"""Members over real sockets and files: durability before responses, disk faults, snapshots."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_writes_through_every_member_are_seen_through_every_member(cluster
     assert not any(member.fatal for member in cluster.members)
 
 
-async def test_a_lone_member_confirms_reads_at_once_unless_it_stands_still(tmp_path: Path) -> None:
+async def test_a_lone_member_confirms_reads_at_once_unless_paused(tmp_path: Path) -> None:
     async with running(1, tmp_path) as cluster:
         (member,) = cluster.members
         await cluster.leader()
@@ -266,7 +266,7 @@ async def test_a_member_ends_when_its_directory_is_taken_away(tmp_path: Path, si
         assert member.value("a") == b"v"
 
 
-async def test_the_others_go_on_without_a_member_whose_disk_failed(cluster: Cluster) -> None:
+async def test_the_cluster_survives_a_member_whose_disk_failed(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("a")
     leader.files.broken = "wal"
@@ -296,7 +296,7 @@ async def test_a_snapshot_that_cannot_be_synced_ends_the_member(tmp_path: Path) 
         assert all(isinstance(answer, Event) for answer in answers), "the log is sound"
 
 
-async def test_a_clock_that_disagrees_with_the_log_is_told_once(
+async def test_a_clock_that_disagrees_with_the_log_is_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Corrected(SystemClock):
@@ -437,7 +437,7 @@ async def send(target: Running, message: InstallSnapshot, chunks: list[bytes]) -
     await send_snapshot(url, hello, message, stream(), FrameEncoder(FRAME_NUMBERS))
 
 
-async def test_a_snapshot_that_makes_no_sense_is_not_taken(tmp_path: Path) -> None:
+async def test_an_invalid_snapshot_is_rejected(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.put("a")
@@ -463,7 +463,7 @@ async def test_a_snapshot_that_makes_no_sense_is_not_taken(tmp_path: Path) -> No
 # --- the end, and what is shown --------------------------------------------------------------
 
 
-async def test_a_stop_answers_all_requests(cluster: Cluster) -> None:
+async def test_a_stop_completes_all_requests(cluster: Cluster) -> None:
     leader = await cluster.leader()
     for member in cluster.others(leader):
         await member.stop()
@@ -475,7 +475,7 @@ async def test_a_stop_answers_all_requests(cluster: Cluster) -> None:
         assert isinstance(answer, Unavailable)
 
 
-async def test_a_leader_that_stops_hands_over(cluster: Cluster) -> None:
+async def test_a_leader_that_stops_transfers_leadership(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("a")
     await cluster.settled()

@@ -335,7 +335,7 @@ async def test_raft_status(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_variables_are_told_without_a_look_at_all_objects(
+async def test_the_variables_do_not_visit_all_objects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At a million keys that holds the event loop for a quarter of a second."""

@@ -1,4 +1,4 @@
-"""A member that stands still for a while, and log time that is set forward."""
+"""A paused member, and log time that is set forward."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 SECOND = 10**9
 
 
-async def test_a_paused_leader_is_replaced_and_follows_once_it_goes_on(cluster: Cluster) -> None:
+async def test_a_paused_leader_is_replaced_and_follows_once_resumed(cluster: Cluster) -> None:
     old = await cluster.leader()
     await old.put("before")
     await cluster.settled()
@@ -117,7 +117,7 @@ async def test_log_time_set_forward_expires_keys_and_fails_no_request(tmp_path: 
         assert leader.leads
 
 
-async def test_a_shifted_clock_runs_ahead_by_what_it_was_told() -> None:
+async def test_a_shifted_clock_runs_ahead_by_its_offset() -> None:
     clock, real = ShiftedClock(), SystemClock()
     for _ in range(2):
         clock.advance(1000 * SECOND)

@@ -99,7 +99,7 @@ def test_frames_that_left_together_took_the_same_time(stats: PeerStats, clock: M
     assert stats.traffic(99) == {}
 
 
-def test_round_trip_is_that_of_the_last_answered_heartbeat(
+def test_round_trip_is_that_of_the_last_heartbeat_reply(
     stats: PeerStats, clock: ManualClock
 ) -> None:
     assert stats.round_trip_s(PEER) == 0

@@ -72,7 +72,7 @@ def test_every_operation(cluster: Cluster, way: str) -> None:
         cluster.url("m7")
 
 
-def test_a_loop_goes_on_while_it_awaits_an_operation(cluster: Cluster) -> None:
+def test_an_awaited_operation_does_not_block_the_loop(cluster: Cluster) -> None:
     async def scenario() -> None:
         await cluster.aio.partition()
         waiting = asyncio.ensure_future(cluster.aio.wait_leader())

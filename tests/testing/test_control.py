@@ -1,4 +1,4 @@
-"""A cluster that is broken and mended, in the test's own event loop."""
+"""Fault injection with `AsyncCluster`, on the test's own event loop."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def test_all_members_are_killed_and_nothing_is_lost() -> None:
         assert (await client.get("/a", quorum=True)).value == "1"
 
 
-async def test_stop_hands_over_and_restart_of_a_running_member_does_so_first() -> None:
+async def test_stop_and_restart_transfer_leadership_first() -> None:
     async with running() as (cluster, client):
         leader = await cluster.wait_leader()
         term = cluster.status(leader).term
@@ -289,7 +289,7 @@ async def test_time_advances_for_one_that_has_not_heard_of_the_leader_yet() -> N
         assert not replica.store.has_ttls()
 
 
-async def test_a_removed_member_stays_out_and_the_others_go_on(tmp_path: Path) -> None:
+async def test_a_removed_member_stays_out_and_the_others_continue(tmp_path: Path) -> None:
     # m2 is asked: a request on a connection to one that has just ended would have no answer.
     async with (
         AsyncCluster(3, data_dir=tmp_path) as cluster,
@@ -313,7 +313,7 @@ async def test_a_removed_member_stays_out_and_the_others_go_on(tmp_path: Path) -
         assert [cluster.status(name).running for name in cluster.members] == [False, True, False]
 
 
-async def test_what_makes_no_sense_is_refused() -> None:
+async def test_invalid_operations_are_rejected() -> None:
     with pytest.raises(ControlError, match="at least one"):
         AsyncCluster(0)
     async with running(2) as (cluster, _):

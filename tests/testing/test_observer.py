@@ -1,4 +1,4 @@
-"""Observers of a cluster that is broken and mended: what they show, and when."""
+"""Observers of an `AsyncCluster` under faults: what they serve, and when."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ async def test_it_is_ended_and_comes_back_at_its_url() -> None:
             assert (await client.get("/a")).value == str(number)
 
 
-async def test_it_stands_still_and_goes_on() -> None:
+async def test_it_is_paused_and_resumed() -> None:
     async with observed() as (cluster, members, client):
         assert await cluster.pause("o1") == "o1"
         assert cluster.status("o1").state == "paused"
@@ -187,7 +187,7 @@ async def test_one_that_fails_says_why_and_can_be_started_again() -> None:
         assert (await client.get("/a")).value == "1"
 
 
-async def test_what_makes_no_sense_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invalid_operations_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
     async with AsyncCluster(1) as cluster:
         assert await cluster.add_observer(port) == "o1"

@@ -1,4 +1,4 @@
-"""A source verifies the history of an observer, and tells it how current it is."""
+"""A source verifies the history of an observer, and reports how current it is."""
 
 from __future__ import annotations
 

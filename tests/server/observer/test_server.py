@@ -1,4 +1,4 @@
-"""An observer as users meet it: a process that answers reads and watches beside real members."""
+"""Observer processes with real members, also while those or their history are replaced."""
 
 import json
 import os
@@ -93,7 +93,7 @@ def test_clients_see_their_own_writes(observer):
     assert linearizable.body["node"]["value"] == "49"
 
 
-def test_reads_never_go_back_behind_an_answer_of_a_member(cluster, observer):
+def test_reads_are_never_older_than_a_forwarded_response(cluster, observer):
     member = cluster.members[0]
     for number in range(100):
         value = str(number)
@@ -107,7 +107,7 @@ def test_reads_never_go_back_behind_an_answer_of_a_member(cluster, observer):
         assert value_of(observer, f"/new/{number}") == value
 
 
-def test_a_long_answer_waits_as_well(observer):
+def test_a_large_response_is_held_as_well(observer):
     for number in range(20):
         value = str(number) * (1 << 20)
         put(observer, "/long", value)
@@ -148,7 +148,7 @@ def test_users_and_roles_count(observer):
         assert root.get("/secret").value == "1"
 
 
-def test_reads_go_on_when_all_members_are_away(cluster, observer):
+def test_reads_continue_when_all_members_are_unreachable(cluster, observer):
     put(observer, "/kept", "here")
     for member in cluster.members:
         os.kill(member.pid, signal.SIGSTOP)
@@ -225,7 +225,7 @@ def test_an_observer_without_a_place_follows_another_observer(tmp_path):
         wait_until("the last one finds another", lambda: followed(started[2]) == sources[1])
 
 
-def test_a_report_that_makes_no_sense_ends_its_connection(cluster):
+def test_an_invalid_report_closes_its_connection(cluster):
     member = cluster.members[0]
     place = urlsplit(member.peer_url)
     with socket.create_connection((place.hostname, place.port), timeout=60) as connection:

@@ -72,7 +72,7 @@ def test_only_an_observer_that_has_stopped_falls_behind_between_two_reports() ->
     assert branch.tree(500, 5 + 2 * REPORT_S).observers[0].behind == 490
 
 
-def test_changes_are_told_once_in_a_while() -> None:
+def test_reports_are_rate_limited() -> None:
     reports = [b"a", b"a", b"b", b"c"]
     written: list[bytes] = []
     reporter = Reporter(lambda: reports.pop(0), written.append)
@@ -109,7 +109,7 @@ def test_the_longest_report_is_taken() -> None:
     assert len(told(report).tree(10, 0).observers) == MAX_REPORTED
 
 
-def test_a_name_of_undecodable_bytes_is_told() -> None:
+def test_a_name_of_undecodable_bytes_is_reported() -> None:
     (observer,) = told(encode_report(1, own("caf\udce9"), NOBODY)).tree(1, 0).observers
     assert observer.name == "caf?"
 
@@ -149,7 +149,7 @@ GOOD: dict[str, Any] = json.loads(
     ],
     ids=str,
 )
-def test_a_report_that_makes_no_sense_is_refused(change: dict[str, Any]) -> None:
+def test_an_invalid_report_is_rejected(change: dict[str, Any]) -> None:
     told(json.dumps(GOOD).encode())
     with pytest.raises(ValueError, match=r"."):
         told(json.dumps({**GOOD, **change}).encode())

@@ -45,7 +45,7 @@ async def shown(out: io.StringIO, text: str) -> None:
     await until(lambda: text in out.getvalue())
 
 
-async def test_news_come_after_the_answer_that_explains_them(
+async def test_changes_are_printed_after_the_result_of_their_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(frontends, "POLL_S", 0.001)
@@ -107,7 +107,7 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
         ),
     ],
 )
-async def test_commands_are_answered_until_there_are_no_more(
+async def test_commands_get_responses_until_the_input_ends(
     given: bytes, answers: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(frontends, "LINE_MAX_BYTES", 40)

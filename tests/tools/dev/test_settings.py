@@ -1,4 +1,4 @@
-"""What may stand behind `kvraft dev`."""
+"""The arguments and ports of `kvraft dev`."""
 
 from __future__ import annotations
 

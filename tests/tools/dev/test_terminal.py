@@ -1,4 +1,4 @@
-"""The screen of `kvraft dev`."""
+"""The screen, the line editor and the keyboard of `kvraft dev`."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_terminal_gets_colour_and_a_prompt() -> None:
     assert out.getvalue() == "\x1b[1mup\x1b[0m\n> \r\x1b[K\x1b[31mnobody leads\x1b[0m\n> \n"
 
 
-def test_what_was_typed_stays_above_its_answer() -> None:
+def test_a_typed_command_stays_above_its_result() -> None:
     out = Terminal()
     screen = Screen(out, {})
     screen.prompt()
