@@ -107,7 +107,7 @@ def _workloads(test_run: TestRun) -> list[CheckResult]:
 
 def evidence_of(test_run: TestRun) -> Evidence:
     """All that clients and watchers know, and when faults were in force."""
-    history = test_run.recorder.history
+    history, job = test_run.recorder.history, test_run.job
     zero_ns = time.monotonic_ns() - round(test_run.fault_context.now_s * SECOND_NS)
     moments = [
         Moment(
@@ -115,18 +115,18 @@ def evidence_of(test_run: TestRun) -> Evidence:
             zero_ns + round(injection.until_s * SECOND_NS),
             injection.what,
         )
-        for injection in test_run.fault_context.strikes
+        for injection in test_run.fault_context.injections
     ]
     return Evidence(
-        server="kvraft" if test_run.job.kind == KVRAFT else Path(test_run.job.kind[0]).name,
-        command=f"{test_run.job.fault.name}, {test_run.job.members} members, seed {test_run.job.seed}",
+        server="kvraft" if job.kind == KVRAFT else Path(job.kind[0]).name,
+        command=f"{job.fault.name}, {job.members} members, seed {job.seed}",
         operations=history.operations,
         watches=history.watches,
         sessions=test_run.recorder.sessions,
         finals=_final_reads(test_run),
         moments=moments,
         writes_expected=MIN_WRITES,
-        skew_ns=CLOCKS_APART_NS if test_run.job.fault.config.starts_under_them else 0,
+        skew_ns=CLOCKS_APART_NS if job.fault.config.starts_under_them else 0,
     )
 
 

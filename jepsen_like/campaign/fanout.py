@@ -58,12 +58,12 @@ class FanoutRun(TestRun):
         finally:
             await self.fanout.close()
 
-    async def strikes(self) -> None:
-        """See `TestRun.strikes`; their time begins when all watchers are there."""
+    async def inject_faults(self) -> None:
+        """See `TestRun.inject_faults`; their time begins when all watchers are there."""
         await self.fanout.opened.wait()
         self.began_ns = time.monotonic_ns()
         self.fault_context.begin(self.job.seconds)
-        await super().strikes()
+        await super().inject_faults()
 
     async def inject(self) -> None:
         """See `TestRun.inject`; it ends when all members listen, and most watchers are back.
@@ -139,12 +139,12 @@ def with_observers(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
 
 
 def summary(stage: Stage, figures: list[str]) -> list[str]:
-    strikes = stage.counts.get("strikes", 0)
+    injections = stage.counts.get("strikes", 0)
     return [
         *(f"{verdict.checker}: {verdict.verdict}: {verdict.text}" for verdict in stage.verdicts),
         *([f"data, logs and history: {stage.kept}"] if stage.kept else []),
         "",
         *figures,
-        f"{strikes} strikes, {stage.longest_gap_s:.1f} s without a write at most",
+        f"{injections} strikes, {stage.longest_gap_s:.1f} s without a write at most",
         f"verdict: {stage.verdict}",
     ]

@@ -64,8 +64,8 @@ def stages(
         for fault in (mixed(faults, size) if mix else faults)
         if size >= fault.smallest and (size > 1 or fault.row in ALONE_ROWS)
     ]
-    strikes = sum(_weight(fault) for fault, _ in pairs)
-    longest_s = strikes * MAX_INJECTION_S + len(pairs) * FIRST_OVERHEAD_S
+    injections = sum(_weight(fault) for fault, _ in pairs)
+    longest_s = injections * MAX_INJECTION_S + len(pairs) * FIRST_OVERHEAD_S
     rounds = max(1, round(seconds / max(1.0, longest_s)))
     found = []
     for number in range(rounds):

@@ -126,11 +126,11 @@ def summary(campaign: Campaign) -> list[str]:
     responses = ", ".join(
         f"{count} {name}" for name, count in formatting.operations(campaign).items()
     )
-    strikes = sum(stage.counts.get("strikes", 0) for stage in campaign.stages)
+    injections = sum(stage.counts.get("strikes", 0) for stage in campaign.stages)
     slowest_s = max((stage.recovered_s for stage in formatting.ran(campaign)), default=0.0)
     return [
         f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}",
-        f"operations: {responses}; {strikes} strikes",
+        f"operations: {responses}; {injections} strikes",
         f"slowest recovery after the last fault of a stage: {slowest_s:.1f} s",
         f"verdict: {campaign.verdict()}",
     ]

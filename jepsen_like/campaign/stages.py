@@ -130,7 +130,7 @@ def _fill_in(stage: Stage, test_run: TestRun) -> None:
     began_ns, ended_ns = test_run.began_ns or test_run.ended_ns, test_run.ended_ns
     ends = perf.acknowledged(operations, began_ns, ended_ns)
     recoveries = perf.recoveries_s(ends, test_run.healed_ns)
-    stage.strikes = test_run.fault_context.strikes
+    stage.strikes = test_run.fault_context.injections
     stage.counts = perf.counts(operations)
     stage.counts["strikes"] = sum(injection.until_s > injection.at_s for injection in stage.strikes)
     stage.counts["slowest recovery ms"] = round(1000 * max(recoveries, default=0.0))

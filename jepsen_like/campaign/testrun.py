@@ -157,7 +157,7 @@ class TestRun:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.load.run(stopped))
             await self.progress("at the beginning")
-            await self.strikes()
+            await self.inject_faults()
             self.healed_ns.append(time.monotonic_ns())
             await self.progress("after all faults ended")
             await self._quiet(quiet_s)
@@ -176,7 +176,7 @@ class TestRun:
 
     # --- strikes --------------------------------------------------------------------------
 
-    async def strikes(self) -> None:
+    async def inject_faults(self) -> None:
         """Strike as often as there is time for. Raises Violation."""
         await self._pause(self._pauses.uniform(*FIRST_S))
         least = len(parts_of(self.job.fault))
@@ -198,7 +198,7 @@ class TestRun:
         began_s = self.fault_context.now_s
         fault = self._next_fault()
         injection = Injection(began_s, began_s, fault.name)
-        self.fault_context.strikes.append(injection)
+        self.fault_context.injections.append(injection)
         self._injected += 1
         try:
             async with asyncio.timeout(INJECTION_LIMIT_S):

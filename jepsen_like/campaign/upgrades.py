@@ -60,7 +60,7 @@ class UpgradeRun(TestRun):
         steady = partial(Steady, longest_s=LONGEST_S)
         self.steady = self.load.add("steady", steady, may_continue=always)
 
-    async def strikes(self) -> None:
+    async def inject_faults(self) -> None:
         await self.steady.during(ALONE[0], self._hand_over())
         await self.steady.during(UPGRADE, self._upgrade())
         await self.steady.during(ALONE[1], self._hand_over())

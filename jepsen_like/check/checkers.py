@@ -98,8 +98,8 @@ class _HistoryChecker:
 
     def _sight(self) -> str:
         explained = self._explanation()
-        looks = [look.store_index for look in self._evidence.finals]
-        highest = max([operation.index for operation in self._completed] + looks, default=0)
+        finals = [read.store_index for read in self._evidence.finals]
+        highest = max([operation.index for operation in self._completed] + finals, default=0)
         counts = silent_indexes(explained, highest)
         self._unseen = counts["unseen"]
         if self._unseen:

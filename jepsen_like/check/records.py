@@ -78,8 +78,8 @@ def _records(evidence: Evidence) -> Iterator[dict[str, Any]]:
     yield from ({"kind": "operation"} | _operation(one) for one in evidence.operations)
     yield from ({"kind": "session"} | _session(one) for one in evidence.sessions)
     yield from ({"kind": "watch"} | _watch(one) for one in evidence.watches)
-    for look in evidence.finals:
-        yield {"kind": "look"} | look._asdict() | {"root": _text(look.root)}
+    for read in evidence.finals:
+        yield {"kind": "look"} | read._asdict() | {"root": _text(read.root)}
 
 
 def _take(evidence: Evidence, number: int, record: dict[str, Any]) -> None:

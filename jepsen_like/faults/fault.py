@@ -42,7 +42,7 @@ class FaultContext:
     def __init__(self, cluster: ProcessCluster, recorder: Recorder, rng: random.Random) -> None:
         self.cluster = cluster
         self.rng = rng
-        self.strikes: list[Injection] = []
+        self.injections: list[Injection] = []
         self._recorder = recorder
         self._began_s = time.monotonic()
         self._until_s = 0.0
@@ -77,7 +77,7 @@ class FaultContext:
     def note(self, text: str) -> None:
         """Put a moment on the timeline of the report."""
         now_s = self.now_s
-        self.strikes.append(Injection(now_s, now_s, text))
+        self.injections.append(Injection(now_s, now_s, text))
 
 
 Inject = Callable[[FaultContext], Awaitable[None]]

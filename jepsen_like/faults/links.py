@@ -26,7 +26,7 @@ from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majority, one
 
-CONFIG: Final = ClusterConfig(proxies=NetworkMode.PROXY)
+CONFIG: Final = ClusterConfig(network=NetworkMode.PROXY)
 MEMORY_LIMIT_BYTES: Final = 512 << 20
 """A member of these clusters takes 60 MB; frames under way may add 64 MB per peer and direction."""
 REFUSED: Final = "closing the stream from member"
@@ -245,6 +245,6 @@ FAULTS: Final = (
         18,
         break_snapshots,
         3,
-        absence.CONFIG._replace(proxies=NetworkMode.PROXY),
+        absence.CONFIG._replace(network=NetworkMode.PROXY),
     ),
 )

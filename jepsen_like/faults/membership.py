@@ -410,6 +410,6 @@ FAULTS: Final = (
         20,
         one_of(_during_a_partition),
         3,
-        ClusterConfig(hosts=NetworkMode.NAMESPACES),
+        ClusterConfig(network=NetworkMode.NAMESPACES),
     ),
 )

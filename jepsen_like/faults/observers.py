@@ -19,7 +19,7 @@ from jepsen_like.faults.steps import Victims
 
 ROW: Final = 29
 CONFIG: Final = ClusterConfig(
-    wires=NetworkMode.NAMESPACES, observers=4, flags=("--max-observers=1",)
+    network=NetworkMode.NAMESPACES, observers=4, flags=("--max-observers=1",)
 )
 REQUEST_TIMEOUT_S: Final = 1.0
 _SOURCE: Final = re.compile(rb'^kvraft_observer_following\{source="([^"]+)"\}', re.MULTILINE)

@@ -18,7 +18,7 @@ from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import names
 
-CONFIG: Final = ClusterConfig(hosts=NetworkMode.NAMESPACES)
+CONFIG: Final = ClusterConfig(network=NetworkMode.NAMESPACES)
 SHORT_S: Final = (0.05, 0.8)
 LONG_S: Final = (2.0, 4.5)
 LONG_SHARE: Final = 0.7

@@ -5,7 +5,7 @@ Writes and syncs are told apart by what the file is for.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from jepsen_like.member.failpoints import Failpoints, device_error
 from kvraft.lib.files import SET_ASIDE, TEMPORARY, Files
@@ -33,6 +33,10 @@ class WatchedFiles:
         self._paths: dict[int, str] = {}
         points.declare((*_MOMENTS, *_NAME_MOMENTS), device_error)
 
+    def __getattr__(self, name: str) -> Any:
+        """Calls without a failpoint go straight to the disk."""
+        return getattr(self._files, name)
+
     def create(self, path: str) -> int:
         self._hit("before create")
         handle = self._files.create(path)
@@ -54,28 +58,10 @@ class WatchedFiles:
         self._files.sync(handle)
         self._hit(f"after {kind} sync")
 
-    def truncate(self, handle: int, size: int) -> None:
-        self._files.truncate(handle, size)
-
-    def lengthen(self, handle: int, size: int) -> None:
-        self._files.lengthen(handle, size)
-
-    def open_read(self, path: str) -> int:
-        return self._files.open_read(path)
-
-    def read_at(self, handle: int, size: int, offset: int) -> bytes:
-        return self._files.read_at(handle, size, offset)
-
-    def read(self, path: str) -> bytes:
-        return self._files.read(path)
-
     def close(self, handle: int) -> None:
         self._files.close(handle)
         self._kinds.pop(handle, None)
         self._paths.pop(handle, None)
-
-    def lock(self, path: str) -> int:
-        return self._files.lock(path)
 
     def rename(self, old: str, new: str) -> None:
         """See `Files.rename`; a handle of the file goes by its new name from then on."""
@@ -92,35 +78,11 @@ class WatchedFiles:
         self._files.remove(path)
         self._hit("after remove")
 
-    def make_dir(self, path: str) -> None:
-        self._files.make_dir(path)
-
     def sync_dir(self, path: str) -> bool:
         self._hit("before directory sync")
         done = self._files.sync_dir(path)
         self._hit("after directory sync")
         return done
-
-    def list_dir(self, path: str) -> list[str]:
-        return self._files.list_dir(path)
-
-    def exists(self, path: str) -> bool:
-        return self._files.exists(path)
-
-    def mode(self, path: str) -> int:
-        return self._files.mode(path)
-
-    def set_mode(self, path: str, mode: int) -> None:
-        self._files.set_mode(path, mode)
-
-    def free_bytes(self, path: str) -> int:
-        return self._files.free_bytes(path)
-
-    def hold(self, path: str) -> int:
-        return self._files.hold(path)
-
-    def is_gone(self, path: str, handle: int) -> bool:
-        return self._files.is_gone(path, handle)
 
 
 def kind_of(path: str) -> str:

@@ -193,8 +193,8 @@ class Consumers(Keys):
         reported = sum(len(consumer.items) for consumer in self._consumers)
         resyncs = sum(len(consumer.resyncs()) for consumer in self._consumers)
         return (
-            f"{len(model.changes)} changes, {reported} times told to {len(self._consumers)} consumers, "
-            f"{resyncs} times as a Resync"
+            f"{len(model.changes)} changes, {reported} times told to {len(self._consumers)} "
+            f"consumers, {resyncs} times as a Resync"
         )
 
 

@@ -86,11 +86,11 @@ def _width_s(columns: Sequence[Slice]) -> float:
 # --- faults ----------------------------------------------------------------------------
 
 
-def _rows(strikes: Sequence[Injection], across: Across) -> list[int]:
+def _rows(injections: Sequence[Injection], across: Across) -> list[int]:
     """The row of each name, so that names do not cover each other while there is room."""
     free = [0.0] * BAND_ROWS
     found = []
-    for injection in strikes:
+    for injection in injections:
         at = across(injection.at_s)
         row = next((row for row in range(BAND_ROWS) if free[row] <= at), BAND_ROWS - 1)
         free[row] = at + 8 + len(injection.what) * CHAR_PX
@@ -99,10 +99,10 @@ def _rows(strikes: Sequence[Injection], across: Across) -> list[int]:
 
 
 def _bands(
-    strikes: Sequence[Injection], rows: Sequence[int], across: Across, bottom: float
+    injections: Sequence[Injection], rows: Sequence[int], across: Across, bottom: float
 ) -> Iterator[str]:
     free = [0.0] * BAND_ROWS
-    for injection, row in zip(strikes, rows, strict=True):
+    for injection, row in zip(injections, rows, strict=True):
         at, until = across(injection.at_s), across(max(injection.until_s, injection.at_s))
         what = html.escape(f"{injection.what}, {injection.at_s:.1f} to {injection.until_s:.1f} s")
         y = 2 + row * BAND_PX

@@ -156,8 +156,9 @@ class DirectoryWatcher(asyncio.Protocol):
         if data.startswith(REFUSED):
             now_s = self._loop.time()
             self._pool.note(
-                f"{self._path} after {self.position}, told {now_s - self._received_at_s:.0f} s ago, by "
-                f"{self._server} until {now_s - self._lost_at_s:.0f} s ago: {data.decode()}"
+                f"{self._path} after {self.position}, told {now_s - self._received_at_s:.0f} s "
+                f"ago, by {self._server} until {now_s - self._lost_at_s:.0f} s ago: "
+                f"{data.decode()}"
             )
         self._transport.abort()
         return False

@@ -178,7 +178,7 @@ async def test_whoever_gets_no_answer_waits_longer_for_the_next(
         waits_s.append(request[-1])
         raise clients.BrokenError("no answer")
 
-    monkeypatch.setattr(clients.Connection, "ask", unanswered)
+    monkeypatch.setattr(clients.Connection, "request", unanswered)
     async with server(lambda _: None) as member:
         client = client_of(member, 0.5)
         for _ in range(3):

@@ -12,8 +12,10 @@ import pytest
 
 from jepsen_like.base import Violation
 from jepsen_like.check.model import Model
+from jepsen_like.check.result import Verdict
 from jepsen_like.check.watches import check_watch
 from jepsen_like.workloads.clients import Recorder
+from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.watch_client import Watcher, WatcherSettings
 from jepsen_like.workloads.workload import Context
 from tests.harness.workloads.scripted import Answering, OneMember, answer, server, stream
@@ -153,3 +155,15 @@ async def test_a_watcher_of_everything_records_sessions_and_skips_cleared_histor
         (22, 21),
         (1901, 1950),
     ]
+
+
+async def test_two_watchers_that_receive_different_events_fail_the_workload() -> None:
+    responses = iter([stream(event(21)), stream(event(21) | {"action": "update"})])
+    watcher = await follow(
+        lambda _: next(responses, b""),
+        WatcherSettings(KEY),
+        lambda one: len(one._context.recorder.events) == 2,
+    )
+    result = WatchWorkload(watcher._context).check()
+    assert result.verdict is Verdict.FAILED
+    assert "two events at one index" in result.text
