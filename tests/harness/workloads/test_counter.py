@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.workloads.counter import check_keys, check_total
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.made import done, post
+from tests.harness.workloads.test_checks import done, post
 
 ORDERED = b"/c/counter/ordered"
 

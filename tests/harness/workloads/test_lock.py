@@ -6,7 +6,7 @@ from jepsen_like.base import SECOND_NS
 from jepsen_like.check.history import Outcome
 from jepsen_like.workloads.lock import Grant, LockJournal, check_grants, check_lock, overlaps
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.made import done
+from tests.harness.workloads.test_checks import done
 
 
 def grant(token: int, acquired_s: float, left_s: float = 0) -> Grant:

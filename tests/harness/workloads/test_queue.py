@@ -5,7 +5,7 @@ from __future__ import annotations
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.workloads.queue import QueueJournal, ShownHead, check_heads, check_items
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.made import done, post
+from tests.harness.workloads.test_checks import done, post
 
 ITEMS = b"/c/queue/items"
 

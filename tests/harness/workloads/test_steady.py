@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.workloads.steady import longest_pause_s, lost
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.made import done
+from tests.harness.workloads.test_checks import done
 
 SECOND_NS = 1_000_000_000
 

@@ -7,7 +7,7 @@ from jepsen_like.check.committed_log import execute
 from jepsen_like.check.history import Outcome
 from jepsen_like.check.model import Change, Model
 from jepsen_like.workloads.tree import Subtree
-from tests.harness.workloads.made import done
+from tests.harness.workloads.test_checks import done
 
 ROOT = b"/c/tree/s1"
 CLIENT = SimpleNamespace(value=lambda: b"v")

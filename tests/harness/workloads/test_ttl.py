@@ -7,7 +7,7 @@ from jepsen_like.check.coverage import ReceivedEvent, Session
 from jepsen_like.check.history import Outcome
 from jepsen_like.workloads.ttl import Lease, check_not_early, check_not_late, expiry_times
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.made import done
+from tests.harness.workloads.test_checks import done
 
 KEY = b"/c/ttl/t1"
 ERROR_NS = SECOND_NS // 2
