@@ -32,7 +32,7 @@ from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.packages import RELEASED, TODAY, NotBuiltError, Package
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault
-from jepsen_like.faults.versions import stop
+from jepsen_like.faults.processes import stop
 from jepsen_like.options import NO_VERDICT, add_seed, output_directory, set_help
 from jepsen_like.workloads.steady import Steady
 from jepsen_like.workloads.workload import always

@@ -12,10 +12,9 @@ from jepsen_like.check.coverage import Coverage, merge
 from jepsen_like.check.explain import Explanation, silent_indexes
 from jepsen_like.check.history import Outcome
 from jepsen_like.check.linearizability import BUDGET_STEPS
-from jepsen_like.check.order import check_local_reads
 from jepsen_like.check.registers import search_registers
 from jepsen_like.check.replay import check_converged, check_final_state, check_real_time, replay
-from jepsen_like.check.responses import check_reads
+from jepsen_like.check.responses import check_local_reads, check_reads
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.check.ttls import check_expiries, check_overdue
 from jepsen_like.check.watches import check_watches

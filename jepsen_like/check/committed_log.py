@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.model import Change, Model, Rejection
-from jepsen_like.check.order import sweep
+from jepsen_like.check.responses import sweep
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, decode_conf_change
 from kvraft.core.replica import membership
 from kvraft.core.store.request import Op, Request, decode_request

@@ -15,8 +15,7 @@ from jepsen_like.check.coverage import EVERYTHING, below
 from jepsen_like.check.explain import previous_of
 from jepsen_like.check.history import Operation, Outcome
 from jepsen_like.check.model import Change, Model, Node, Rejection
-from jepsen_like.check.order import check_order
-from jepsen_like.check.responses import check_response
+from jepsen_like.check.responses import check_order, check_response
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -21,7 +21,8 @@ from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.cluster.proxy import Link
-from jepsen_like.faults import absence, steps
+from jepsen_like.faults import processes as absence
+from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majority, one

@@ -7,6 +7,8 @@ until a write is on its way, which is when there is something to lose.
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
@@ -159,3 +161,72 @@ FAULTS: Final = (
         ClusterConfig(workloads=("consumers",)),
     ),
 )
+
+
+# Under the harness, whose members keep few entries behind a snapshot; others keep 5000.
+CONFIG: Final = ClusterConfig(harnessed=True, flags=("--snapshot-count=50",))
+ENOUGH_WRITES: Final = 400  # several snapshots, and the log before them is gone
+AWAY_LIMIT_S: Final = 60.0
+
+
+async def away(context: FaultContext, writes: int) -> int:
+    """Kill a member, start it when so many writes have succeeded without it; which one it was."""
+    number = context.cluster.pick(context.rng)
+    await context.cluster.kill([number])
+    context.note(f"{names([number])} is away for {writes} writes")
+    await steps.wait_for_writes(context, writes, AWAY_LIMIT_S)
+    context.cluster.start([number])
+    return number
+
+
+async def _long(context: FaultContext) -> None:
+    await away(context, ENOUGH_WRITES)
+
+
+async def _twice(context: FaultContext) -> None:
+    """Away again as soon as it is back, so that it gets the second snapshot while it is busy with
+    the first one; killed in between for good measure."""
+    number = await away(context, ENOUGH_WRITES)
+    await asyncio.sleep(context.rng.uniform(0.0, 1.5))
+    await kill(context, [number])
+    await steps.wait_for_writes(context, context.rng.choice((50, 100, 200)), AWAY_LIMIT_S)
+
+
+FAULTS: Final = (
+    Fault("a long absence", 18, _long, 3, CONFIG),
+    Fault("two snapshots after each other", 19, _twice, 3, CONFIG),
+)
+
+
+UPGRADE_SHARE: Final = 0.4
+STOPPED: Final = (0, -signal.SIGTERM)
+
+
+async def _inject(context: FaultContext) -> None:
+    old = sorted(context.cluster.others)
+    if len(old) > 1 and context.rng.random() < UPGRADE_SHARE:
+        await _upgrade(context, context.rng.choice(old))
+    else:
+        await ANYTHING.inject(context)
+
+
+async def stop(context: FaultContext, number: int) -> None:
+    """Stop it as an operator does; a leader hands over first. Raises Violation if it runs on."""
+    context.cluster.may_end[number] = "it was asked to stop"
+    os.kill(context.cluster.member(number).pid, signal.SIGTERM)
+    await steps.wait_for_end(context, number, STOPPED, steps.END_S)
+
+
+async def _upgrade(context: FaultContext, number: int) -> None:
+    cluster = context.cluster
+    if context.rng.random() < 0.5:
+        await cluster.kill([number])
+    else:
+        await stop(context, number)
+    cluster.install(number)
+    context.note(f"upgraded {names([number])}")
+    cluster.start([number])
+    await steps.wait_until_serving(context, number)
+
+
+FAULTS: Final = (Fault("two versions together", 28, _inject, 3, ClusterConfig(released=True)),)

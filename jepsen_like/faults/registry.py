@@ -6,8 +6,6 @@ import argparse
 from typing import Final
 
 from jepsen_like.faults import (
-    absence,
-    blocked_loops,
     clock_skew,
     corruption,
     daemons,
@@ -20,9 +18,11 @@ from jepsen_like.faults import (
     partition,
     power,
     processes,
-    versions,
     worker,
 )
+from jepsen_like.faults import failpoints as blocked_loops
+from jepsen_like.faults import processes as absence
+from jepsen_like.faults import processes as versions
 from jepsen_like.faults.fault import ROWS, Fault
 from jepsen_like.options import set_help
 

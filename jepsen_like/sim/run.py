@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.check.committed_log import check_commands
 from jepsen_like.check.history import History, Outcome
-from jepsen_like.check.order import check_local_reads, check_order
 from jepsen_like.check.registers import check_registers
-from jepsen_like.check.responses import check_reads, check_responses
+from jepsen_like.check.responses import check_local_reads, check_order, check_reads, check_responses
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster

@@ -17,7 +17,7 @@ from typing import Final
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.order import sweep
+from jepsen_like.check.responses import sweep
 from jepsen_like.check.result import CheckResult
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import Context, clients_of, work

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from jepsen_like.check.history import Operation, Outcome
-from jepsen_like.check.order import sweep
+from jepsen_like.check.responses import sweep
 from jepsen_like.check.result import CheckResult
 from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from jepsen_like.base import SECOND_NS, Violation
+from jepsen_like.campaign.checks import recovery
 from jepsen_like.campaign.stages import again, run_stage, skipped, stage_directory
-from jepsen_like.campaign.testrun import Job
+from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.cluster.members import ETCD
 from jepsen_like.faults.fault import Fault
@@ -102,3 +104,14 @@ def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> N
 def test_all_workloads_on_a_real_etcd(tmp_path: Path, seed: int) -> None:
     stage = run_stage(Job(FakeFault(), 3, seed, LOAD_S, kind=ETCD), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
+
+
+def test_writes_in_time_after_each_fault() -> None:
+    verdict = recovery([1 * SECOND_NS, 6 * SECOND_NS], [0, 5 * SECOND_NS])
+    assert "2 times waited for, 1.0 s at most" in verdict
+
+
+def test_one_that_took_too_long_breaks_the_promise() -> None:
+    late_ns = round((RECOVERY_LIMIT_S + 0.5) * SECOND_NS)
+    with pytest.raises(Violation, match="10.5 s at most"):
+        recovery([late_ns, late_ns + SECOND_NS], [0, late_ns])

@@ -6,7 +6,7 @@ import pytest
 
 from jepsen_like.base import Violation
 from jepsen_like.workloads.fanout.holder import MAX_STEPS, ChangeSequence, Progress
-from tests.harness.workloads.fanout.events import chunk
+from tests.harness.workloads.fanout.test_holder import chunk
 
 
 def test_each_watcher_continues_where_it_is() -> None:
