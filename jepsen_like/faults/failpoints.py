@@ -140,18 +140,13 @@ async def absent(context: FaultContext, number: int) -> None:
     await steps.wait_for_writes(context, AWAY_WRITES, AWAY_S)
 
 
-FAULTS: Final = (
-    Fault("kill between two steps of a round", 2, in_turn(ROUND), 1, HARNESSED),
-    Fault("kill while files are changed", 2, in_turn(FILES), 1, HARNESSED),
-    Fault("kill between two steps of a start", 2, in_turn(START), 1, HARNESSED),
-    Fault("kill while a snapshot is taken in", 2, in_turn(BEHIND), 3, HARNESSED),
-    Fault("kill while a snapshot is sent", 2, in_turn(SENDING), 3, HARNESSED),
-)
-
+# --- row 5: a blocked event loop ----------------------------------------------------------------
+# As during a long garbage collection or on a stalled machine. A member must not trust what it knew
+# before the pause (a blocked leader may have been replaced), nor start one election after another.
 
 SHORTEST_S: Final = 0.1
 LONGEST_S: Final = 5.0
-POINTS: Final = (
+SLEEP_POINTS: Final = (
     "before apply",
     "before send",
     "before reply",
@@ -184,13 +179,18 @@ async def pause(context: FaultContext) -> None:
     seconds = context.rng.uniform(0.1, 3.0)
     arm = context.cluster.control(number).arm
     await steps.call_harness(
-        context, number, partial(arm, context.rng.choice(POINTS), "sleep", 1, seconds)
+        context, number, partial(arm, context.rng.choice(SLEEP_POINTS), "sleep", 1, seconds)
     )
     await asyncio.sleep(seconds)
     await steps.wait_for_writes(context)
 
 
 FAULTS: Final = (
+    Fault("kill between two steps of a round", 2, in_turn(ROUND), 1, HARNESSED),
+    Fault("kill while files are changed", 2, in_turn(FILES), 1, HARNESSED),
+    Fault("kill between two steps of a start", 2, in_turn(START), 1, HARNESSED),
+    Fault("kill while a snapshot is taken in", 2, in_turn(BEHIND), 3, HARNESSED),
+    Fault("kill while a snapshot is sent", 2, in_turn(SENDING), 3, HARNESSED),
     Fault("block the loop of one", 5, partial(block, victims=one), 1, HARNESSED),
     Fault("block the loop of the leader", 5, partial(block, victims=leader), 3, HARNESSED),
     Fault("block the loops of a majority", 5, partial(block, victims=majority), 3, HARNESSED),

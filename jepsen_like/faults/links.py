@@ -21,8 +21,7 @@ from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.cluster.proxy import Link
-from jepsen_like.faults import processes as absence
-from jepsen_like.faults import steps
+from jepsen_like.faults import processes, steps
 from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majority, one
@@ -149,7 +148,7 @@ async def break_snapshots(context: FaultContext) -> None:
     every_link = dict.fromkeys(links_of(context, context.cluster.numbers()), rule)
     before = await _transfers(proxies)
     await asyncio.to_thread(proxies.set_rules, every_link)
-    number = await absence.away(context, absence.ENOUGH_WRITES)
+    number = await processes.away(context, processes.ENOUGH_WRITES)
     context.note(f"snapshots for {names([number])}: {describe(rule)}")
     deadline = Deadline(EFFECT_S)
     while not (affected := await _transfers(proxies) - before):
@@ -246,6 +245,6 @@ FAULTS: Final = (
         18,
         break_snapshots,
         3,
-        absence.CONFIG._replace(network=NetworkMode.PROXY),
+        processes.SNAPSHOTTING._replace(network=NetworkMode.PROXY),
     ),
 )

@@ -142,29 +142,14 @@ SHARES: Final[dict[Inject, int]] = {
 }
 SHARES_ALONE: Final = (_kill_one, _kill_again, _pause_one)
 ANYTHING: Final = Fault("kill and pause anybody", 1, _anything)
-FAULTS: Final = (
-    Fault("kill one", 1, _kill_one),
-    Fault("kill the leader", 1, _kill_leader, 3),
-    Fault("kill a majority", 1, _kill_majority, 3),
-    Fault("kill all", 1, _kill_all, 3),
-    Fault("lose a majority for a while", 1, _without_majority, 3),
-    Fault("kill one again and again", 3, _kill_again),
-    Fault("pause one", 4, _pause_one),
-    Fault("pause the leader", 4, _pause_leader, 3),
-    Fault("pause a majority", 4, on(majority, pause), 3),
-    ANYTHING,
-    Fault(
-        "kill and pause while programs follow keys",
-        24,
-        _anything,
-        3,
-        ClusterConfig(workloads=("consumers",)),
-    ),
-)
 
+
+# --- rows 18 and 19: absence --------------------------------------------------------------------
+# A member is down until the others have discarded the entries it needs. It then catches up from a
+# snapshot, which includes the membership and the event history, and perhaps from a second one.
 
 # Under the harness, whose members keep few entries behind a snapshot; others keep 5000.
-CONFIG: Final = ClusterConfig(harnessed=True, flags=("--snapshot-count=50",))
+SNAPSHOTTING: Final = ClusterConfig(harnessed=True, flags=("--snapshot-count=50",))
 ENOUGH_WRITES: Final = 400  # several snapshots, and the log before them is gone
 AWAY_LIMIT_S: Final = 60.0
 
@@ -179,11 +164,11 @@ async def away(context: FaultContext, writes: int) -> int:
     return number
 
 
-async def _long(context: FaultContext) -> None:
+async def _long_absence(context: FaultContext) -> None:
     await away(context, ENOUGH_WRITES)
 
 
-async def _twice(context: FaultContext) -> None:
+async def _two_absences(context: FaultContext) -> None:
     """Away again as soon as it is back, so that it gets the second snapshot while it is busy with
     the first one; killed in between for good measure."""
     number = await away(context, ENOUGH_WRITES)
@@ -192,17 +177,15 @@ async def _twice(context: FaultContext) -> None:
     await steps.wait_for_writes(context, context.rng.choice((50, 100, 200)), AWAY_LIMIT_S)
 
 
-FAULTS: Final = (
-    Fault("a long absence", 18, _long, 3, CONFIG),
-    Fault("two snapshots after each other", 19, _twice, 3, CONFIG),
-)
-
+# --- row 28: mixed versions ---------------------------------------------------------------------
+# Half of the members start on the first release. They are upgraded one by one, gracefully or by a
+# kill, until one old member is left. Meanwhile members are killed and paused, so each kind leads.
 
 UPGRADE_SHARE: Final = 0.4
 STOPPED: Final = (0, -signal.SIGTERM)
 
 
-async def _inject(context: FaultContext) -> None:
+async def _mix_versions(context: FaultContext) -> None:
     old = sorted(context.cluster.others)
     if len(old) > 1 and context.rng.random() < UPGRADE_SHARE:
         await _upgrade(context, context.rng.choice(old))
@@ -229,4 +212,25 @@ async def _upgrade(context: FaultContext, number: int) -> None:
     await steps.wait_until_serving(context, number)
 
 
-FAULTS: Final = (Fault("two versions together", 28, _inject, 3, ClusterConfig(released=True)),)
+FAULTS: Final = (
+    Fault("kill one", 1, _kill_one),
+    Fault("kill the leader", 1, _kill_leader, 3),
+    Fault("kill a majority", 1, _kill_majority, 3),
+    Fault("kill all", 1, _kill_all, 3),
+    Fault("lose a majority for a while", 1, _without_majority, 3),
+    Fault("kill one again and again", 3, _kill_again),
+    Fault("pause one", 4, _pause_one),
+    Fault("pause the leader", 4, _pause_leader, 3),
+    Fault("pause a majority", 4, on(majority, pause), 3),
+    ANYTHING,
+    Fault(
+        "kill and pause while programs follow keys",
+        24,
+        _anything,
+        3,
+        ClusterConfig(workloads=("consumers",)),
+    ),
+    Fault("a long absence", 18, _long_absence, 3, SNAPSHOTTING),
+    Fault("two snapshots after each other", 19, _two_absences, 3, SNAPSHOTTING),
+    Fault("two versions together", 28, _mix_versions, 3, ClusterConfig(released=True)),
+)

@@ -20,15 +20,10 @@ from jepsen_like.faults import (
     processes,
     worker,
 )
-from jepsen_like.faults import failpoints as blocked_loops
-from jepsen_like.faults import processes as absence
-from jepsen_like.faults import processes as versions
 from jepsen_like.faults.fault import ROWS, Fault
 from jepsen_like.options import set_help
 
 KINDS: Final = (
-    absence,
-    blocked_loops,
     clock_skew,
     daemons,
     corruption,
@@ -41,7 +36,6 @@ KINDS: Final = (
     processes,
     foreign_peers,
     links,
-    versions,
     worker,
 )
 FAULTS: Final[tuple[Fault, ...]] = tuple(

@@ -12,7 +12,7 @@ from kvraft.core.storage.record import Framer, Tail, scan
 from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
 
-@pytest.mark.parametrize("spoil", [corruption.last_segment, corruption.last_record])
+@pytest.mark.parametrize("corrupt", [corruption.last_segment, corruption.last_record])
 def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, corrupt: corruption.Corrupt) -> None:
     framer = Framer()
     records = b"".join(framer.frame(1, number, b"a record") for number in range(5))

@@ -1,4 +1,4 @@
-"""Operations as a client would have recorded them, made up."""
+"""The workloads' own checks, on operations that are made up."""
 
 from __future__ import annotations
 
@@ -202,9 +202,6 @@ def test_a_head_before_which_something_was_waiting() -> None:
     assert check_heads(journal)
     journal.reads = [ShownHead(20, 25, key(1)), ShownHead(40, 45, key(2)), ShownHead(3, 4, key(2))]
     assert not check_heads(journal)
-
-
-SECOND_NS = 1_000_000_000
 
 
 def written(at: int, outcome: Outcome = Outcome.OK, client: int = 0) -> Operation:

@@ -1,4 +1,4 @@
-"""Which files are whole, and what two kinds of templates make of the same keys."""
+"""The workloads with daemons: confd's files, lock holders, flannel's packets, fleet's units."""
 
 from __future__ import annotations
 
