@@ -39,11 +39,11 @@ def cluster_id(member_ids: Iterable[int]) -> int:
 
 
 def first_request_id(member: int, incarnation: int) -> int:
-    """The number of the first request of a member after a start; it counts upward and around.
+    """The first request id of a member after a start; ids count up and wrap around.
 
-    Each start of each member needs numbers of its own, as an answer goes to whoever waits for the
-    number. Cut from a sum, all 64 bits differ between starts; with a few bits of the member's id in
-    front, two members whose ids agree in these would count alike whenever they start together.
+    Each start of each member needs its own ids, because an outcome goes to the request that waits
+    for that id. Taken from a hash, all 64 bits differ between starts. With a few bits of the member
+    id as a prefix, two members that share those bits would count alike when they start together.
     """
     return _first_bytes(b"requests %x %x" % (member, incarnation))
 

@@ -1,4 +1,4 @@
-"""Bounds of users, roles and passwords, each with the reason for its number."""
+"""Limits of users, roles and passwords, each with the reason for its value."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ Names = tuple[str, ...]
 
 
 class AuthError(CallerError):
-    """Refused; `status` is the one of HTTP, the text is shown to the client as it is."""
+    """A rejected request; `status` is the HTTP status, and the client sees the text unchanged."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -60,7 +60,7 @@ class Role(NamedTuple):
 
     @property
     def changes(self) -> bool:
-        """Whether this, as a request, asks for a change of a role that exists."""
+        """True if this request modifies an existing role."""
         return any(access is not None and access.given for access in (self.grant, self.revoke))
 
 
@@ -75,7 +75,7 @@ class User(NamedTuple):
 
     @property
     def changes(self) -> bool:
-        """Whether this, as a request, asks for a change of the roles."""
+        """True if this request modifies the user's roles."""
         return bool(self.grant or self.revoke)
 
 
@@ -228,7 +228,7 @@ def requested_role(body: bytes, name: str) -> Role:
 
 
 def stored_user(name: str, record: bytes | None) -> User | None:
-    """The user that a record describes; one that cannot be read is no user."""
+    """The user in a record; None if the record is missing or unreadable."""
     if record is None:
         return None
     try:
@@ -259,10 +259,10 @@ def with_root_role(user: User) -> User:
 
 
 def without_passwords(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """These records for readers who must not see the hashes of passwords.
+    """Copy the records for readers that must not see password hashes.
 
-    The user root is left out as a whole. A cluster without one says so when auth is enabled, but a
-    root without a password would lock all users out.
+    The user root is omitted entirely. Enabling auth without a root user fails with an error,
+    whereas a root without a password would lock everyone out.
     """
     shown = dict(records)
     for name in records:
@@ -395,7 +395,7 @@ def user_record_json(user: User) -> bytes:
 
 
 def changed_user_json(user: User) -> bytes:
-    """The answer to a change of a user: its roles by name."""
+    """The response to a change of a user, with its roles by name."""
     return b'{"user":%b,"roles":%b}' % (_text_json(user.name), _names_json(user.roles))
 
 

@@ -1,10 +1,15 @@
-"""Permissions on keys: decisions without any state of their own.
+"""Permissions on keys: stateless access decisions, and the records they depend on.
 
-A pattern that ends in a star matches every path that begins with the text before the star;
-any other pattern is the path itself, and a star elsewhere is a plain character. A path may end in a
+A pattern that ends in a star matches every path that begins with the text before the star; any
+other pattern is the path itself, and a star elsewhere is a plain character. A path may end in a
 slash where a directory is meant: `/a/*` matches `/a/` and not `/a`. (etcd-2.3.8.md, section 22.6.)
 
-Invariant: without a matching pattern the answer is no.
+An authorized write carries the set of auth records used as 64 bits, and is appended only if none of
+them has changed (`replica/authorization.py`). A record's name determines its bit; the auth switch,
+on which every decision depends, has its own. Two records that share a bit cause a needless
+reauthorization, never a missed one.
+
+Invariant: without a matching pattern, access is denied.
 """
 
 from __future__ import annotations
@@ -38,7 +43,7 @@ class Rules(NamedTuple):
 
 
 class PermissionVerdict(NamedTuple):
-    """A decision, and how many of the roles that it rests on exist, or do not."""
+    """A decision, and how many of the roles consulted were found or missing."""
 
     allowed: bool
     found: int
@@ -66,7 +71,7 @@ def decide_user(
     write: bool,
     recursive: bool,
 ) -> PermissionVerdict:
-    """Judge a request of a user with these roles, which are asked in their order."""
+    """Authorize a request of a user with these roles, which are tried in order."""
     found = missing = 0
     for name in roles:
         if name == ROOT:
@@ -89,10 +94,10 @@ def below(path: bytes) -> bytes:
 def decide_guest(
     rules: Rules | None, path: bytes, write: bool, tree: bool = False
 ) -> PermissionVerdict:
-    """Judge a request without credentials by the rules of the role guest.
+    """Authorize a request without credentials by the rules of the role guest.
 
-    A recursive read is judged like any other: an exact permission on a directory opens its tree.
-    `tree` asks for a pattern that covers all paths that begin with `path`.
+    A recursive read is treated like any other: an exact permission on a directory opens its tree.
+    `tree` requires a pattern that covers all paths that begin with `path`.
     """
     if rules is None:
         return PermissionVerdict(False, 0, 1)
@@ -101,7 +106,7 @@ def decide_guest(
 
 RECORD_BITS: Final = 64
 SWITCH_BIT: Final = 1
-"""Auth is off: nothing else was looked at."""
+"""The only record consulted while auth is off."""
 
 
 def record_bit(record: bytes) -> int:
@@ -110,11 +115,11 @@ def record_bit(record: bytes) -> int:
 
 
 GUEST_BITS: Final = SWITCH_BIT | record_bit(role_record(GUEST))
-"""A request without credentials."""
+"""The records consulted for a request without credentials."""
 
 
 def user_bits(user: User) -> int:
-    """A request of this user: it rests on the user and all its roles."""
+    """The records consulted for a request of this user: the user and all its roles."""
     bits = SWITCH_BIT | record_bit(user_record(user.name))
     for role in user.roles or ():
         bits |= record_bit(role_record(role))

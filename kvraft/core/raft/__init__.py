@@ -1,7 +1,8 @@
 """Consensus: one member's Raft state machine, pure and synchronous.
 
-This module has the names that a driver needs; the modules beneath may be imported as well. Nothing
-in this package knows time, disks, networks or the meaning of entries.
+Start with `core`, which owns the state and lists the rules; `election` and `replication` are its
+message handlers. This module exports the names that a driver needs. Nothing in the package knows
+time, disks, networks or the meaning of entries.
 
 Paper: D. Ongaro, J. Ousterhout, In Search of an Understandable Consensus Algorithm (extended).
 Thesis: D. Ongaro, Consensus: Bridging Theory and Practice.

@@ -1,11 +1,11 @@
 """The effect of one membership change on a membership.
 
-Pure functions. Proposing is strict (`check`), applying is total (`apply`): every member must
-come to the same membership for any entry, so a change that makes no sense when its
-turn comes changes nothing. Whether a change may be proposed *now* is the core's business.
+Pure functions. Proposing is strict (`check`), applying is total (`apply`): every member must reach
+the same membership for any entry, so a change that is invalid when it is applied changes nothing.
+The core decides whether a change may be proposed *now*.
 
-Invariants: at most one voter more or less per change, so old and new majorities share a member;
-the last voter goes only together with the cluster, never leaving learners behind without a leader.
+Invariants: a change adds or removes at most one voter, so old and new majorities overlap; the last
+voter can be removed only if that leaves no learners without a leader.
 
 Thesis: 4.1 (single-server changes), 4.2.1 (learners first).
 """
@@ -17,7 +17,7 @@ from kvraft.core.raft.errors import Refused
 
 
 def validation_error(membership: Membership, change: ConfChange) -> str | None:
-    """Why this change makes no sense for this membership; None if it does."""
+    """Why this change is invalid for this membership; None if it is valid."""
     voters, learners = membership
     member = change.member
     kind = change.kind
@@ -36,14 +36,14 @@ def validation_error(membership: Membership, change: ConfChange) -> str | None:
 
 
 def check(membership: Membership, change: ConfChange) -> None:
-    """Raise Refused if this change makes no sense for this membership."""
+    """Raise Refused if this change is invalid for this membership."""
     reason = validation_error(membership, change)
     if reason is not None:
         raise Refused(reason)
 
 
 def apply(membership: Membership, change: ConfChange) -> Membership:
-    """The membership after this change; the same one if the change makes no sense."""
+    """The membership after this change; unchanged if the change is invalid."""
     if validation_error(membership, change) is not None:
         return membership
     voters, learners = set(membership.voters), set(membership.learners)

@@ -1,39 +1,39 @@
 """One member's part in consensus, as a state machine without clock, disk or network.
 
-A driver feeds it ticks, messages, proposals and the news that something is durable or applied.
-`ready()` gives the driver messages to send and entries to write and to apply. The core knows no
-payloads, no addresses and no files, starts no threads, and gets its randomness from the driver: the
-same inputs give the same outputs. `election` has the elections, `replication` all between a leader
-and its followers. This module owns the state and the exchange with the driver.
+A driver feeds it ticks, messages, proposals, and reports of what is durable or applied. `ready()`
+returns the messages to send and the entries to write and to apply. The core knows no payloads,
+addresses or files, starts no threads, and gets its randomness from the driver: the same inputs give
+the same outputs. `election` and `replication` hold the message handlers; this module owns the state
+and the interface to the driver.
 
 Rules of the machine
 --------------------
 1. At most one vote per term (Paper 5.2). A vote, also a candidate's for itself, and an
-   acceptance count and leave only when they are durable. A message that shows a term to others
+   acknowledgement are counted and sent only once they are durable. A message that reveals a term
    waits until that term and its vote are durable.
 2. A member campaigns after an election timeout without a leader, drawn from [base, 2 * base).
-   With pre-vote it first asks whether a majority would vote, which changes no term anywhere
-   (Thesis 9.6). With check-quorum a leader steps down when it has not heard from a majority for
-   an election timeout, and members that heard a leader within one ignore candidates, unless the
-   leader itself asked for the election (Thesis 4.2.3, 6.2, 3.10).
-3. A message of a lower term changes nothing but is answered with the present term, so that an
+   With pre-vote it first polls whether a majority would vote, which changes no term anywhere
+   (Thesis 9.6). With check-quorum a leader steps down after an election timeout without contact
+   to a majority, and members with leader contact within that time ignore candidates, unless the
+   leader itself requested the election (Thesis 4.2.3, 6.2, 3.10).
+3. A message of a lower term changes nothing but gets a reply with the current term, so that an
    old leader, or a member that ran ahead, never stays stuck.
-4. A leader never changes its own log; followers make theirs equal (Paper 5.3). Appends leave
+4. A leader never changes its own log; followers make theirs equal (Paper 5.3). Appends are sent
    before the leader's own write is done, but its own log counts for the commit only after it
    (Thesis 10.2.1). Only an entry of the leader's own term is committed by counting (5.4.2).
-5. Entries are handed out for applying when they are committed and durable here, once and in
+5. Entries are delivered for applying when they are committed and durable here, once and in
    order; after a restart at once up to the commit index that was known.
 6. One membership change at a time, of one member. It takes effect at each member when that
    member applies it, so that a cluster of one can commit the change to two. Two guards make
    this safe (Thesis 4.1): a leader proposes none before it has applied the previous one, and
-   none before it has committed an entry of its own term. From the first follows: a log that
-   holds a change proves that the change before it is committed. A member takes that as news
-   of the commit, and does not campaign while a committed change is unapplied; hence every
+   none before it has committed an entry of its own term. By the first guard, a log that holds
+   a change proves that the previous change is committed. A member advances its commit index
+   accordingly, and does not campaign while a committed change is unapplied. Hence every
    candidate counts the voters before or after the newest change in its log, and the majorities
-   of those two meet all that may be at work elsewhere.
-7. A read is answered after a majority confirmed, once the read had come in, that this member
-   still leads, with an index that was committed then; and not before the leader has committed
-   in its own term (Thesis 6.4).
+   of those two overlap with any that may be in use elsewhere.
+7. A read gets an index after a majority has confirmed, once the read had arrived, that this
+   member still leads. That index was committed then, and the leader must have committed an
+   entry of its own term (Thesis 6.4).
 8. A received snapshot replaces the log at once, but until the driver has installed it nothing
    is applied and the member does not campaign.
 """
@@ -107,28 +107,24 @@ class Randomness(Protocol):
 class RaftCore:
     """The consensus state of one member.
 
-    Of the attributes, the driver may read `member_id`, `term`, `role`, `leader` (0: none),
-    `vote`, `commit`, `applied`, `log`, `membership` and `progress` (of a leader: by member), and
-    set `context`, a number of 64 bits that heartbeats carry, and the answers to leaders and
-    candidates.
-    The rest is shared with the other modules of this package only.
+    The driver may read `member_id`, `term`, `role`, `leader`, `vote`, `commit`, `applied`, `log`,
+    `membership` and `progress`. It may set `context`, a 64-bit number carried by heartbeats and by
+    the replies to leaders and candidates. The other attributes are internal to this package.
     """
 
     __slots__ = (
         "_durable_term",
         "_durable_vote",
         "_flush_commit",
+        "_outstanding",
         "_persisting_commit",
         "_persisting_term",
         "_persisting_vote",
-        "_outstanding",
         "_seen",
         "_sync_commit",
-        "messages_after_persist",
         "acknowledged_round",
         "applied",
         "commit",
-        "settings",
         "context",
         "delivered",
         "elapsed",
@@ -142,16 +138,18 @@ class RaftCore:
         "member_id",
         "membership",
         "messages",
-        "term_start_index",
+        "messages_after_persist",
         "progress",
         "reads",
         "reads_failed",
         "rng",
         "role",
         "send_pending",
+        "settings",
         "snapshot",
         "state_changed",
         "term",
+        "term_start_index",
         "ticks",
         "timeout",
         "transfer_elapsed",
@@ -177,51 +175,58 @@ class RaftCore:
         """
         settings.validate()
         base_index, base_term, membership = snapshot or (0, 0, EMPTY_MEMBERSHIP)
-        self.settings = settings
-        self.rng = rng
-        self.member_id = settings.member_id
-        self.log = RaftLog(base_index, base_term, entries)
-        self.term, self.vote, self.commit = hard_state
-        self.commit = max(self.commit, base_index)
+        self.settings = settings  # fixed for the lifetime of the core
+        self.rng = rng  # draws election timeouts and the first id of forwarded reads
+        self.member_id = settings.member_id  # this member
+        self.log = RaftLog(base_index, base_term, entries)  # the entries after the last compaction
+        self.term = hard_state.term  # the latest term seen
+        self.vote = hard_state.vote  # the candidate voted for in `term`; 0: none
+        self.commit = max(hard_state.commit, base_index)  # the highest index known to be committed
         assert self.commit <= self.log.last, "known as committed, but lost from this log"
         assert base_index <= applied <= self.commit, "applied what is not known as committed"
         assert self.log.last_term() <= self.term, "a log of later terms than the hard state"
-        self.applied = self.delivered = applied
+        self.delivered = applied  # the last entry given to the driver for applying
+        self.applied = applied  # the last entry that the driver has reported as applied
         self.log.applied(applied)
-        self.membership: Membership = membership
-        self.snapshot: SnapshotMeta | None = snapshot
-        self.installing: SnapshotMeta | None = None
-        self.install_pending = False
+        self.membership: Membership = membership  # voters and learners as of `applied`
+        self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
+        self.installing: SnapshotMeta | None = None  # received, but not yet restored by the driver
+        self.install_pending = False  # `installing` is not part of a Persist yet
 
-        self.role: Role = FOLLOWER
-        self.leader = 0
-        self.votes: dict[int, bool] = {}
-        self.ticks = self.elapsed = self.timeout = 0
+        self.role: Role = FOLLOWER  # in `term`
+        self.leader = 0  # the leader of `term`; 0: unknown
+        self.votes: dict[int, bool] = {}  # candidate: the replies of this election, by voter
+        self.ticks = 0  # since the start; the core's only clock
+        self.elapsed = 0  # ticks since the election timer was restarted
+        self.timeout = 0  # the randomized election timeout, in ticks
+        self.context = 0  # the driver's value for heartbeats and for replies
 
-        self.progress: dict[int, Progress] = {}
-        self.voter_peers: list[Progress] = []
-        self.term_start_index = 0  # a leader's first entry; everything from there on is of its term
-        self.heartbeat_elapsed = 0
-        self.context = 0
-        self.transferee = 0
-        self.transfer_elapsed = 0
-        self.send_pending = False
-        self.leader_reads: LeaderReads | None = None
-        self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))
-        self.acknowledged_round = 0
+        self.progress: dict[int, Progress] = {}  # leader: replication state of each other member
+        self.voter_peers: list[Progress] = []  # leader: the part of `progress` that votes
+        self.term_start_index = 0  # leader: its first entry; all later ones are of its term
+        self.heartbeat_elapsed = 0  # leader: ticks since the last heartbeat
+        self.transferee = 0  # leader: the target of a leadership transfer; 0: none
+        self.transfer_elapsed = 0  # leader: ticks since that transfer began
+        self.send_pending = False  # leader: followers lack entries or the commit index
+        self.leader_reads: LeaderReads | None = None  # leader: reads that await a heartbeat round
+        self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # follower: reads for the leader
+        self.acknowledged_round = 0  # follower: the last read round it has confirmed
 
-        self.messages: list[Message] = []
-        self.messages_after_persist: list[Message] = []
-        self.reads: list[ReadState] = []
-        self.reads_failed: list[int] = []
-        self._outstanding: Persist | None = None
-        self._durable_term = self._persisting_term = self.term
-        self._durable_vote = self._persisting_vote = self.vote
-        self._persisting_commit = hard_state.commit
-        self._flush_commit = False
-        self._sync_commit = False
-        self.state_changed = True
-        self._seen = (FOLLOWER, -1, 0)
+        self.messages: list[Message] = []  # to be sent with the next Ready
+        self.messages_after_persist: list[Message] = []  # held until the next Persist is durable
+        self.reads: list[ReadState] = []  # confirmed reads, for the next Ready
+        self.reads_failed: list[int] = []  # contexts of reads that lost their leader
+        self.state_changed = True  # role, term or leader may differ from `_seen`
+        self._seen = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
+
+        self._outstanding: Persist | None = None  # the one write that the driver is executing
+        self._durable_term = self.term  # the term on disk
+        self._durable_vote = self.vote  # the vote on disk
+        self._persisting_term = self.term  # the term in the latest Persist
+        self._persisting_vote = self.vote  # the vote in the latest Persist
+        self._persisting_commit = hard_state.commit  # the commit index in the latest Persist
+        self._flush_commit = False  # write the commit index even without entries; no sync needed
+        self._sync_commit = False  # write and sync the commit index: a removal was applied
         election.restart_timer(self)
         self.commit_previous_change()
 
@@ -257,7 +262,7 @@ class RaftCore:
             election.campaign(self)
 
     def report_unreachable(self, member: int) -> None:
-        """Messages to this member were lost: do not send ahead until it answers."""
+        """Messages to this member were lost: stop pipelining until it replies."""
         progress = self.progress.get(member)
         if progress is not None and progress.state is REPLICATE:
             progress.probe(progress.match + 1)
@@ -295,7 +300,7 @@ class RaftCore:
     def propose_conf_change(self, change: ConfChange) -> int:
         """Append a membership change and return its index.
 
-        Raises a ProposalRefused that tells why not, and then appends nothing.
+        Raises a subclass of ProposalRefused, and then appends nothing.
         """
         self._require_open_leader()
         if self.log.configs:
@@ -312,9 +317,9 @@ class RaftCore:
         return index
 
     def _require_caught_up(self, learner: int) -> None:
-        """Raise NotCaughtUp unless a quorum with this learner could go on at once.
+        """Raise NotCaughtUp unless a quorum with this learner could commit at once.
 
-        One that has acknowledged nothing yet has never been there, however short the log.
+        A learner that has acknowledged nothing has never been connected, however short the log.
         """
         log, match = self.log, self.progress[learner].match
         if match < log.first - 1 or match == 0 or not self.is_active(learner):
@@ -324,7 +329,7 @@ class RaftCore:
             raise NotCaughtUp(f"{learner:x} is {entries} entries, {size} bytes behind")
 
     def is_active(self, member: int) -> bool:
-        """On a leader: whether this member has answered it within an election timeout."""
+        """On a leader: True if this member has replied within an election timeout."""
         if member == self.member_id:
             return True
         progress = self.progress.get(member)
@@ -335,9 +340,9 @@ class RaftCore:
         )
 
     def transfer_leadership(self, to: int = 0) -> None:
-        """Hand over to `to`, or to the best voter there is (0); no proposals meanwhile.
+        """Transfer leadership to `to`, or to the best voter (0); no proposals meanwhile.
 
-        Given up after an election timeout. Raises NotLeader, or Refused without a successor.
+        Aborted after an election timeout. Raises NotLeader, or Refused without a successor.
         """
         if self.role is not LEADER:
             raise NotLeader(self.leader)
@@ -356,7 +361,7 @@ class RaftCore:
         replication.transfer_if_caught_up(self)
 
     def read_index(self, ctx: int) -> None:
-        """Ask for an index for a linearizable read; the outcome comes with a Ready."""
+        """Request an index for a linearizable read; the outcome comes with a Ready."""
         reads = self.leader_reads
         if reads is not None:
             if not self.voter_peers and self.commit >= self.term_start_index:
@@ -410,7 +415,7 @@ class RaftCore:
         self.send_pending = bool(self.progress)
 
     def _leave_leadership(self) -> None:
-        """This leader was removed: tell the others, and let the best of them go on at once."""
+        """This leader was removed: send the commit, and have the best voter campaign at once."""
         replication.send_to_all(self)
         successor = max(self.voter_peers, key=lambda peer: peer.match, default=None)
         if successor is not None and successor.match >= self.commit:
@@ -478,14 +483,14 @@ class RaftCore:
             self.messages_after_persist.append(message)
 
     def reply(self, message: Message) -> None:
-        """Send this at once, unless the term it shows is not durable yet."""
+        """Send this at once, unless the term it carries is not durable yet."""
         if self._durable_term == self.term and self._durable_vote == self.vote:
             self.messages.append(message)
         else:
             self.messages_after_persist.append(message)
 
     def reads_may_start(self) -> bool:
-        """On a leader: whether reads wait and the leader is entitled to answer."""
+        """On a leader: True if reads wait and it has committed an entry of its own term."""
         reads = self.leader_reads
         return reads is not None and bool(reads.waiting) and self.commit >= self.term_start_index
 
@@ -521,7 +526,7 @@ class RaftCore:
         )
 
     def ready(self) -> Ready:
-        """Take out the present work. Each piece is given once."""
+        """Take the pending work. Each item is returned once."""
         reads = self.leader_reads
         if self.send_pending:
             replication.send_to_all(self)

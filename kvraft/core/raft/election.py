@@ -87,7 +87,7 @@ def become_follower(core: RaftCore, term: int, leader: int) -> None:
 
 
 def note_leader_contact(core: RaftCore, leader: int) -> None:
-    """A message of this term's leader has arrived."""
+    """A message from this term's leader has arrived."""
     if core.leader == leader and core.role is FOLLOWER:
         core.elapsed = 0
         return
@@ -122,7 +122,7 @@ def _become_leader(core: RaftCore) -> None:
 
 
 def may_campaign(core: RaftCore) -> bool:
-    """Whether this member may ask for votes.
+    """True if this member may request votes.
 
     With a committed but unapplied membership change it would count the wrong voters.
     """
@@ -135,7 +135,7 @@ def may_campaign(core: RaftCore) -> bool:
 
 
 def timed_out(core: RaftCore) -> None:
-    """Nothing was heard of a leader for a whole election timeout."""
+    """A whole election timeout has passed without a message from a leader."""
     if may_campaign(core):
         campaign(core)
     else:
@@ -192,10 +192,10 @@ def _count(core: RaftCore) -> None:
 
 
 def _is_sticky(core: RaftCore) -> bool:
-    """Whether a leader was heard so recently that no member should ask for votes.
+    """True if the last leader contact is so recent that vote requests are ignored.
 
-    Only together with check-quorum: otherwise a leader that can send but not receive
-    would keep its followers from ever choosing another.
+    Only with check-quorum: otherwise a leader that can send but not receive would keep its
+    followers from ever electing another.
     """
     if not core.settings.check_quorum or not core.leader:
         return False
@@ -220,10 +220,10 @@ def accept_newer_term(core: RaftCore, message: Any) -> bool:
 
 
 def reply_to_older_term(core: RaftCore, message: Any) -> None:
-    """A message with a lower term has no effect, but its sender may be stuck without an answer.
+    """A message of a lower term has no effect, but its sender may be stuck without a reply.
 
-    An old leader, or one that this member cannot rejoin because its own term ran ahead, learns
-    the term and steps down; a (pre-)candidate learns the term it must exceed.
+    An old leader, or one that this member cannot rejoin because its own term ran ahead, learns the
+    term and steps down; a (pre-)candidate learns the term it must exceed.
     """
     kind = type(message)
     if kind in (Append, Heartbeat, InstallSnapshot):
@@ -239,10 +239,10 @@ def reply_to_older_term(core: RaftCore, message: Any) -> None:
 
 
 def _learn_commit(core: RaftCore, message: PreVote | PreVoteReply | Vote | VoteReply) -> None:
-    """Take over another member's commit index if it means an entry of this log.
+    """Adopt another member's commit index if it refers to an entry of this log.
 
-    A member removed by the newest change may know that it is committed, and refuse its vote for
-    the sake of its longer log; without this news the others could wait for that vote for ever.
+    A member removed by the newest change may know that the change is committed, and deny its vote
+    because its log is longer. Without its commit index the others would wait for that vote forever.
     """
     index = message.commit
     if index > core.commit and core.role is not LEADER:
@@ -267,7 +267,7 @@ def _has_vote_for(core: RaftCore, candidate: int) -> bool:
 
 
 def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
-    """Would this member vote so? Neither the vote nor the timer changes here."""
+    """Reply whether this member would grant the vote; neither vote nor timer changes."""
     _learn_commit(core, message)
     granted = (
         message.term > core.term or _has_vote_for(core, message.sender)
@@ -277,7 +277,7 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
 
 
 def handle_pre_vote_reply(core: RaftCore, message: PreVoteReply) -> None:
-    """Count it, unless it answers a question asked in another term."""
+    """Count it, unless it belongs to a pre-vote for another term."""
     _learn_commit(core, message)
     if core.role is not PRE_CANDIDATE:
         return
@@ -288,7 +288,7 @@ def handle_pre_vote_reply(core: RaftCore, message: PreVoteReply) -> None:
 
 
 def handle_vote(core: RaftCore, message: Vote) -> None:
-    """Vote once per term, for a log at least as good as the own one."""
+    """Vote once per term, for a log that is at least as up to date as this one."""
     to = message.sender
     _learn_commit(core, message)
     if _has_vote_for(core, to) and core.log.is_up_to_date(message.last_index, message.last_term):
@@ -307,6 +307,6 @@ def handle_vote_reply(core: RaftCore, message: VoteReply) -> None:
 
 
 def handle_timeout_now(core: RaftCore, message: TimeoutNow) -> None:
-    """The leader hands over: no pre-vote, and voters need not stick to the leader."""
+    """Leadership transfer: skip the pre-vote, and override leader stickiness."""
     if core.role is FOLLOWER and core.leader == message.sender and may_campaign(core):
         _start_election(core, forced=True)

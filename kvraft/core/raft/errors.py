@@ -1,6 +1,6 @@
-"""Why a leader's interface refuses. In every case nothing was appended.
+"""The reasons for which a leader rejects a proposal. In every case nothing was appended.
 
-A refusal is a definite answer: its caller may tell a client that the request was not done.
+A rejection is definite: the caller may report to its client that the request did not happen.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class NotLeader(ProposalRefused):
 
 
 class TransferInProgress(ProposalRefused):
-    """The leader is handing over and takes nothing new."""
+    """The leader is transferring leadership and accepts no proposals."""
 
 
 class UncommittedFull(ProposalRefused):
@@ -35,7 +35,7 @@ class NoOwnTermCommit(ProposalRefused):
 
 
 class Refused(ProposalRefused):
-    """The request makes no sense for the present membership."""
+    """The request is invalid for the current membership."""
 
 
 class NotCaughtUp(Refused):

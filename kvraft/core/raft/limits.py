@@ -1,4 +1,4 @@
-"""Bounds of the consensus core, each with the reason for its number."""
+"""Limits of the Raft core, each with the reason for its value."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Final
 
 # --- consensus ---------------------------------------------------------------------------
 MAX_APPEND_BYTES: Final = 1 << 20  # one append: amortises a frame, does not delay heartbeats
-MAX_INFLIGHT_APPENDS: Final = 512  # unanswered appends per follower; as etcd 2.3
-MAX_INFLIGHT_BYTES: Final = 16 << 20  # unanswered bytes per follower: 512 full appends are too many
-MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum refuses before memory suffers
+MAX_INFLIGHT_APPENDS: Final = 512  # in-flight appends per follower; as etcd 2.3
+MAX_INFLIGHT_BYTES: Final = 16 << 20  # in-flight bytes per follower: 512 full appends are too many
+MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects before memory suffers
 MAX_APPLY_ENTRIES: Final = 512  # committed entries per round: a few ms of the loop's time
 MAX_APPLY_BYTES: Final = 16 << 20  # and so many bytes, for the same reason
 

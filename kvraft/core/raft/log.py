@@ -176,7 +176,7 @@ class RaftLog:
             self.configs.pop()
 
     def reset(self, base_index: int, base_term: int) -> None:
-        """Start anew after a snapshot."""
+        """Restart the log after a snapshot."""
         self.first = base_index + 1
         self.base_term = base_term
         self.entries = []

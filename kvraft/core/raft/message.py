@@ -1,16 +1,15 @@
-"""The messages between members, and the check of those that a peer sent.
+"""The messages between members, and the validation of those from a peer.
 
-One named tuple per kind, flat and made of numbers, truth values, bytes and sequences of these,
-so that a transport can pack any of them without knowing its meaning. Nothing here knows
-the effect of a message.
+One flat named tuple per kind, made of numbers, booleans, bytes and sequences of these, so that a
+transport can pack any of them without knowing its meaning. Their effects are defined elsewhere.
 
-Every message starts with (to, sender, term). The term is the sender's current one, except in
-a PreVote and a granted PreVoteReply, where it is the term the sender of the PreVote would
-campaign in. The messages of elections tell the sender's commit index and the term of that
-entry, because a commit may be news to the receiver while there is no leader.
+Every message starts with (to, sender, term). The term is the sender's current one, except in a
+PreVote and a granted PreVoteReply, where it is the term the sender of the PreVote would campaign
+in. Election messages carry the sender's commit index and that entry's term, because the receiver
+may not know of a commit while there is no leader.
 
-Invariant: what `from_wire` returns has the right types, numbers within 64 bits, and entries
-that follow each other and `prev_index` without a gap and with rising terms.
+Invariant: what `from_wire` returns has the right types, numbers within 64 bits, and entries that
+follow each other and `prev_index` without a gap and with non-decreasing terms.
 
 Paper: figure 2. Thesis: 9.6 (pre-vote), 6.4 (reads), 3.10 (leadership transfer).
 """
@@ -46,7 +45,7 @@ class PreVote(NamedTuple):
 
 
 class PreVoteReply(NamedTuple):
-    """Granted: `term` is the one asked about. Refused: the sender's own term."""
+    """If granted, `term` is that of the PreVote; if denied, the sender's own term."""
 
     to: int
     sender: int
@@ -58,7 +57,7 @@ class PreVoteReply(NamedTuple):
 
 
 class Vote(NamedTuple):
-    """A candidate asks for a vote. `forced`: the leader asked for this election itself."""
+    """A candidate's vote request. `forced`: the leader requested this election itself."""
 
     to: int
     sender: int
@@ -71,7 +70,7 @@ class Vote(NamedTuple):
 
 
 class VoteReply(NamedTuple):
-    """The answer to a Vote."""
+    """The reply to a Vote."""
 
     to: int
     sender: int
@@ -83,7 +82,7 @@ class VoteReply(NamedTuple):
 
 
 class Append(NamedTuple):
-    """Entries that follow `prev_index`; none to probe or to tell the commit index."""
+    """Entries that follow `prev_index`; empty to probe or to send the commit index."""
 
     to: int
     sender: int
@@ -98,8 +97,8 @@ class Append(NamedTuple):
 class AppendReply(NamedTuple):
     """Accepted: everything up to `index` is durable here and equal to the leader's log.
 
-    Refused: `index` is the refused prev_index; the leader's log may agree with this one up
-    to `hint_index`, whose term here is `hint_term`.
+    Rejected: `index` is the rejected prev_index; the leader's log may match this one up to
+    `hint_index`, whose term here is `hint_term`.
     """
 
     to: int
@@ -112,10 +111,10 @@ class AppendReply(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """The leader is there. `commit` never exceeds the entries that the receiver has acknowledged.
+    """The leader is alive. `commit` never exceeds what the receiver has acknowledged.
 
-    `context` is what the leader's driver wants all followers to hear again and again; the answers
-    to leaders and candidates carry that of their sender.
+    `context` is an opaque value from the leader's driver; replies to leaders and candidates carry
+    that of their sender.
     """
 
     to: int
@@ -146,7 +145,7 @@ class InstallSnapshot(NamedTuple):
 
 
 class SnapshotReport(NamedTuple):
-    """The receiver of a snapshot tells whether the transfer of its content worked."""
+    """The receiver of a snapshot reports whether the transfer of its content succeeded."""
 
     to: int
     sender: int
@@ -155,7 +154,7 @@ class SnapshotReport(NamedTuple):
 
 
 class ReadRequest(NamedTuple):
-    """A follower asks for an index at which its local state answers a linearizable read."""
+    """A follower requests the index at which its state can serve a linearizable read."""
 
     to: int
     sender: int
@@ -164,7 +163,7 @@ class ReadRequest(NamedTuple):
 
 
 class ReadReply(NamedTuple):
-    """The answer to the ReadRequest with the same `ctx`."""
+    """The reply to the ReadRequest with the same `ctx`."""
 
     to: int
     sender: int
@@ -174,7 +173,7 @@ class ReadReply(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """The leader hands over: start an election at once."""
+    """Leadership transfer: start an election at once."""
 
     to: int
     sender: int

@@ -1,14 +1,14 @@
-"""A leader's marks of one other member, which bound how much it may send there.
+"""A leader's replication state for one other member, which limits what it may send there.
 
-A bookkeeping object without rules of its own: the replication module decides, this one keeps
-the marks consistent. It does not know the log.
+Bookkeeping only: `replication` decides, and this class keeps the indexes consistent. It does not
+know the log.
 
-States: PROBE (the agreement is not known: one append at a time, then silence until an answer or
-a heartbeat's answer), REPLICATE (appends are sent ahead, within a window), SNAPSHOT (nothing
-until the snapshot has arrived).
+States: PROBE (the match index is unknown: one append, then a pause until a reply to it or to a
+heartbeat), REPLICATE (appends are pipelined within a window), SNAPSHOT (nothing is sent until the
+snapshot has arrived).
 
-Invariants: `match < next`; `match` never falls while one leader leads; the window holds the
-last indexes of unanswered appends, ascending, and `inflight_bytes` is the sum of its sizes.
+Invariants: `match < next`; `match` never decreases under one leader; the window holds the last
+indexes of in-flight appends, ascending, and `inflight_bytes` is the sum of their sizes.
 
 Thesis: 10.2.1 (pipelining).
 """
@@ -34,7 +34,7 @@ SNAPSHOT: Final = ProgressState.SNAPSHOT
 
 
 class Progress:
-    """The marks of one other member."""
+    """The replication state of one other member."""
 
     __slots__ = (
         "active_tick",
@@ -61,13 +61,13 @@ class Progress:
         self.match = 0
         self.next = next_index
         self.state = PROBE
-        self.paused = False  # PROBE: an unanswered append is out
+        self.paused = False  # PROBE: an append is in flight
         self.snapshot_index = 0  # SNAPSHOT: which one was sent
-        self.commit_sent = 0  # the highest commit index told by an append
+        self.commit_sent = 0  # the highest commit index sent in an append
         self.read_round = 0  # the last read round confirmed
-        self.active_tick = now_tick  # when it was last heard, or its leader began to lead
-        self.heard = False  # whether it has answered this leader at all
-        self.retry_tick = now_tick - 1  # when a heartbeat's answer last made it go on
+        self.active_tick = now_tick  # its last reply, or the start of this leadership
+        self.heard = False  # it has replied to this leader at least once
+        self.retry_tick = now_tick - 1  # when a heartbeat reply last triggered a retry
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.inflight: deque[tuple[int, int]] = deque()
@@ -80,7 +80,7 @@ class Progress:
         return self.state is PROBE and not self.paused
 
     def sent(self, last: int, size: int) -> None:
-        """Entries up to `last` were sent ahead (REPLICATE)."""
+        """Entries up to `last` were pipelined (REPLICATE)."""
         self.next = last + 1
         self.inflight.append((last, size))
         self.inflight_bytes += size
@@ -96,12 +96,12 @@ class Progress:
             self.inflight_bytes -= inflight.popleft()[1]
 
     def free_one(self) -> None:
-        """Forget the oldest unanswered append if the window is full: its answer may be lost."""
+        """Forget the oldest in-flight append if the window is full: its reply may be lost."""
         if self.inflight and not self.may_send():
             self.inflight_bytes -= self.inflight.popleft()[1]
 
     def probe(self, next_index: int, *, paused: bool = False) -> None:
-        """Look for the agreement from `next_index` down."""
+        """Search for the match index from `next_index` down."""
         self._forget_window()
         self.state = PROBE
         self.commit_sent = 0  # the last messages to it may be lost
@@ -109,7 +109,7 @@ class Progress:
         self.next = max(next_index, self.match + 1)
 
     def replicate(self) -> None:
-        """The agreement is known: send ahead."""
+        """The match index is known: start pipelining."""
         self._forget_window()
         self.state = REPLICATE
         self.paused = False

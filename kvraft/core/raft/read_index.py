@@ -1,13 +1,13 @@
-"""Linearizable reads without the log: the requests that wait for a round of heartbeats.
+"""ReadIndex: linearizable reads that wait for a heartbeat round instead of a log entry.
 
-LeaderReads batches requests into rounds: a round carries the commit index of its start and is
-confirmed once a majority answered a heartbeat of that round or a later one; so every request
-of the round saw a leader that was still one *after* the request came in. ForwardedReads keeps
-what a follower asked of its leader, one request for all reads that came in together, until
-it is answered or the leader changes. Neither sends anything nor knows terms.
+LeaderReads batches requests into rounds. A round carries the commit index at its start and is
+confirmed once a majority has replied to a heartbeat of that round or a later one, so the leader
+still led *after* each of its requests arrived. ForwardedReads keeps a follower's requests to its
+leader, one for all reads that arrived together, until the reply comes or the leader changes.
+Neither sends anything or knows terms.
 
-The number of a forwarded request starts at random: an answer that was on its way when a member
-restarted must not answer a request of the restarted one.
+The number of a forwarded request starts at random: a reply that was in flight during a restart must
+not match a request of the restarted member.
 
 Thesis: 6.4 (steps 1-5), 6.4 last paragraph (followers).
 """
@@ -21,14 +21,14 @@ from kvraft.core.raft.limits import MAX_WAITING_READS
 
 
 class ReadRequester(NamedTuple):
-    """The member that asked (0: this one's driver), and its number."""
+    """The requesting member (0: this one's driver), and its number for the request."""
 
     member: int
     ctx: int
 
 
 class ReadRound(NamedTuple):
-    """Requests that one confirmation answers with one index."""
+    """Requests that one confirmation completes with one index."""
 
     number: int
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
@@ -36,7 +36,7 @@ class ReadRound(NamedTuple):
 
 
 class LeaderReads:
-    """The read requests on a leader; made anew for each time of leadership."""
+    """The read requests on a leader; created for each term of leadership."""
 
     __slots__ = ("number", "rounds", "waiting", "_remote")
 
@@ -63,7 +63,7 @@ class LeaderReads:
         return self.number
 
     def confirmed(self, number: int) -> list[ReadRound]:
-        """A majority answered round `number`: that round and all before it are done."""
+        """A majority has confirmed round `number`: return it and all earlier rounds."""
         done: list[ReadRound] = []
         rounds = self.rounds
         while rounds and rounds[0].number <= number:
@@ -74,7 +74,7 @@ class LeaderReads:
         return done
 
     def local_requests(self) -> list[int]:
-        """The numbers of all unanswered requests of this member's driver."""
+        """The numbers of all pending requests of this member's driver."""
         pending = [request for round_ in self.rounds for request in round_.requests]
         pending += self.waiting
         return [request.ctx for request in pending if not request.member]
@@ -91,18 +91,18 @@ class ForwardedReads:
         self._number = first_number
 
     def batch(self) -> int:
-        """The number of a new request that stands for everything that waits."""
+        """Combine all waiting reads into one request, and return its number."""
         self._number += 1
         self.sent[self._number] = self.waiting
         self.waiting = []
         return self._number
 
     def take_reads(self, number: int) -> list[int]:
-        """The reads that an answer to request `number` answers; none if it was given up."""
+        """Remove and return the reads of request `number`; none if they were dropped."""
         return self.sent.pop(number, [])
 
     def take_all(self) -> list[int]:
-        """All unanswered reads, which are forgotten."""
+        """Remove and return all pending reads."""
         pending = [ctx for batch in self.sent.values() for ctx in batch]
         pending += self.waiting
         self.sent.clear()

@@ -1,7 +1,7 @@
-"""The work that the core gives to its driver after a step, and the role of a member.
+"""The work that the core gives its driver after a step, and the role of a member.
 
-Plain values: the core fills them, the driver carries them out. `messages` may leave at once;
-`persist.after` only once the rest of that persist is durable; `committed` is durable here and
+Plain values: the core fills them, the driver executes them. `messages` may be sent at once,
+`persist.after` only once the rest of that Persist is durable. `committed` is durable here and
 committed in the cluster, in order, each entry once.
 
 Thesis: 10.2.1 (writing to the leader's disk in parallel).
@@ -39,7 +39,7 @@ class Persist(NamedTuple):
 
 
 class ReadState(NamedTuple):
-    """Once `index` is applied, the local state answers the reads of `ctx`."""
+    """Once `index` is applied, the local state can serve the reads of `ctx`."""
 
     ctx: int
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used

@@ -1,13 +1,12 @@
-"""Replication: the way of a leader's log to its followers.
+"""Log replication from a leader to its followers.
 
-Plain functions over the state of a RaftCore, which owns the state and calls them: the leader's
-appends, heartbeats, snapshots, commit rule, read rounds and hand-over; the follower's
-side of each. They touch no disk: an acceptance is promised, and the core lets it leave when the
-entries are durable.
+Plain functions over the state of a RaftCore, which calls them: the leader's appends, heartbeats,
+snapshots, commit rule, read rounds and leadership transfer, and the follower's side of each. They
+touch no disk: the core holds an acknowledgement back until its entries are durable.
 
-Invariants: commit covers only entries that are durable on a majority, the leader included, and
-only counts at an entry of the leader's own term; it never falls. A heartbeat never tells a
-commit index beyond the entries that its receiver has acknowledged.
+Invariants: the commit index covers only entries that are durable on a majority (the leader's copy
+counts only once durable), advances only to an entry of the leader's own term, and never decreases.
+A heartbeat never carries a commit index beyond what its receiver has acknowledged.
 
 Paper: 5.3, 5.4.2, section 7. Thesis: 3.10, 6.2, 6.4, 10.2.1.
 """
@@ -43,7 +42,7 @@ LEADER: Final = Role.LEADER
 
 
 def send_to_all(core: RaftCore) -> None:
-    """Send each member its news: entries, or at least the commit index."""
+    """Send each member the entries it lacks, or at least the commit index."""
     core.send_pending = False
     for progress in core.progress.values():
         send_append(core, progress)
@@ -52,7 +51,7 @@ def send_to_all(core: RaftCore) -> None:
 def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False) -> None:
     """Send the entries that this member lacks, as far as its window allows.
 
-    `even_empty`: ask for an answer even if there is nothing to tell.
+    `even_empty`: solicit a reply even if there is nothing new.
     """
     log = core.log
     commit = core.commit
@@ -80,7 +79,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
                 core.term,
                 previous,
                 log.term_at(previous),
-                progress.commit_sent,  # a probe without entries tells nothing new: it is answered
+                progress.commit_sent,  # an empty probe carries nothing new, so it gets a reply
                 entries,
                 round_ if round_ > progress.read_round else 0,
             )
@@ -97,7 +96,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
 def _send_snapshot(core: RaftCore, progress: Progress) -> None:
     """The log does not reach back far enough: send the latest snapshot instead.
 
-    Not to a member that has been silent: it could not take it, and it costs much.
+    Not to an unresponsive member: the transfer is expensive and would fail.
     """
     if core.ticks - progress.active_tick >= core.settings.election_ticks:
         return
@@ -109,7 +108,7 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
 
 
 def send_heartbeats(core: RaftCore) -> None:
-    """Tell everyone that the leader is there, with the current read round and context."""
+    """Send every member a heartbeat with the current read round and context."""
     reads = core.leader_reads
     assert reads is not None
     core.heartbeat_elapsed = 0
@@ -123,7 +122,7 @@ def send_heartbeats(core: RaftCore) -> None:
 
 
 def tick_leader(core: RaftCore) -> None:
-    """One tick of a leader: check its majority, its hand-over, its heartbeats."""
+    """One tick of a leader: check-quorum, the transfer timeout, and heartbeats."""
     peers = core.voter_peers
     if peers and core.settings.check_quorum:
         heard = [progress.active_tick for progress in peers]
@@ -148,7 +147,7 @@ def tick_leader(core: RaftCore) -> None:
         core.heartbeat_elapsed = 0
 
 
-# --- the leader hears ------------------------------------------------------------------
+# --- the leader receives ---------------------------------------------------------------
 
 
 def advance_commit(core: RaftCore) -> None:
@@ -166,7 +165,7 @@ def advance_commit(core: RaftCore) -> None:
 
 
 def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
-    """A member accepted or refused an append (or a snapshot)."""
+    """A member accepted or rejected an append (or a snapshot)."""
     progress = core.progress.get(message.sender)
     if progress is None:
         return
@@ -199,14 +198,14 @@ def _handle_rejection(core: RaftCore, progress: Progress, message: AppendReply) 
     if progress.state is SNAPSHOT or rejected <= progress.match:
         return
     if progress.state is PROBE and rejected != progress.next - 1:
-        return  # an answer to an earlier probe
+        return  # a reply to an earlier probe
     hint = core.log.last_not_after_term(message.hint_index, message.hint_term)
     progress.probe(min(rejected, hint + 1))
     send_append(core, progress, even_empty=True)
 
 
 def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
-    """The member is there: go on with appends that waited for a lost answer."""
+    """The member is alive: resume appends that waited for a lost reply."""
     progress = core.progress.get(message.sender)
     if progress is None:
         return
@@ -216,7 +215,7 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
         progress.read_round = message.read_round
         confirm_reads(core)
     if progress.retry_tick == core.ticks:
-        return  # read rounds are answered far more often than there is anything to mend
+        return  # read rounds cause far more replies than retries are needed
     progress.retry_tick = core.ticks
     progress.paused = False
     if progress.match < core.log.last or progress.state is PROBE:
@@ -225,7 +224,7 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
 
 
 def snapshot_outcome(core: RaftCore, member: int, ok: bool) -> None:
-    """The transfer of a snapshot ended; go on with the next heartbeat's answer."""
+    """The transfer of a snapshot has ended; resume at the next heartbeat reply."""
     progress = core.progress.get(member)
     if progress is None or progress.state is not SNAPSHOT:
         return
@@ -233,22 +232,22 @@ def snapshot_outcome(core: RaftCore, member: int, ok: bool) -> None:
 
 
 def handle_snapshot_report(core: RaftCore, message: SnapshotReport) -> None:
-    """The receiver of a snapshot tells how its transfer ended."""
+    """The receiver of a snapshot reports how its transfer ended."""
     snapshot_outcome(core, message.sender, message.ok)
 
 
-# --- hand-over -------------------------------------------------------------------------
+# --- leadership transfer ---------------------------------------------------------------
 
 
 def transfer_if_caught_up(core: RaftCore) -> None:
-    """Tell the chosen successor to start its election once it has the whole log."""
+    """Send TimeoutNow to the chosen successor once it has the whole log."""
     progress = core.progress[core.transferee]
     if progress.match == core.log.last:
         core.messages.append(TimeoutNow(progress.member, core.member_id, core.term))
 
 
 def best_successor(core: RaftCore) -> Progress | None:
-    """The voter with the longest acknowledged log among those heard of recently."""
+    """The recently active voter with the longest acknowledged log."""
     oldest = core.ticks - core.settings.election_ticks
     alive = [progress for progress in core.voter_peers if progress.active_tick > oldest]
     return max(alive, key=lambda progress: progress.match, default=None)
@@ -258,7 +257,7 @@ def best_successor(core: RaftCore) -> Progress | None:
 
 
 def start_read_round(core: RaftCore) -> None:
-    """Ask everyone whether this member still leads, for all reads that wait."""
+    """Start a heartbeat round that confirms the leadership for all waiting reads."""
     reads = core.leader_reads
     assert reads is not None
     assert core.commit >= core.term_start_index, "a read before the first commit of the term"
@@ -270,7 +269,7 @@ def start_read_round(core: RaftCore) -> None:
 
 
 def confirm_reads(core: RaftCore) -> None:
-    """Answer the reads of every round that a majority has confirmed."""
+    """Complete the reads of every round that a majority has confirmed."""
     reads = core.leader_reads
     if reads is None or not reads.rounds:
         return
@@ -294,7 +293,7 @@ def handle_read_request(core: RaftCore, message: ReadRequest) -> None:
 
 
 def handle_append(core: RaftCore, message: Append) -> None:
-    """Take over entries whose predecessor matches; refuse others with a hint."""
+    """Accept entries whose predecessor matches; reject others with a hint."""
     leader = message.sender
     election.note_leader_contact(core, leader)
     log = core.log
@@ -320,14 +319,14 @@ def handle_append(core: RaftCore, message: Append) -> None:
     if message.commit > core.commit and last > core.commit:
         core.commit = min(message.commit, last)
         if not message.entries:
-            return  # the leader does not wait for an answer to this news
+            return  # the leader expects no reply to a bare commit index
     core.send_after_persist(AppendReply(leader, core.member_id, core.term, last, True, 0, 0))
 
 
 def handle_heartbeat(core: RaftCore, message: Heartbeat) -> None:
-    """The leader is there, and tells a commit index that this member has acknowledged.
+    """Take the leader's commit index, which this member has acknowledged before.
 
-    Raises DataLost if this member's log does not reach there.
+    Raises DataLost if this member's log does not reach that far.
     """
     election.note_leader_contact(core, message.sender)
     commit = message.commit
@@ -361,6 +360,6 @@ def handle_install_snapshot(core: RaftCore, message: InstallSnapshot) -> None:
 
 
 def handle_read_reply(core: RaftCore, message: ReadReply) -> None:
-    """The leader answered; answers to questions given up are ignored."""
+    """Complete forwarded reads; replies to dropped requests are ignored."""
     index = message.index
     core.reads += [ReadState(ctx, index) for ctx in core.forwarded.take_reads(message.ctx)]

@@ -1,15 +1,15 @@
-"""Checks that a client may still make its write when the leader appends it to the log.
+"""The leader's check that a write is still authorized when it is appended to the log.
 
-A member judges its clients by the users and roles that it has applied, and it may be far behind:
-cut off, paused, or just started. So a write carries the last entry that its member had applied, and
-the records that the judgement rests on (`auth.authversion`). The leader, whose log ends where the
-write is to stand, appends it only if none of these records has changed in between, applied or not.
+A member authorizes clients by the users and roles it has applied, and it may be far behind:
+partitioned, paused or just started. So a write carries its member's applied index and the set of
+auth records used (`auth/permission.py`). The leader appends it only if none of those records has
+changed in its log since that index, applied or not.
 
-The entries before a write never change, so this is decided for good when it is appended, and the
-log need not hold the judgement. A leader does not search the entries that it has inherited: a
-judgement from before its own first entry counts as outdated.
+The entries before a write never change, so the decision is final and the log need not store the
+authorization. A leader does not search inherited entries: an authorization older than its term's
+first entry counts as outdated.
 
-No I/O. Invariant: no entry follows a change of auth that its judgement did not know of.
+Invariant: no entry follows an auth change that its authorization did not take into account.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ _BELOW_RECORDS: Final = RECORDS + b"/"
 
 
 class Authorization(NamedTuple):
-    """The judgement that allowed a write, or all writes of a batch."""
+    """The state under which a write, or a batch of writes, was authorized."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
     """The last entry that the member had applied."""
-    record_bit: int
-    """The records that it rests on; 0: the program itself writes, without a judge."""
+    records: int
+    """Bit set of the auth records used; 0: an internal write, which has no authorizer."""
 
 
 NO_AUTHORIZATION: Final = Authorization(0, 0)
 
 
 class AuthorizedChange:
-    """The last entry that the member had applied."""
+    """Base of pending writes and membership changes; starts with `NO_AUTHORIZATION`."""
 
     __slots__ = ("authorizer", "auth_index", "auth_records")
 
@@ -53,7 +53,7 @@ class AuthorizedChange:
     auth_records: int
 
     def set_authorizer(self, authorizer: Authorizer, index: int) -> None:
-        """`authorizer` has allowed it by the records that this member had applied up to `index`."""
+        """Record that `authorizer` permitted it under the state applied up to `index`."""
         self.authorizer = authorizer
         self.auth_index = index
         self.auth_records = authorizer.auth_records
@@ -69,10 +69,9 @@ class AuthChanges:
         self._changed = [0] * RECORD_BITS  # the index of the last change, by the bit of the record
 
     def since(self, authorization: Authorization) -> int:
-        """The index of a change that the judgement did not know of; 0 if it still holds.
+        """Return the index of a change that outdates the authorization, or 0 if it still holds.
 
-        A leader asks before it appends the write. A new judgement has to know the log up to this
-        index.
+        The leader calls it before appending. Reauthorization must wait until that index is applied.
         """
         index, bits = authorization
         if not bits:

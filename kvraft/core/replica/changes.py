@@ -1,18 +1,18 @@
-"""Changes of the membership on their way from a client to the log, each at most once.
+"""Membership changes on their way from a client to the log, each appended at most once.
 
-The member that a client asked keeps the change (`PendingChanges`). It gives its changes to the
-leader, one at a time and tagged with the leader's term, and repeats a frame that goes unanswered.
-The leader (`LeaderChanges`) takes each number of a member once per term, waits until the change
-before is applied, looks for objections, and appends it or refuses it. A client is answered when its
-change is applied where it asked; a refusal is definite. Changes that got lost with a leader are
-settled like writes: once an entry of a higher term has been applied, nothing that was given to an
-older leader can follow.
+The member that received the request keeps the change (`PendingChanges`). It sends its changes to
+the leader one at a time, tagged with the leader's term, and resends a frame that gets no reply. The
+leader (`LeaderChanges`) takes each number of a member once per term, waits until the previous
+change is applied, validates the change, and appends or rejects it. The client gets its response
+when its own member applies the change; a rejection is definite. Changes lost with a leader are
+settled like writes: once an entry of a higher term is applied, nothing sent to an older leader can
+follow.
 
-An objection that rests on the records is only told after a round of heartbeats has confirmed that
-the leader's records are not out of date. A leader that is to be removed hands over first, and lets
-its successor do it. Learners are promoted here, too, between the clients' changes.
+A validation error based on the records is reported only after a heartbeat round has confirmed that
+the leader's records are current. A leader that is to be removed first transfers leadership and lets
+its successor remove it. Learners are promoted here too, between client changes.
 
-No I/O: time comes with the calls, frames are handed out.
+No I/O: the caller passes in the time and sends the frames.
 """
 
 from __future__ import annotations
@@ -48,10 +48,10 @@ if TYPE_CHECKING:
     from kvraft.core.replica.reads import Barrier
 
 NOT_SENT = 0
-"""The term of a change that no leader has been given, or that is certainly lost."""
+"""The term of a change that no leader has been sent, or that is certainly lost."""
 RESEND_TICKS = 3
 SAFETY_WAIT_TICKS = 3
-"""How long a change waits until it is safe: connected members have answered the leader by then."""
+"""Ticks that an unsafe change waits: connected members have replied to the leader by then."""
 
 _KINDS = {
     ChangeKind.ADD: ConfChangeKind.ADD_LEARNER,
@@ -61,7 +61,7 @@ _KINDS = {
 
 
 class ChangeRequest(NamedTuple):
-    """A follower asks the leader of `term` for a change; numbers of one sender only rise."""
+    """A member's request to the leader of `term`; the numbers of one sender only increase."""
 
     to: int
     sender: int
@@ -72,11 +72,11 @@ class ChangeRequest(NamedTuple):
     context: bytes
     auth_index: int = 0
     auth_records: int = 0
-    """Its judgement (see `authchecks`), which the first release does not know."""
+    """Its `Authorization`; the first release does not know these fields."""
 
 
 class ChangeReply(NamedTuple):
-    """`verdict` 0: the change is in the log. Otherwise the ChangeRefusal, or LATER: not now."""
+    """The leader's reply; `verdict` is a ChangeVerdict or the value of a ChangeRejection."""
 
     to: int
     sender: int
@@ -87,12 +87,11 @@ class ChangeReply(NamedTuple):
 
 
 class ChangeVerdict(IntEnum):
-    """Values of `ChangeReply.verdict` that are no ChangeRefusal."""
+    """Values of `ChangeReply.verdict` other than those of ChangeRejection."""
 
     APPENDED = 0
     OUTDATED = 253
-    """The judgement is out of date; the text is the index up to which a new one has to know the
-    log."""
+    """The authorization is outdated; the text is the log index to apply before reauthorizing."""
     TIMED_OUT = 254
     OVERLOADED = 255
 
@@ -101,21 +100,21 @@ CHANGE_VERDICTS = frozenset((*ChangeVerdict, *(reason.value for reason in Change
 
 
 class ChangeView(Protocol):
-    """The replica, as the changes need it."""
+    """The part of `Replica` that membership changes need."""
 
     members: dict[int, MemberInfo]
     disk_full: bool
     auth_changes: AuthChanges
 
     def is_removed(self, member_id: int) -> bool:
-        """Whether a member has been removed for good."""
+        """True if the member has been removed permanently."""
 
     def read_barrier(self, done: Barrier) -> None:
         """Confirm that the applied entries are not out of date."""
 
 
 class WaitingChange(AuthorizedChange):
-    """A change whose client waits for the answer; `request` is the number in its context."""
+    """A change whose client awaits the response; `request` is the number in its context."""
 
     __slots__ = ("change", "created_ns", "done", "held", "request", "term")
 
@@ -125,7 +124,7 @@ class WaitingChange(AuthorizedChange):
         self.done = done
         self.created_ns = created_ns
         self.term = NOT_SENT
-        self.held = False  # until it may be judged again
+        self.held = False  # until it can be reauthorized
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
 
@@ -133,7 +132,7 @@ class WaitingChange(AuthorizedChange):
 def prepare(
     change: MemberChange, request: int, unix_seconds: int
 ) -> ConfChange | MemberChangeError:
-    """The entry for a client's wish, with the id of a new member."""
+    """Build the log entry for a client's request, including the id of a new member."""
     urls: tuple[str, ...] = ()
     if change.kind is not ChangeKind.REMOVE:
         try:
@@ -155,25 +154,25 @@ class PendingChanges:
     def __init__(self, member_id: int, incarnation: int) -> None:
         self._member_id = member_id
         self.waiting: dict[int, WaitingChange] = {}
-        self._sent: WaitingChange | None = None  # the leader has it, and has not answered yet
+        self._sent: WaitingChange | None = None  # sent to the leader, no reply yet
         self._number = incarnation << 20
         self._quiet_ticks = 0
 
     def is_full(self) -> bool:
-        """Whether further changes have to be refused."""
+        """True if further changes must be rejected."""
         return len(self.waiting) >= limits.MAX_WAITING_CHANGES
 
     def add(self, waiting: WaitingChange) -> None:
-        """Take in a new change, or one that was withdrawn."""
+        """Add a new or withdrawn change."""
         waiting.held = False
         self.waiting[waiting.request] = waiting
 
     def withdraw(self, waiting: WaitingChange) -> bool:
-        """Forget a change that is certainly not in any log; False if it has been answered."""
+        """Forget a change that is certainly not in any log; False if already completed."""
         return self.waiting.pop(waiting.request, None) is not None
 
     def has_next(self) -> bool:
-        """Whether there is a change that may be given to a leader now."""
+        """True if a change can be sent to a leader now."""
         if self._sent is not None or not self.waiting:
             return False
         return any(map(_is_next, self.waiting.values()))
@@ -188,44 +187,44 @@ class PendingChanges:
         return self._frame(waiting, leader)
 
     def tick(self, leader: int, term: int) -> list[ChangeRequest]:
-        """Repeat a request that has gone unanswered for a few heartbeats."""
-        given = self._sent
-        if given is None or given.term != term or leader == 0:
+        """Resend a request that has had no reply for a few heartbeats."""
+        sent = self._sent
+        if sent is None or sent.term != term or leader == 0:
             return []
         self._quiet_ticks += 1
         if self._quiet_ticks % RESEND_TICKS:
             return []
-        return [self._frame(given, leader)]
+        return [self._frame(sent, leader)]
 
     def handle_reply(self, reply: ChangeReply) -> WaitingChange | None:
-        """Take the leader's answer to the change that it was given last.
+        """Handle the leader's reply to the change sent last.
 
-        Returns the change if it has to be judged again; it is held until then.
+        Returns the change if it must be reauthorized; it is held until then.
         """
-        given = self._sent
-        if given is None or reply.number != self._number or reply.term != given.term:
+        sent = self._sent
+        if sent is None or reply.number != self._number or reply.term != sent.term:
             return None
         self._sent = None
         if reply.verdict == ChangeVerdict.OUTDATED:
-            given.term = NOT_SENT
-            given.held = True
-            return given
+            sent.term = NOT_SENT
+            sent.held = True
+            return sent
         if reply.verdict == ChangeVerdict.APPENDED:
             return None
         if reply.verdict == ChangeVerdict.TIMED_OUT:
-            self._end(given, Unavailable("etcdserver: request timed out", definite=True))
+            self._complete(sent, Unavailable("etcdserver: request timed out", definite=True))
         elif reply.verdict == ChangeVerdict.OVERLOADED:
-            self._end(given, Unavailable("etcdserver: too many requests", definite=True))
+            self._complete(sent, Unavailable("etcdserver: too many requests", definite=True))
         else:
             text = reply.text.decode("utf-8", "replace")
-            self._end(given, MemberChangeError(ChangeRejection(reply.verdict), text))
+            self._complete(sent, MemberChangeError(ChangeRejection(reply.verdict), text))
         return None
 
     def applied(self, request: int, change: ConfChange, outcome: ChangeOutcome) -> None:
-        """An entry has been applied: answer its client if it is one of ours."""
+        """Complete the change that this applied entry belongs to, if it is one of ours."""
         waiting = self.waiting.get(request)
         if waiting is not None and waiting.change == change:
-            self._end(waiting, outcome)
+            self._complete(waiting, outcome)
 
     def requeue_lost(self, applied_term: int) -> None:
         """An entry of `applied_term` was applied: nothing tagged lower can follow any more."""
@@ -242,24 +241,24 @@ class PendingChanges:
                 continue
             member, kind = waiting.change.member, waiting.change.kind
             if kind == ConfChangeKind.ADD_LEARNER and member in view.members:
-                self._end(waiting, view.members[member])
+                self._complete(waiting, view.members[member])
             elif kind == ConfChangeKind.REMOVE and view.is_removed(member):
-                self._end(waiting, None)
+                self._complete(waiting, None)
             else:
-                self._end(waiting, unknown)
+                self._complete(waiting, unknown)
 
-    def give_up(self, created_before_ns: int, outcome: Callable[[int, bool], Unavailable]) -> None:
-        """Answer the changes that are older than this."""
+    def expire(self, created_before_ns: int, outcome: Callable[[int, bool], Unavailable]) -> None:
+        """Fail the changes created before this time."""
         for waiting in list(self.waiting.values()):
             if waiting.created_ns <= created_before_ns:
-                self._end(waiting, outcome(waiting.created_ns, waiting.term == NOT_SENT))
+                self._complete(waiting, outcome(waiting.created_ns, waiting.term == NOT_SENT))
 
     def fail_all(self, outcome: Unavailable) -> None:
-        """Answer everything that still waits, as the member stops."""
+        """Fail all pending changes, because the member stops."""
         for waiting in list(self.waiting.values()):
-            self._end(waiting, outcome)
+            self._complete(waiting, outcome)
 
-    def _end(self, waiting: WaitingChange, outcome: ChangeOutcome) -> None:
+    def _complete(self, waiting: WaitingChange, outcome: ChangeOutcome) -> None:
         del self.waiting[waiting.request]
         if self._sent is waiting:
             self._sent = None
@@ -305,11 +304,11 @@ class _QueuedChange:
         self.confirmed = False  # that round has ended
         self.held = False  # until the next tick
         self.wait_ticks = SAFETY_WAIT_TICKS
-        self.transferred = False  # the leader that it removes has tried to hand over
+        self.transferred = False  # the leader that it removes has tried a transfer
 
 
 class LeaderChanges:
-    """The leader's side: the changes that members have given to it in its term."""
+    """The leader's side: the changes that members have sent to it in its term."""
 
     def __init__(self, core: RaftCore, view: ChangeView, *, strict: bool) -> None:
         self._core = core
@@ -321,10 +320,10 @@ class LeaderChanges:
         self.replies: list[ChangeReply] = []
 
     def take(self, frame: ChangeRequest, now_ns: int) -> None:
-        """A change from a member, maybe not for the first time; its answer may come later."""
+        """Queue a member's change, which may be a duplicate; the reply may come later."""
         core = self._core
         if core.role is not Role.LEADER or core.term != frame.term:
-            return  # the log will tell its sender that this leader is gone
+            return  # the sender learns from the log that this leader is gone
         if self._term != frame.term:
             self._begin(frame.term)
         number, reply = self._handled.get(frame.sender, (0, None))
@@ -337,17 +336,17 @@ class LeaderChanges:
         queued = _QueuedChange(frame, change, context or ChangeContext(), now_ns)
         self._handled[frame.sender] = (frame.number, None)
         if context is None or len(self.queue) >= limits.MAX_QUEUED_CHANGES:
-            self._settle(queued, ChangeVerdict.OVERLOADED)
+            self._reply(queued, ChangeVerdict.OVERLOADED)
         else:
             self.queue.append(queued)
 
-    def tick(self, given_up_ns: int) -> None:
+    def tick(self, expired_ns: int) -> None:
         """Time out old changes, and promote learners that have caught up."""
         if self._core.role is not Role.LEADER:
             self.queue.clear()
             return
-        while self.queue and self.queue[0].since_ns <= given_up_ns:
-            self._settle(self.queue.popleft(), ChangeVerdict.TIMED_OUT)
+        while self.queue and self.queue[0].since_ns <= expired_ns:
+            self._reply(self.queue.popleft(), ChangeVerdict.TIMED_OUT)
         if not self.queue:
             self._promote()
         elif self.queue[0].held:
@@ -356,11 +355,11 @@ class LeaderChanges:
             self.queue[0].wait_ticks -= 1
 
     def has_work(self) -> bool:
-        """Whether `work` would come further."""
+        """True if `work` would make progress."""
         return bool(self.replies) or (bool(self.queue) and self._can_proceed())
 
     def work(self) -> list[ChangeReply]:
-        """Append or refuse changes as far as possible. Returns the answers."""
+        """Append or reject changes as far as possible. Returns the replies."""
         while self._can_proceed():
             self._handle(self.queue[0])
         replies, self.replies = self.replies, []
@@ -392,7 +391,7 @@ class LeaderChanges:
         )
         if changed_at:
             self.queue.popleft()
-            self._settle(head, ChangeVerdict.OUTDATED, b"%d" % changed_at)
+            self._reply(head, ChangeVerdict.OUTDATED, b"%d" % changed_at)
             return
         rejection = membership.validation_error(
             self._view.members, self._view.is_removed, change, head.context
@@ -421,23 +420,23 @@ class LeaderChanges:
             self._reject(head, MemberChangeError(ChangeRejection.NOT_SAFE, str(error)))
             return
         self.queue.popleft()
-        self._settle(head, ChangeVerdict.APPENDED)
+        self._reply(head, ChangeVerdict.APPENDED)
 
     def _confirm(self, head: _QueuedChange) -> None:
-        """Ask whether this is still the leader, and its records thus not out of date."""
+        """Confirm that this member still leads, so that its records are current."""
 
         def done(failure: Unavailable | None) -> None:
             head.confirming = False
             head.confirmed = True
             if failure is not None and self.queue and self.queue[0] is head:
                 self.queue.popleft()
-                self._settle(head, ChangeVerdict.TIMED_OUT)
+                self._reply(head, ChangeVerdict.TIMED_OUT)
 
         head.confirming = True
         self._view.read_barrier(done)
 
     def _try_transfer(self, head: _QueuedChange) -> bool:
-        """Try once to let another voter lead, and remove this one. Returns whether it is asked."""
+        """Try once to transfer leadership before this leader's removal. True if it has begun."""
         if head.transferred:
             return False
         head.transferred = True
@@ -449,21 +448,21 @@ class LeaderChanges:
 
     def _reject(self, head: _QueuedChange, rejection: MemberChangeError) -> None:
         self.queue.popleft()
-        self._settle(head, rejection.reason.value, rejection.text.encode())
+        self._reply(head, rejection.reason.value, rejection.text.encode())
 
-    def _settle(self, queued: _QueuedChange, verdict: int, text: bytes = b"") -> None:
+    def _reply(self, queued: _QueuedChange, verdict: int, text: bytes = b"") -> None:
         frame = queued.frame
         reply = ChangeReply(
             frame.sender, self._core.member_id, frame.term, frame.number, int(verdict), text
         )
-        # If the client gave this change up, its member may have sent a later one, which waits here:
-        # forgetting that it has been seen would let its repetition in as a change of its own.
+        # If this change timed out, its member may have sent a later one, which is queued here.
+        # Forgetting that one's number would admit its duplicate as a new change.
         if self._handled[frame.sender][0] == frame.number:
             self._handled[frame.sender] = (frame.number, reply)
         self.replies.append(reply)
 
     def _promote(self) -> None:
-        """Let a learner vote that could keep up with the others."""
+        """Promote a learner that has caught up."""
         core = self._core
         if core.log.configs or self._view.disk_full:
             return

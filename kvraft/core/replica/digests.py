@@ -1,11 +1,11 @@
-"""The comparison of the members' data: its frames, and its verdict.
+"""The corruption check: its frames, and the comparison of the members' digests.
 
-The leader puts a CHECK into the log. Each member that applies it takes the digest of its store
-exactly there and reports it to the leader, which compares. Equal logs make equal stores, so a
-difference means broken memory, a broken disk that no checksum noticed, or a defect of this program.
-The majority is right. Without one nothing is certain.
+The leader appends a CHECK. Each member computes the digest of its store at exactly that entry and
+reports it to the leader, which compares. Equal logs give equal stores, so a difference means faulty
+memory, disk corruption that no checksum caught, or a bug. The majority is taken to be right;
+without a majority there is no verdict.
 
-No I/O: `server/corruption.py` takes the digests and runs the comparisons.
+No I/O: `server/corruption.py` computes the digests and runs the checks.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class DigestComparison(NamedTuple):
 
 
 def compare_digests(digests: Mapping[int, bytes], voters: Collection[int]) -> DigestComparison:
-    """Compare the digests of members by id; `voters` are all of the cluster, heard of or not."""
+    """Compare digests by member id; `voters` includes those that have not reported."""
     counts = Counter(digest for member, digest in digests.items() if member in voters)
     majority = next((d for d, count in counts.items() if 2 * count > len(voters)), None)
     if majority is None:
@@ -71,7 +71,7 @@ def compare_digests(digests: Mapping[int, bytes], voters: Collection[int]) -> Di
 
 
 class CheckListener(Protocol):
-    """Carries out the checks of a replica."""
+    """Runs the corruption checks of a replica."""
 
     def reached(self, number: int, at: int, store: Store) -> None:
         """The CHECK of this number has been applied at this index; called at exactly that time."""

@@ -1,14 +1,13 @@
 """Forwards a follower's proposals to the leader, each at most once.
 
-A follower numbers its batches within a *session* and tags them with the term of the leader it
-means. The leader takes batch n+1 only after batch n of the same session, in its own term, so
-a batch that is repeated after a lost answer is not appended twice. When it refuses one, it closes
-the session and says how far it got: everything after that was certainly not appended, and may be
-proposed again. Sessions are numbered upward from the number of the member's start, so a late
-frame of an earlier one is recognised.
+A follower numbers its batches within a *session* and tags them with the leader's term. The leader
+accepts batch n+1 only after batch n of the same session, in its own term, so a batch resent after a
+lost reply is not appended twice. When it rejects a batch, it closes the session and reports the
+last accepted number: later batches were certainly not appended and may be proposed again. Session
+numbers count up from the member's incarnation, so a late frame of an earlier session is recognized.
 
-A batch that is neither acknowledged nor refused stays open until the log decides: once an entry of
-a higher term has been applied, none with a lower term can follow (log terms are monotone).
+A batch that is neither accepted nor rejected stays open until the log decides: once an entry of a
+higher term is applied, none of a lower term can follow (log terms are monotonic).
 
 No I/O, no clock: the replica passes frames in and out.
 """
@@ -39,7 +38,7 @@ class Forward(NamedTuple):
     payloads: Sequence[bytes]
     auth_index: int = 0
     auth_records: int = 0
-    """Their judgement (see `authchecks`), which the first release does not know."""
+    """Their `Authorization`; the first release does not know these fields."""
 
 
 class ForwardVerdict(IntEnum):
@@ -49,13 +48,13 @@ class ForwardVerdict(IntEnum):
     REJECTED = 1
     """The session is closed; batches after `number` were not and will not be appended."""
     UNKNOWN_SESSION = 2
-    """Refused by a member that does not know which batches of the session it took."""
+    """Rejected by a member that does not know which batches of the session it accepted."""
     OUTDATED = 3
-    """As REFUSED, since the records that the writes were judged by have been changed."""
+    """As REJECTED, because auth records that authorized the writes have changed."""
 
 
 class ForwardReply(NamedTuple):
-    """The leader's answer: batches up to `number` are appended; the verdict on the rest."""
+    """The leader's reply: batches up to `number` are appended; `verdict` covers the rest."""
 
     to: int
     sender: int
@@ -64,7 +63,7 @@ class ForwardReply(NamedTuple):
     number: int
     verdict: int
     changed_at: int = 0
-    """Of OUTDATED: the index up to which a new judgement has to know the log."""
+    """For OUTDATED: the log index to apply before reauthorizing."""
 
 
 class _Batch:
@@ -77,7 +76,7 @@ class _Batch:
 
 
 class ForwardOutbox:
-    """The follower's side: batches sent to one leader and not answered yet."""
+    """The follower's side: batches sent to one leader that have no reply yet."""
 
     RESEND_TICKS: ClassVar = 3
 
@@ -100,7 +99,7 @@ class ForwardOutbox:
             self._open_session()
 
     def has_room(self) -> bool:
-        """Whether another batch may be sent before an answer arrives."""
+        """True if another batch may be sent before a reply arrives."""
         return len(self._in_flight) < limits.FORWARD_WINDOW_BATCHES
 
     def send(self, proposals: list[PendingWrite], timed: bool) -> Forward:
@@ -113,7 +112,7 @@ class ForwardOutbox:
         return self._frame(batch)
 
     def tick(self) -> list[Forward]:
-        """Repeat batches that have gone unanswered for a few heartbeats."""
+        """Resend batches that have had no reply for a few heartbeats."""
         if not self._in_flight:
             return []
         self._quiet_ticks += 1
@@ -123,9 +122,9 @@ class ForwardOutbox:
         return [self._frame(batch) for batch in self._in_flight]
 
     def handle_reply(self, reply: ForwardReply) -> list[PendingWrite]:
-        """Take the leader's answer; return proposals that were certainly not appended.
+        """Handle the leader's reply; return the proposals that were certainly not appended.
 
-        Those that stay uncertain remain tagged with the term.
+        Uncertain ones remain tagged with the term.
         """
         if reply.session != self._session or reply.sender != self._leader:
             return []
@@ -135,11 +134,11 @@ class ForwardOutbox:
                 self._in_flight.popleft()
         if reply.verdict == ForwardVerdict.ACCEPTED:
             return []
-        # A member that has forgotten the session may have taken its batches before it restarted:
-        # only the log can tell.
+        # A member that has forgotten the session may have appended its batches before a restart:
+        # only the log can decide.
         lost: list[PendingWrite] = []
         if reply.verdict in (ForwardVerdict.REJECTED, ForwardVerdict.OUTDATED):
-            # Those with another tag have come back already, by way of the log.
+            # Those with another tag were already requeued when the log reached a later term.
             proposals = [p for batch in self._in_flight for p in batch.proposals]
             lost = [proposal for proposal in proposals if proposal.term == self._term]
         self._open_session()
@@ -182,10 +181,10 @@ class ForwardInbox:
         self._sessions: dict[int, _Session] = {}
 
     def expects(self, frame: Forward) -> bool:
-        """Whether this batch is the next of its session and may be appended now.
+        """True if this batch is the next of its session and may be appended now.
 
-        To be asked by the leader of the frame's term only: it has seen every batch that could
-        have been appended in this term, so a session it does not know yet begins here.
+        Only the leader of the frame's term may call it: that leader has seen every batch that could
+        have been appended in the term, so an unknown session begins here.
         """
         session = self._sessions.get(frame.sender)
         if session is None or session.number < frame.session:
@@ -203,9 +202,9 @@ class ForwardInbox:
         return self._reply(frame, session.accepted, ForwardVerdict.ACCEPTED)
 
     def reject(self, frame: Forward, changed_at: int = 0) -> ForwardReply:
-        """Answer a batch that was not appended now: a repetition, or one for no leader.
+        """Reply to a batch that was not appended now: a duplicate, or one sent to a non-leader.
 
-        `changed_at`: where something has been changed that it was judged by.
+        `changed_at`: the index of an auth change that outdates it.
         """
         session = self._sessions.get(frame.sender)
         if session is None or session.number != frame.session:

@@ -1,19 +1,17 @@
-"""Bounds of a member's work, each with the reason for its number."""
+"""Limits of a member's work, each with the reason for its value."""
 
 from __future__ import annotations
 
 from typing import Final
 
 # --- proposals, forwarding, reads --------------------------------------------------------
-MAX_PENDING_BYTES: Final = 256 << 20  # of unanswered writes: a few of the largest, many others
-MAX_PENDING_PROPOSALS: Final = 16384  # unanswered writes per member: twice the connections expected
+MAX_PENDING_BYTES: Final = 256 << 20  # of pending writes: a few of the largest, many others
+MAX_PENDING_PROPOSALS: Final = 16384  # pending writes per member: twice the connections expected
 MAX_PENDING_READS: Final = 65536  # quorum reads waiting for a round; each costs little
 PROPOSAL_BATCH_ENTRIES: Final = 1024  # proposals given to the log at once: a few ms of work
-FORWARD_WINDOW_BATCHES: Final = 64  # forwarded batches without an answer, per leader
+FORWARD_WINDOW_BATCHES: Final = 64  # forwarded batches without a reply, per leader
 FORWARD_BATCH_BYTES: Final = 1 << 20  # one forwarded batch: the size of one append
-BATCH_WAIT_ITERATIONS: Final = (
-    8  # of the loop that a small batch waits: less than a sync on a good disk
-)
+BATCH_WAIT_ITERATIONS: Final = 8  # a small batch's delay: less than a sync on a good disk
 STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while keys with a TTL exist
 SYNC_INTERVAL_MS: Final = 500  # how often the leader expires keys; as etcd 2.3
 
@@ -38,5 +36,5 @@ LOG_TIME_MIN_LAG_S: Final = 0.05  # a restart drops a smaller lag, so that jitte
 LOG_TIME_LAG_S: Final = 30.0  # longer than messages are late; beyond it the wall clock was wrong
 
 # --- membership --------------------------------------------------------------------------
-MAX_WAITING_CHANGES: Final = 64  # membership changes of one member's clients without an answer
+MAX_WAITING_CHANGES: Final = 64  # pending membership changes of one member's clients
 MAX_QUEUED_CHANGES: Final = 256  # on a leader, from all members; each takes a commit to work off

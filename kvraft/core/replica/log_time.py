@@ -1,20 +1,20 @@
 """Log time: the clock by which keys expire, agreed on through the log.
 
-The leader stamps time into the log; every member expires keys when it applies a stamp, so all
-expire the same keys at the same index. Between stamps a member estimates log time by its own
-monotonic clock, which never jumps: a wall clock set forward expires nothing early.
+The leader stamps time into the log. Every member expires keys when it applies a stamp, so all
+expire the same keys at the same index. Between stamps a member estimates log time by its monotonic
+clock, so a wall clock that is set forward expires nothing early.
 
-A leader's own estimate is the right one, and its heartbeats tell it. Voters tell theirs to a
-candidate, so that a new leader continues where the last one ended. If none of them knew the time,
-the new leader may have begun too early, and TTLs count from there: a jump to the time that another
-member still knows would end them early. So that member goes back to the leader's time. The leader
-only makes up for a clock that is slow, a fiftieth faster at most.
+The leader's estimate is authoritative, and its heartbeats carry it. Voters send theirs to a
+candidate, so that a new leader continues where the last one stopped. If none of them knew the time,
+the new leader may start too early, and TTLs count from there; jumping to the later time that
+another member still has would expire them early. So that member goes back to the leader's time. The
+leader only compensates for a slow clock, by running at most 2% faster.
 
-Only a member that has heard no time since it started (the whole cluster was down) consults the wall
-clock, so that downtime counts against a TTL. If that clock was wrong, log time is ahead once it has
-been set right. It cannot go back, so it then goes a fiftieth slower on every member that sees this,
-until they agree. On slow links log time may fall behind instead. Each stamp says by how much, and
-the wall clock is believed less that: a jump to the present would end TTLs early.
+Only a member that has received no time since its start (the whole cluster was down) uses the wall
+clock, so that downtime counts against a TTL. If that clock was wrong and is corrected, log time is
+ahead. It cannot go back, so every member that sees this runs it 2% slower until the two agree. On
+slow links log time may fall behind instead. Each stamp records that lag, and a restart subtracts it
+from the wall clock: jumping to the present would expire keys early.
 
 Invariant: `now_ns` never falls below a stamp that this member has applied.
 """
@@ -32,14 +32,14 @@ _WRONG_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
 _SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
 _MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
-_PACE = 50  # it goes at most a fiftieth slower or faster than the clock: no TTL is off by 3 %
+_PACE = 50  # at most 2% slower or faster than the clock: no TTL is off by 3%
 
 
 class LogTime:
     """One member's estimate of log time, in nanoseconds since 1970."""
 
     def __init__(self, clock: Clock, last_stamp_ns: int, lag_ns: int = 0) -> None:
-        """`lag_ns`: how far the wall clock was ahead at the last stamp, as `lag_ns()` told."""
+        """`lag_ns`: how far the wall clock was ahead at the last stamp (see `lag_ns()`)."""
         self._clock = clock
         self._monotonic_ns = clock.monotonic_ns()
         self._stamp_ns = last_stamp_ns
@@ -69,7 +69,7 @@ class LogTime:
         self._slow = self.ahead_ns() > _WRONG_NS
 
     def ahead_ns(self) -> int:
-        """Log time minus wall clock; 0 until a leader has told the time."""
+        """Log time minus wall clock; 0 until a leader has sent its time."""
         return self.now_ns() - self._clock.wall_ns() if self._term else 0
 
     def lag_ns(self) -> int:
@@ -99,12 +99,12 @@ class LogTime:
             self._set(stamp_ns)
 
     def follow(self, reported_ns: int, term: int) -> None:
-        """Note the time under the leader of `term`, as it told, or one of its followers.
+        """Take in the time under the leader of `term`, reported by it or by a follower.
 
-        Each message is late by its time in the network, so as a rule only times ahead of the own
-        estimate move it. The first one of a term replaces what an earlier leader or the wall clock
-        suggested, if that is further ahead than a slow network explains: else log time would lag by
-        its delay from then on.
+        Every message is delayed by the network, so normally only a time ahead of the local estimate
+        moves it. The first report of a term also replaces an estimate from an earlier leader or the
+        wall clock that is further ahead than a slow network explains. Replacing it always would
+        make log time lag by that message's delay from then on.
         """
         if term < self._term:
             return

@@ -1,11 +1,11 @@
-"""The members of the cluster: their names and addresses, as records beside the keys.
+"""The members of the cluster: their records, the validation of changes, and removals.
 
-The consensus core knows members by id only; where they can be reached and what they are called is
-replicated in the store's records, so that it is part of snapshots. Etcd 2.3 keeps the same facts in
-a hidden part of its tree (`/0/members/<id>/...`), which is why changes move the etcd index.
+The Raft core knows members by id only. Their addresses and names are replicated in the store's
+records, and so are part of snapshots. etcd 2.3 keeps them in a hidden part of its tree
+(`/0/members/<id>/...`), which is why changes advance the etcd index.
 
-Pure functions read a membership entry, object to it, and say what it writes. Every member must come
-to the same result, so an entry that makes no sense changes nothing.
+Pure functions decode a membership entry, validate it and list its writes. Every member must reach
+the same result, so an invalid entry changes nothing.
 """
 
 from __future__ import annotations
@@ -87,14 +87,14 @@ def version_record(version: str) -> Request:
 
 
 def removal_record(member_id: int) -> bytes:
-    """The name of the record that says that a member has been removed for good."""
+    """The name of the record that marks a member as permanently removed."""
     return b"%b%x" % (_REMOVED, member_id)
 
 
 def writes_of(
     change: ConfChange, context: ChangeContext, get_record: Callable[[bytes], bytes | None]
 ) -> list[Request]:
-    """The writes of a change that has no objection; each takes one step of the index.
+    """The writes of a valid change; each advances the index by one.
 
     A member that was added or moved at run time is marked: its id does not follow from the flags.
     """
@@ -118,7 +118,7 @@ def writes_of(
 
 
 def base_record(member_id: int) -> bytes:
-    """The name of the record that says where a member can be reached."""
+    """The name of the record that holds a member's peer URLs."""
     return b"%b%x%b" % (_MEMBERS, member_id, _RAFT_ATTRIBUTES)
 
 
@@ -159,10 +159,10 @@ def members_from_records(records: Mapping[bytes, bytes]) -> dict[int, MemberInfo
 
 
 def count_lookup(stats: Stats, records: Mapping[bytes, bytes]) -> None:
-    """Count the reads that etcd 2.3 makes before it applies a change of the members.
+    """Count the reads that etcd 2.3 makes before it applies a membership change.
 
-    That makes one failed get of a fresh member. It looks for who was removed only once it has
-    found members.
+    On a fresh member that is one failed get: etcd reads the removed members only after it has found
+    members.
     """
     for prefix in (_MEMBERS, _REMOVED):
         if not any(name.startswith(prefix) for name in records):
@@ -172,12 +172,12 @@ def count_lookup(stats: Stats, records: Mapping[bytes, bytes]) -> None:
 
 
 def was_changed(records: Mapping[bytes, bytes], member_id: int) -> bool:
-    """Whether the records say that a member was added or moved while the cluster ran."""
+    """True if the member was added or moved while the cluster was running."""
     record = records.get(base_record(member_id), b"{}")
     return bool(json.loads(record).get("changed"))
 
 
-# --- objections to a change --------------------------------------------------------------
+# --- validation --------------------------------------------------------------------------
 
 
 def validation_error(
@@ -186,7 +186,7 @@ def validation_error(
     change: ConfChange,
     context: ChangeContext,
 ) -> MemberChangeError | None:
-    """Why a change of the records is impossible, in the order in which etcd 2.3 looks."""
+    """Why a change is invalid, checked in the order of etcd 2.3; None if it is valid."""
     member = change.member
     if is_removed(member):
         return MemberChangeError(ChangeRejection.REMOVED_MEMBER)
@@ -202,7 +202,7 @@ def validation_error(
 
 
 class MembershipStatus(NamedTuple):
-    """The members, as the leader sees them when it judges whether a change is safe."""
+    """The leader's view of the members, for deciding whether a change is safe."""
 
     members: Mapping[int, MemberInfo]
     voters: tuple[int, ...]
@@ -259,17 +259,25 @@ def _too_few(what: str, which: str, number: int, needed: int) -> str:
 
 
 ELECTIONS_BEFORE_LEAVING = 3
-"""Election timeouts: within two, all members that need a leader have asked for votes."""
+"""Election timeouts: within two, all members that need a leader have requested votes."""
 TICKS_BEFORE_LEAVING = 2
-"""So that answers and frames under way still leave."""
+"""Time to send the remaining responses and frames."""
 
 
 class Removals:
-    """The removals that one member knows of, others' and its own."""
+    """Decides when a removal may be reported to the removed member, and when that may stop.
+
+    A removed member was part of the majority that committed its removal, and may be the only one
+    that knows of the commit. So another member reports the removal only once the commit is on its
+    own disk. The removed member stops once every majority of the remaining voters includes one that
+    has reported it. If its own log lacks the removal, it does not know those voters, and waits a
+    few election timeouts instead. A removed member that reaches no other member keeps running and
+    responding.
+    """
 
     def __init__(self, own_id: int, election_ns: int, tick_ns: int) -> None:
         self.rejected: frozenset[int] = frozenset()
-        """Members whose removal this one has saved since its start: told, and not listened to."""
+        """Members whose removal this one has saved since its start; their frames are rejected."""
         self.own_ns: int | None = None
         """When this member learnt that it has been removed itself."""
         self._own_is_applied = False
@@ -290,33 +298,33 @@ class Removals:
             self._unsaved[member] = log_index
 
     def commit_saved(self, commit: int) -> None:
-        """It is on the disk that everything up to here is committed."""
+        """The commit index on disk has reached `commit`."""
         done = {member for member, index in self._unsaved.items() if index <= commit}
         if done:
             self._unsaved = {m: i for m, i in self._unsaved.items() if m not in done}
             self.rejected |= done
 
     def may_report(self, member: int) -> bool:
-        """Whether a removed member may be refused for what it is."""
+        """True if the removal of this member may be reported to it."""
         return member not in self._unsaved
 
-    # --- the own one --------------------------------------------------------------------
+    # --- this member --------------------------------------------------------------------
 
     def own_removal_found(self, now_ns: int) -> None:
-        """The own removal has been found in the log or in a snapshot."""
+        """This member's removal has been found in the log or in a snapshot."""
         self._own_is_applied = True
         if self.own_ns is None:
             self.own_ns = now_ns
 
     def undo_own_removal(self) -> None:
-        """The own removal is undone, as only the forcing of a new cluster does."""
+        """Undo this member's removal; only forcing a new cluster does that."""
         self.own_ns = None
         self._own_is_applied = False
         self._reported_by.clear()
         self._reported_ns = None
 
     def reported_by(self, by: int, now_ns: int) -> None:
-        """Another member refuses this one, as it has been removed."""
+        """Another member has rejected this one as removed."""
         if self.own_ns is None:
             self.own_ns = now_ns
         self._reported_by.add(by)
@@ -324,7 +332,7 @@ class Removals:
             self._reported_ns = now_ns
 
     def may_leave(self, others: Sequence[int], now_ns: int) -> bool:
-        """Whether the cluster does without this member; `others` are the voters without it."""
+        """True if the cluster no longer needs this member; `others` are the remaining voters."""
         if self.own_ns is None:
             return False
         if not others:

@@ -1,7 +1,7 @@
-"""The outcomes of requests to a member, and the judges of these requests.
+"""The outcomes of requests to a member, and the `Authorizer` of those requests.
 
-Small values that the replica and `api` exchange. Invariant: a callback is called exactly once,
-unless a judge has answered instead.
+Small values shared by the replica and the API. Invariant: a callback is called exactly once, unless
+an authorizer has responded instead.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class ChangeRejection(Enum):
 
 
 class MemberChangeError(NamedTuple):
-    """A refused change; the text is for clients where it concerns the URLs, else for operators."""
+    """A rejected change; the text is for clients if it concerns the URLs, else for operators."""
 
     reason: ChangeRejection
     text: str = ""
@@ -75,18 +75,18 @@ ChangeDone = Callable[[ChangeOutcome], None]
 
 
 class Authorizer(Protocol):
-    """Has allowed a write, by the users and roles that this member knew then.
+    """Authorizes a write, and again if users or roles change before it is appended.
 
-    The log may have changed these already. Then the write is not made, and the judge is asked again
-    once this member has applied the change.
+    In that case the write is not appended, and `reauthorize` is called once this member has applied
+    the change.
     """
 
     @property
     def auth_records(self) -> int:
-        """The records that the judgement rests on (see `auth.authversion`), never none."""
+        """Bit set of the auth records used (see `auth/permission.py`); never 0."""
 
-    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
-        """Judge anew: call `go_on` in the turn of the judgement, or answer with a refusal.
+    def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
+        """Call `resume` in the loop iteration of a positive decision, or respond with an error.
 
-        `request` is a change of keys; None stands for a change that only administrators may make.
+        `request` is a write to keys; None means a change that only administrators may make.
         """

@@ -1,8 +1,8 @@
-"""The writes of this member's clients that have not been answered yet.
+"""The pending writes of this member's clients, and the size of their batches.
 
-A proposal waits in the queue until a leader is known, is then given to it and tagged with its term,
-and is answered when its entry is applied here. It goes back to the queue only when it is certain
-that no entry of it exists. Every proposal is answered exactly once, or by its judge.
+A proposal is queued until a leader is known, is then sent to it and tagged with its term, and is
+completed when its entry is applied here. It returns to the queue only when it is certain that no
+entry for it exists. Every proposal is completed exactly once, or by its authorizer.
 """
 
 from __future__ import annotations
@@ -24,27 +24,33 @@ from kvraft.core.store.request import Request, decode_request
 
 
 class BatchSize:
-    """Decides whether the requests that are there are sent now, or wait for more."""
+    """Delays a small batch for clients that are about to send their next request.
+
+    Closed-loop clients fall into two halves: one half's writes accumulate while the other's are
+    being synced, and each half pays for its own sync. So the waiting half is held for a few event
+    loop iterations, until the half just completed returns. The same applies to quorum reads, which
+    pay for a heartbeat round. If the driver never calls `begin_iteration`, nothing is delayed.
+    """
 
     __slots__ = ("_expected", "_iterations", "holding")
 
     def __init__(self) -> None:
         self.holding = False
-        """Whether requests wait for another turn."""
+        """True while requests wait for another iteration."""
         self._expected = 0
         self._iterations = BATCH_WAIT_ITERATIONS
 
     def expect(self, pending: int) -> None:
-        """Some of these requests are about to be answered, and their clients may ask again."""
+        """Some of these requests are about to complete, and their clients may send more."""
         self._expected = pending
 
     def begin_iteration(self) -> None:
-        """Another turn of the loop has come."""
+        """Another event loop iteration has begun."""
         self._iterations = self._iterations + 1 if self.holding else 0
         self.holding = False
 
     def holds(self, queued: int) -> bool:
-        """Whether so many requests wait for more."""
+        """True if this many queued requests should wait for more."""
         self.holding = queued < self._expected and self._iterations < BATCH_WAIT_ITERATIONS
         if not self.holding:
             self._expected = 0  # wait for each client once
@@ -79,13 +85,13 @@ class PendingWrite(AuthorizedChange):
         self.created_ns = created_ns
         self.term = NOT_SENT
         self.completed = False
-        self.writes_record = writes_record  # and so may change the judgement of others
+        self.writes_record = writes_record  # and so may outdate other authorizations
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
 
 
 def authorization_of(batch: Iterable[PendingWrite]) -> Authorization:
-    """The judgement of a batch: the oldest one, and the records that any of them rests on."""
+    """Combine a batch's authorizations: the oldest index, and the union of their records."""
     oldest = bits = 0
     for pending in batch:
         records = pending.auth_records
@@ -97,7 +103,7 @@ def authorization_of(batch: Iterable[PendingWrite]) -> Authorization:
 
 
 class ProposalTable:
-    """All unanswered writes by request id, and the queue of those to be proposed next."""
+    """All pending writes by request id, and the queue of those to propose next."""
 
     def __init__(self) -> None:
         self._pending: dict[int, PendingWrite] = {}
@@ -105,21 +111,21 @@ class ProposalTable:
         self.queue: deque[PendingWrite] = deque()
         self.batching = BatchSize()
         self.durations = Histogram(DURATION_BOUNDS_S)  # of those that were applied
-        self.failed = 0  # answered without having been seen in the log
+        self.failed = 0  # completed without having been seen in the log
         self._now_ns = 0  # of the batch being applied: precise enough, and read once
 
     def __len__(self) -> int:
         return len(self._pending)
 
     def is_full(self) -> bool:
-        """Whether further writes have to be refused."""
+        """True if further writes must be rejected."""
         return (
             len(self._pending) >= limits.MAX_PENDING_PROPOSALS
             or self._bytes >= limits.MAX_PENDING_BYTES
         )
 
     def add(self, request_id: int, pending: PendingWrite) -> None:
-        """Take in a new write, or one that was withdrawn."""
+        """Add a new or withdrawn write."""
         pending.completed = False
         self._pending[request_id] = pending
         self._bytes += len(pending.payload)
@@ -128,7 +134,7 @@ class ProposalTable:
     def take_batch(self, max_entries: int, max_bytes: int) -> tuple[list[PendingWrite], bool]:
         """The next writes to propose together, and whether one of them has a TTL.
 
-        One that changes a record is the last of its batch, as later writes are judged by it.
+        A write to a record ends its batch, because it may outdate the authorization of later ones.
         """
         batch: list[PendingWrite] = []
         size = 0
@@ -161,15 +167,15 @@ class ProposalTable:
         return request_id, request
 
     def begin_completing(self, now_ns: int) -> None:
-        """Several writes are about to be answered."""
+        """Several writes are about to be completed."""
         self._now_ns = now_ns
         self.batching.expect(len(self._pending))
 
     def complete(self, request_id: int, outcome: Outcome, entry: bytes | None = None) -> None:
-        """Answer a write if it is one of ours that still waits.
+        """Complete a write if it is one of ours and still pending.
 
-        `entry` is what was applied under this id, if anything was. If it differs from our request,
-        another member has proposed it, and it says nothing about ours.
+        `entry` is what was applied under this id, if anything. If it differs from our request,
+        another member proposed it, and it says nothing about ours.
         """
         pending = self._pending.get(request_id)
         if pending is not None and (entry is None or entry == pending.payload):
@@ -199,15 +205,15 @@ class ProposalTable:
     def overdue(self, created_before_ns: int) -> Iterator[tuple[int, PendingWrite]]:
         """Writes older than this."""
         for request_id, pending in list(self._pending.items()):
-            if pending.created_ns <= created_before_ns:  # not in order: some were judged anew
+            if pending.created_ns <= created_before_ns:  # unordered: some were reauthorized
                 yield request_id, pending
 
-    def give_up(self, cause: str) -> None:
-        """Answer all waiting writes. Those that no leader was given have certainly no effect."""
+    def abort_all(self, cause: str) -> None:
+        """Fail all pending writes; definitely so for those never sent to a leader."""
         for request_id, pending in list(self._pending.items()):
             self.complete(request_id, Unavailable(cause, definite=pending.term == NOT_SENT))
 
     def fail_all(self, outcome: Unavailable) -> None:
-        """Answer everything that still waits, as the member stops."""
+        """Fail all pending writes, because the member stops."""
         for request_id in list(self._pending):
             self.complete(request_id, outcome)

@@ -1,7 +1,8 @@
-"""Linearizable reads: callers wait here until the local store is fresh enough for them.
+"""When reads may be served: linearizable reads, and readiness after a start.
 
-One ReadIndex round is under way at a time; callers that arrive meanwhile share the next one, so
-batches form by themselves under load. A failed round is repeated: asking twice is harmless.
+Callers wait in `ReadQueue` until the local store is fresh enough. One ReadIndex round runs at a
+time; callers that arrive meanwhile share the next one, so batches form under load. A failed round
+is repeated, which is harmless.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ _Waiting = list[tuple[int, Barrier]]
 
 
 class ReadIndexSource(Protocol):
-    """The consensus core, as the queue needs it."""
+    """The part of `RaftCore` that the queue needs."""
 
     def read_index(self, ctx: int) -> None:
-        """Tell later, under this number, at which index a read that begins now is up to date."""
+        """Request the index at which a read that begins now is up to date."""
 
 
 class ReadQueue:
@@ -55,14 +56,14 @@ class ReadQueue:
         return not self.batching.holds(len(self.waiting))
 
     def start_round(self, core: ReadIndexSource) -> None:
-        """Ask the core to confirm the leadership for everyone waiting."""
+        """Have the core confirm the leadership for all waiting reads."""
         self._round, self.waiting = self.waiting, []
         self._round_ctx = self._next_ctx
         self._next_ctx += 1
         core.read_index(self._round_ctx)
 
     def confirmed(self, ctx: int, index: int) -> None:
-        """The round's answer: readable once `index` is applied."""
+        """The round succeeded: its reads may proceed once `index` is applied."""
         if ctx == self._round_ctx and self._round:
             self._confirmed.append((index, self._round))
             self._round = []
@@ -75,7 +76,7 @@ class ReadQueue:
             self._hold = True
 
     def release(self, applied: int) -> None:
-        """Answer those whose index has been applied."""
+        """Complete the reads whose index has been applied."""
         while self._confirmed and self._confirmed[0][0] <= applied:
             released = self._confirmed.popleft()[1]
             self.batching.expect(len(released) + len(self.waiting))
@@ -96,7 +97,7 @@ class ReadQueue:
                 done(outcome)
 
     def fail_all(self, outcome: Unavailable) -> None:
-        """Answer everything that still waits, as the member stops."""
+        """Fail all pending reads, because the member stops."""
         groups = [self.waiting, self._round, *(group for _, group in self._confirmed)]
         self.waiting, self._round = [], []
         self._confirmed.clear()

@@ -40,11 +40,11 @@ SnapshotError = DiskFull | MachineNotSaved
 """Why there is no snapshot yet. The log is kept whole, and another one is tried later."""
 
 MAX_READY_PER_ITERATION: Final = 8
-"""Rounds before others get a turn: each is bounded by MAX_APPLY_ENTRIES."""
+"""Passes before other callbacks may run; each applies at most MAX_APPLY_ENTRIES."""
 
 
 class ReadySource(Protocol):
-    """The replica, as the rounds need it; `Replica` explains each method."""
+    """The part of `Replica` that the loop drives; the methods are documented there."""
 
     disk_full: bool
 
@@ -60,26 +60,26 @@ class ReadySource(Protocol):
 
 
 class Runtime(Protocol):
-    """The loop, disk and network of the rounds."""
+    """The timers, disk and network of the Ready loop."""
 
     def send(self, frames: list[Frame]) -> None:
-        """Frames leave for other members."""
+        """Send frames to other members."""
 
     def write_log(self, job: DiskJob, finished: JobDone) -> None:
-        """Run a blocking job after all earlier ones of the log; `finished` hears of its end."""
+        """Run a blocking job after all earlier log jobs, then call `finished`."""
 
     def write_files(self, job: DiskJob, finished: JobDone) -> None:
-        """The same for snapshots and old files, beside the jobs of the log."""
+        """The same for snapshots and old files, concurrently with the log jobs."""
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:
-        """Call when so much time has passed."""
+        """Call after this delay."""
 
     def now_s(self) -> float:
-        """A monotonic clock, for measuring; also asked by blocking jobs."""
+        """A monotonic clock for measurements; blocking jobs call it too."""
 
 
 class StorageListener(Protocol):
-    """Hears of the disk's work; nothing depends on it."""
+    """Receives storage events for metrics and logs; correctness does not depend on it."""
 
     def saving(self, persist: Persist) -> None:
         """A batch is on its way to the log."""
@@ -88,23 +88,23 @@ class StorageListener(Protocol):
         """It is durable."""
 
     def disk_full(self, error: DiskFull | None) -> None:
-        """Writes are refused from now on; or, with None, are accepted again."""
+        """Writes are rejected from now on; with None, they are accepted again."""
 
     def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
         """A snapshot is durable."""
 
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
-        """None could be taken; `again`: as at the last attempt."""
+        """No snapshot could be taken; `again`: the previous attempt failed too."""
 
     def purged(self, paths: list[str]) -> None:
         """These old files are gone."""
 
     def purge_deferred(self, error: DiskFull) -> None:
-        """They cannot be removed yet. Said once, until it works."""
+        """Old files cannot be removed yet. Reported once, until a purge succeeds."""
 
 
 class ReadyLoop:
-    """See the module's description."""
+    """Takes a replica's work and executes it in the order that makes acknowledgements durable."""
 
     def __init__(
         self,
@@ -127,7 +127,7 @@ class ReadyLoop:
         self._snapshot_pause_s = 0.0  # before the next attempt; 0 if the last one had space
 
     def work(self) -> bool:
-        """Do all work there is. Returns whether some is left for another turn."""
+        """Do all available work. Returns True if some is left for another iteration."""
         replica = self._replica
         replica.begin_iteration()
         for _ in range(MAX_READY_PER_ITERATION):
@@ -198,9 +198,9 @@ class ReadyLoop:
         self._replica.transfer_leadership()
 
     def save_commit_index(self) -> None:
-        """Record the commit index, if nothing else has been written since; asked at each tick.
+        """Record the commit index if nothing else has been written since; called on each tick.
 
-        A restart then knows more at once.
+        A restart can then apply more at once.
         """
         state, self._unsaved = self._unsaved, None
         if state is not None:
@@ -209,7 +209,7 @@ class ReadyLoop:
     # --- snapshots and old files ----------------------------------------------------------
 
     def take_snapshot(self) -> None:
-        """Encode the present state, a piece in each turn, and write it beside the log."""
+        """Encode the current state, one chunk per iteration, and write it beside the log."""
         try:
             job = self._replica.begin_snapshot()
         except MachineNotSaved as error:
@@ -264,7 +264,7 @@ class SnapshotTask:
         job: SnapshotJob,
         on_done: Callable[[SnapshotTask, SnapshotError | None], None],
     ) -> None:
-        """`on_done` hears that it is durable, or why there is none."""
+        """`on_done` is called when the snapshot is durable, or with the reason why it failed."""
         self.meta = job.meta
         self.took_s = self.encoding_s = 0.0
         self._runtime = runtime
@@ -273,7 +273,7 @@ class SnapshotTask:
         self._began_s = runtime.now_s()
 
     def begin(self, storage: Storage) -> None:
-        """Everything else follows from this."""
+        """Open the file; the callbacks drive all later steps."""
         self._runtime.write_files(partial(storage.snapshot_writer, self.meta), self._begun)
 
     def _begun(self, writer: SnapshotWriter | None, error: BaseException | None) -> None:

@@ -1,7 +1,8 @@
-"""Advice for operators whose data a member refuses, as commands to type.
+"""Instructions for operators when a member refuses to start on its data.
 
-A refusal names the file, its fault and one of these texts. The functions that find damage do not
-know the data directory: `DATA_DIR` stands for it until the message leaves the package.
+An error names the file, what is wrong with it, and one of these texts. The functions that detect
+corruption do not know the data directory: `DATA_DIR` is a placeholder for it until the error leaves
+the package.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class BackupFrameKind(IntEnum):
 
 class BackupInfo(NamedTuple):
     cluster_id: int
-    member_id: int  # its maker; 0 in a snapshot file, which does not name it
+    member_id: int  # the member that made it; 0 in a snapshot file
     meta: SnapshotMeta
     etcd_index: int | None  # None in a snapshot file
     created_unix_s: int | None  # None in a snapshot file
@@ -56,7 +56,7 @@ class BackupInfo(NamedTuple):
 
 
 class BackupEncoder:
-    """Makes the bytes of one backup in order."""
+    """Encodes one backup, front to back."""
 
     __slots__ = ("_chunks", "_digest", "_framer", "_total_bytes", "info")
 
@@ -87,7 +87,7 @@ class BackupEncoder:
         return self._framer.frame(BackupFrameKind.CHUNK, self._chunks, chunk)
 
     def end(self) -> bytes:
-        """The end, without which a backup is not one."""
+        """The trailer; a backup without it is incomplete."""
         fields = (self._chunks, self._total_bytes, self._digest.digest())
         return self._framer.frame(BackupFrameKind.END, self._chunks, _pack(fields))
 
@@ -146,11 +146,7 @@ class _SnapshotState(snapshots.SnapshotReader):
 def open_state(files: FileReader, path: str) -> SavedState:
     """Open a backup or a snapshot file. Raises Corrupt, or ForeignData for anything else."""
     try:
-        handle = files.open_read(path)
-        try:
-            tag = files.read_at(handle, _TAG_BYTES, 0)
-        finally:
-            files.close(handle)
+        tag = snapshots.read_prefix(files, path, _TAG_BYTES)
     except OSError as error:
         raise unreadable(path, error, "give the path of a backup file (not a pipe)") from error
     if len(tag) == _TAG_BYTES and tag.startswith(MAGIC):

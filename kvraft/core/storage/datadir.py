@@ -1,28 +1,29 @@
-"""The data directory of one member: layout, lock, modes, and `Storage`, by which a member uses it.
+"""A member's data directory: its layout, lock and modes, and the `Storage` that uses it.
 
     <data>/                     may be open to other users, for instance as a volume
     <data>/incomplete           marks a restore or copy that has not finished
     <data>/member/              0700
         lock                    held as long as the member runs
+        starts                  the number of the last start
         wal/*.wal               the log (or a directory of its own, with its own lock)
         wal/*.wal.broken        copy of a segment made before its torn tail was cut
         snap/*.snap             snapshots
         snap/*.snap.broken      unreadable snapshots, set aside at start
         */*.tmp                 never finished, removed at start
 
-`wal.py` and `snapshots.py` know the formats of the files. All calls block; at most one thread at a
-time may call `save`, and one more may write a snapshot meanwhile.
+`wal.py` and `snapshots.py` define the file formats. All calls block; at most one thread at a time
+may call `save`, and one more may write a snapshot meanwhile.
 
 Invariants:
-  - A member exists once its first segment does; that file holds all it begins with, so a crash
-    during creation leaves either a member or none.
-  - A directory that is marked incomplete and has no log is never taken for an empty one.
-  - A start never continues a file that an earlier process wrote: the valid part of the last
-    segment is copied, synced and put in its place. After a failed sync the old file may read
-    well and yet not be on the disk.
+  - A member exists once its first segment does; that file holds its whole initial state, so a
+    crash during creation leaves either a member or none.
+  - A directory that is marked incomplete and has no log is never mistaken for an empty one.
+  - A start never appends to a file that an earlier process wrote: the valid part of the last
+    segment is copied, synced and renamed over it. After a failed sync the old file may be
+    readable from the page cache and yet not be on the disk.
   - A snapshot is durable, and then recorded in the log, before anything older is removed; two
     snapshots are kept, and the log from the older one on.
-  - Nothing is changed before the whole state was read and found right.
+  - Nothing is changed before the whole state has been read and validated.
 """
 
 from __future__ import annotations
@@ -63,17 +64,19 @@ MIGRATION: Final = (
 
 
 def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
-    """Raise ForeignData if these segments, or a file beside the snapshots, are etcd's."""
+    """Raise ForeignData if these segments, or a file beside the snapshots, are etcd's.
+
+    Our file names are etcd's, so that operators recognize them, but the contents are not. An etcd
+    directory gets migration advice instead of being called corrupt. etcd's log begins with an
+    8-byte length (little endian, with the padding of 3.x in the top byte) and a protobuf record of
+    type 4, its running checksum.
+    """
     with disk_errors(snap_dir):
         if files.exists(f"{snap_dir}/db"):
             raise ForeignData(f"{data_dir} was written by etcd 3 ({snap_dir}/db); {MIGRATION}")
     for path in segments[:1]:
         with disk_errors(path):
-            handle = files.open_read(path)
-            try:
-                start = files.read_at(handle, _LENGTH_BYTES + len(_CHECKSUM_RECORD), 0)
-            finally:
-                files.close(handle)
+            start = snapshots.read_prefix(files, path, _LENGTH_BYTES + len(_CHECKSUM_RECORD))
         if not start.startswith(MAGIC) and start.endswith(_CHECKSUM_RECORD):
             version = "etcd 3" if start[_LENGTH_BYTES - 1] & _PADDED else "etcd 2"
             raise ForeignData(f"{data_dir} was written by {version} ({path}); {MIGRATION}")
@@ -82,11 +85,13 @@ def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list
 INCOMPLETE: Final = "incomplete"
 _GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owner
 _LOCK_NAME: Final = "lock"
-_OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, SET_ASIDE, _LOCK_NAME, "starts")
+_STARTS_NAME: Final = "starts"
+_MAX_STARTS_BYTES: Final = 32
+_OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, SET_ASIDE, _LOCK_NAME, _STARTS_NAME)
 
 
 Locks = tuple[dict[str, int], list[str]]
-"""Paths and handles that a running member holds, and remarks about them for the operator."""
+"""The paths and handles that a running member holds, and warnings about them."""
 
 
 class Incomplete(StorageError):
@@ -171,7 +176,7 @@ class Storage:
         self._files = files
         self._paths = paths
         self._held, self.remarks = locks
-        """Faults of the file system that a member can live with, for its operator."""
+        """Warnings about the file system that do not prevent a start."""
         self._wal = log
         self._writer_numbers = count(1)
         self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
@@ -272,8 +277,9 @@ class Storage:
         *,
         segment_bytes: int = WAL_SEGMENT_BYTES,
     ) -> tuple[Storage, Recovered]:
-        """Take over the state of a stopped member. May be cut off by a crash at any point and
-        called again; a refusal has changed nothing."""
+        """Recover the state of a stopped member. Safe to repeat after a crash at any point; if it
+        refuses the data, it has changed nothing.
+        """
         paths = Paths.of(data_dir, wal_dir)
         if not cls.exists(files, data_dir, wal_dir):
             raise Corrupt(paths.wal, 0, "there is no log", "bootstrap this member first")
@@ -430,7 +436,7 @@ def _list(files: Files, path: str) -> list[str]:
 
 @contextmanager
 def _release_on_error(files: Files, paths: Paths, held: dict[str, int]) -> Iterator[None]:
-    """Release the locks if a start fails, and have the refusal name this data directory."""
+    """Release the locks if a start fails, and put this data directory into the error."""
     try:
         with disk_errors(paths.data):
             yield
@@ -474,9 +480,9 @@ def _release(files: Files, held: dict[str, int]) -> None:
 
 
 def _restrict_modes(files: Files, paths: Paths) -> None:
-    """Close the member's files and directories to other users, if the file system allows it: the
-    mount of a volume may have given them to a group. The directories that flags name keep their
-    modes."""
+    """Restrict the member's files and directories to their owner, if the file system allows:
+    mounting a volume may have opened them to a group. Directories named by flags keep their modes.
+    """
     directories = (paths.member, paths.wal, paths.snap)
     ours = dict.fromkeys(directories, DIRECTORY_MODE)
     for directory in directories:
@@ -489,7 +495,7 @@ def _restrict_modes(files: Files, paths: Paths) -> None:
 
 
 def _file_system_warnings(files: Files, paths: Paths) -> list[str]:
-    """Faults of the file system that do not keep a member from starting."""
+    """Problems of the file system that do not prevent a start."""
     remarks = []
     if files.mode(paths.member) & _GROUP_AND_OTHERS:
         remarks.append(
@@ -543,20 +549,21 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
     )
 
 
-_NAME: Final = "starts"
-_MAX_BYTES: Final = 32
-
-
 def next_start(files: Files, data_dir: str, unix_seconds: int) -> int:
-    """The number of this start; durable on return."""
+    """Return the number of this start, which increases even if the clock goes back; durable.
+
+    Request ids and forwarding sessions derive from it, so that those of two runs are never
+    confused. It is never below the clock's seconds, because a long run may have used up the numbers
+    up to those of the next start.
+    """
     directory = posixpath.join(posixpath.normpath(data_dir), "member")
-    path = f"{directory}/{_NAME}"
+    path = f"{directory}/{_STARTS_NAME}"
     with disk_errors(path):
-        last = files.read(path)[:_MAX_BYTES] if files.exists(path) else b"0"
+        last = files.read(path)[:_MAX_STARTS_BYTES] if files.exists(path) else b"0"
     try:
         number = max(int(last) + 1, unix_seconds)
     except ValueError:
         advice = "remove the file if the clock of this machine is right"
         raise Corrupt(path, 0, "not a number", advice) from None
-    files.close(write_atomically(files, directory, _NAME, b"%d\n" % number))
+    files.close(write_atomically(files, directory, _STARTS_NAME, b"%d\n" % number))
     return number

@@ -1,11 +1,10 @@
-"""Reads and verifies a data directory without a lock and without a change, for `tools`.
+"""Reads and verifies a data directory without locking or changing it, for the admin tools.
 
-The code of a start (recover.py) reads the files that a start needs. Beyond that `read_status` reads
-the files that a start would not look at: earlier segments of the log, and the older snapshots that
-replace a damaged newer one.
+Recovery (recover.py) reads the files that a start needs. `read_status` also reads the others:
+earlier segments of the log, and the older snapshots that would replace a corrupt newer one.
 
-The member may be running meanwhile. Its files only grow, appear whole, or are purged. A reader that
-misses one finds all on the next attempt, so callers try again before they report damage.
+The member may be running. Its files only grow, appear complete, or are purged. A reader that misses
+one finds all on the next attempt, so callers retry before they report corruption.
 """
 
 from __future__ import annotations
@@ -27,8 +26,8 @@ class DataDirStatus(NamedTuple):
     recovered: Recovered  # the state that a start would begin with
     segments: int
     snapshots: int
-    problems: list[str]  # damage that does not keep a member from starting
-    remarks: list[str]  # other news for the operator
+    problems: list[str]  # corruption that does not prevent a start
+    remarks: list[str]  # other notes for the operator
 
 
 def read(files: Files, data_dir: str, wal_dir: str | None = None) -> Recovered:
@@ -81,7 +80,7 @@ def _plan(files: Files, paths: Paths) -> recover.RecoveryPlan:
 
 
 def _earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:
-    """Damage in segments that a start does not read any more."""
+    """Corruption in segments that a start no longer reads."""
     names = recover.consecutive(segment_names(files.list_dir(wal_dir)))
     index = plan.snapshot.index if plan.snapshot is not None else 0
     problems: list[str] = []

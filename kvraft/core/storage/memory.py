@@ -18,7 +18,7 @@ _PLENTY_BYTES = 1 << 40  # enough for any member; the machine's memory is not me
 
 
 class MemoryFiles:
-    """See the module's description; not to be shared between threads."""
+    """A fault-free `Files` in memory; not thread-safe."""
 
     def __init__(self) -> None:
         self._directories: set[str] = {"/", "."}
@@ -40,7 +40,7 @@ class MemoryFiles:
         return len(data)
 
     def sync(self, handle: int) -> None:
-        """No data gets any safer."""
+        """Nothing to do: memory is never durable."""
 
     def truncate(self, handle: int, size: int) -> None:
         content = self._open[handle]
@@ -51,7 +51,7 @@ class MemoryFiles:
             del content[size:]
 
     def lengthen(self, handle: int, size: int) -> None:
-        """No sync gets any quicker."""
+        """Nothing to do: preallocation only speeds up syncs."""
 
     def open_read(self, path: str) -> int:
         return self._handle(self._find(path))

@@ -191,7 +191,7 @@ def _header_at(view: memoryview, offset: int, check_start: int) -> FrameHeader |
 def _classify_tail(
     data: bytes, offset: int, seed: int, max_payload_bytes: int
 ) -> tuple[Tail, str, int | None]:
-    """Why there is no good frame at `offset`, before the end of the file."""
+    """Classify the rest of a file that has no valid frame at `offset`."""
     written = len(data.rstrip(b"\0"))  # no frame ends with zeros, but room for more may follow
     if written <= offset:
         return Tail.ZEROS, "only zeros follow", None

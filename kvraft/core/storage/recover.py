@@ -1,23 +1,23 @@
-"""Reads the files of a stopped member, and finds the state that it may vote with. Writes nothing.
+"""Reads the files of a stopped member, and finds the state it may vote with. Writes nothing.
 
-The result is a `RecoveryPlan`: the state that was found, and the repairs. datadir.py carries it
-out, so a refusal never changes anything on disk, and a start after a crash during the repair finds
-the same files again.
+The result is a `RecoveryPlan`: the recovered state and the repairs. datadir.py executes it, so a
+refused start never changes the disk, and a start after a crash during the repair finds the same
+files again.
 
-Order: the last segment is read first, because its head and its records name the snapshots that
-count. The newest of those whose file is whole is the base; the log is then replayed from the
-last segment that begins at or before the base, through all later ones.
+Order: the last segment is read first, because its head and its records name the valid snapshots.
+The newest of those whose file is intact is the base; the log is then replayed from the last segment
+that begins at or before the base, through all later ones.
 
 Rules:
   - Only the very end of the last segment can be torn. It is cut only if the verdict of
     record.py allows it and nothing at or below the known commit goes with it.
-  - A snapshot file that the log has not recorded does not count: the hard state and entries that
+  - A snapshot file that the log has not recorded is ignored: the hard state and entries that
     belong to it may be missing.
   - A recorded snapshot that the log does not contain (its index and term) is a received one whose
-    adoption was cut off by a crash: it replaces the log, as its arrival would have (Paper,
+    adoption was interrupted by a crash: it replaces the log, as its arrival would have (Paper,
     section 7, "InstallSnapshot" step 7).
-  - An older snapshot stands in for a bad one only if the log covers all from there.
-  - Everything else that does not fit is Corrupt.
+  - An older snapshot replaces a corrupt one only if the log is complete from there.
+  - Any other inconsistency raises Corrupt.
 
 Ramnatthan Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 """

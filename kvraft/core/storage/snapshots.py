@@ -1,14 +1,12 @@
-"""Snapshot files: one frozen state each, written atomically, and verified before it is used.
+"""Snapshot files: one frozen state each, written atomically, and verified before use.
 
 A file is named `<term>-<index>.snap`, 16 hexadecimal digits each, and is one chain of frames
-(record.py): a header (format, cluster, end of the log then, meta data), the chunks exactly as they
-were given, a trailer (number and total size of the chunks). `store/codec.py` has the content of
-the chunks. That a snapshot counts only once the log has recorded it is the concern of datadir.py
-and recover.py.
+(record.py): a header (format, cluster, end of the log at that time, metadata), the chunks
+unchanged, and a trailer (number and total size of the chunks). `store/codec.py` defines the chunks.
+datadir.py and recover.py ensure that a snapshot counts only once the log has recorded it.
 
-Invariants: a file under its final name was complete and durable when it got that name; nothing
-is handed to a reader before its own checksum and its place in the chain were checked; memory is
-bounded by one chunk.
+Invariants: a file was complete and durable when it got its final name; a payload is returned only
+after its checksum and its position in the chain were verified; memory use is limited to one chunk.
 
 Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended)",
 section 7.
@@ -40,6 +38,15 @@ from kvraft.lib.files import (
 from kvraft.lib.limits import MAX_SNAPSHOT_CHUNK_BYTES
 
 
+def read_prefix(files: FileReader, path: str, size: int) -> bytes:
+    """The first bytes of a file, by which its format is recognized; raises OSError."""
+    handle = files.open_read(path)
+    try:
+        return files.read_at(handle, size, 0)
+    finally:
+        files.close(handle)
+
+
 class LastFrame(NamedTuple):
     """The frame after the chunks of a file, and the sums of the chunks."""
 
@@ -50,9 +57,9 @@ class LastFrame(NamedTuple):
 
 
 class FrameReader:
-    """One open file, whose header is read at once.
+    """Streams the frames of one snapshot or backup file; the header is read on opening.
 
-    Raises Corrupt, with the advice for files of its kind, for any fault.
+    Any fault raises Corrupt, with the advice for that kind of file.
     """
 
     def __init__(self, files: FileReader, path: str, advice: str) -> None:
@@ -142,7 +149,7 @@ class SnapshotFrameKind(IntEnum):
 
 
 class SnapshotName(NamedTuple):
-    """A snapshot as its file name tells."""
+    """The index and term in a snapshot's file name."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
     term: int
@@ -260,10 +267,8 @@ class SnapshotReader(FrameReader):
     def chunks(self) -> Iterator[bytes]:
         """The chunks in order; ends normally only after a right trailer and the file's end."""
         end = yield from self.payloads(SnapshotFrameKind.CHUNK)
-        if end.kind != SnapshotFrameKind.TRAILER or unpack(end.payload) != [
-            end.chunks,
-            end.total_bytes,
-        ]:
+        expected = [end.chunks, end.total_bytes]
+        if end.kind != SnapshotFrameKind.TRAILER or unpack(end.payload) != expected:
             raise self.corrupt("trailer does not fit the chunks")
 
     def _read_header(self) -> None:

@@ -49,7 +49,7 @@ from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTE
 
 WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
 WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
-WAL_LENGTHENED_BYTES: Final = 1 << 20  # of zeros after the records: room for thousands of them
+WAL_LENGTHENED_BYTES: Final = 1 << 20  # preallocated zeros: room for thousands of records
 SMALL_SEGMENT_BYTES: Final = 64 << 10  # one this short is copied rather than followed by another
 SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
 
@@ -93,7 +93,7 @@ class SnapshotRecord(NamedTuple):
 
 
 class SegmentName(NamedTuple):
-    """A segment as its file name tells."""
+    """The sequence number and first index in a segment's file name."""
 
     sequence: int
     first_index: int
@@ -226,7 +226,7 @@ class Wal:
     __slots__ = (
         "_cut_at_bytes",
         "_directory",
-        "_due_steps",
+        "_pending_steps",
         "_failed",
         "_files",
         "_framer",
@@ -269,7 +269,9 @@ class Wal:
         self._cut_at_bytes = segment_bytes
         self._length_bytes = 0  # of the file, as far as it was made longer ahead of its records
         self._unwritten = False  # a hard state that waits for the next record
-        self._due_steps: list[Callable[[], None]] = []  # before the next record, after a full disk
+        self._pending_steps: list[
+            Callable[[], None]
+        ] = []  # before the next record, after a full disk
         self._failed = ""
         self._pack = _packer()
 
@@ -409,10 +411,10 @@ class Wal:
         self._framer = framer
         self._cut_at_bytes = self._segment_bytes
         self._unwritten = False
-        self._do_due_steps()
+        self._run_pending_steps()
 
     def reject_writes(self, reason: str) -> DiskFailed:
-        """Write nothing any more. Returns the error to raise."""
+        """Reject all further writes. Returns the error to raise."""
         self._failed = reason
         return DiskFailed(reason)
 
@@ -440,7 +442,7 @@ class Wal:
         self._unwritten = False
 
     def _save_in_halves(self, state: HardState, entries: Sequence[Entry]) -> None:
-        """A batch above the record bound, each part durable before the next is written."""
+        """Save a batch above the record limit; each half is durable before the next is written."""
         if len(entries) == 1:
             raise ValueError(f"entry {entries[0].index} is larger than a record may be")
         half = len(entries) // 2
@@ -451,14 +453,14 @@ class Wal:
         """One record, one write, one sync."""
         if self._failed:
             raise DiskFailed(self._failed)
-        if self._due_steps:
-            self._do_due_steps()
+        if self._pending_steps:
+            self._run_pending_steps()
         framer = self._framer
         chain = framer.chain
         offset = framer.offset
         data = framer.frame(kind, index, payload)
         if framer.offset > self._length_bytes:
-            self._lengthen()
+            self._preallocate()
         try:
             written = self._files.write(self._handle, data)
             if written != len(data):
@@ -470,14 +472,15 @@ class Wal:
             self._files.sync(self._handle)
         except OSError as error:
             framer.chain = chain
-            self._due_steps.append(self._replace_file)
+            self._pending_steps.append(self._replace_file)
             self._undo_write(offset, error)
 
-    def _lengthen(self) -> None:
-        """Have the file end some way after the record that comes next. Most of it remains records,
-        so that its readers, and its size, meet few zeros."""
+    def _preallocate(self) -> None:
+        """Extend the file beyond the next record. Most of the file remains records, so that readers
+        see few zeros and its size stays meaningful.
+        """
         if self._segment_bytes < WAL_LENGTHENED_BYTES:
-            return  # it ends before this would pay
+            return  # the segment is too small to benefit
         ahead = min(self._framer.offset // 2, WAL_LENGTHENED_BYTES)
         self._length_bytes = self._framer.offset + ahead
         with suppress(OSError):  # where that is not possible, each record makes the file longer
@@ -489,37 +492,37 @@ class Wal:
             self._files.truncate(self._handle, self._framer.offset)
 
     def _undo_write(self, offset: int, error: OSError) -> None:
-        """Remove a refused record, at once if that is possible. Raises the refusal."""
+        """Remove a failed record, at once if possible, and raise the error."""
         failure = disk_error(self.path, error)
         if not isinstance(failure, DiskFull):
             raise self._fail(error) from error
         self._framer.offset = offset
-        self._due_steps.insert(0, self._cut_off)
+        self._pending_steps.insert(0, self._truncate_tail)
         with suppress(DiskFull):
-            self._do_due_steps()
+            self._run_pending_steps()
         raise failure from error
 
-    def _do_due_steps(self) -> None:
-        """Do the steps that are due before the next record. After DiskFull they are still due."""
-        while self._due_steps:
-            step = self._due_steps.pop(0)
+    def _run_pending_steps(self) -> None:
+        """Run the steps required before the next record. After DiskFull they remain pending."""
+        while self._pending_steps:
+            step = self._pending_steps.pop(0)
             try:
                 step()
             except OSError as error:
-                self._due_steps.insert(0, step)
+                self._pending_steps.insert(0, step)
                 failure = disk_error(self.path, error)
                 raise (failure if isinstance(failure, DiskFull) else self._fail(error)) from error
             except DiskFull:
-                self._due_steps.insert(0, step)
+                self._pending_steps.insert(0, step)
                 raise
 
-    def _cut_off(self) -> None:
+    def _truncate_tail(self) -> None:
         """End the file after the last good record, so that nothing else shares the next sync."""
         self._length_bytes = 0
         self._files.truncate(self._handle, self._framer.offset)
         self._files.sync(self._handle)
 
-    def _sync_name(self) -> None:
+    def _sync_directory(self) -> None:
         self._files.sync_dir(self._directory)
 
     def _replace_file(self) -> None:
@@ -532,7 +535,7 @@ class Wal:
             self._switch_to(self._name, content)
 
     def _switch_to(self, name: SegmentName, content: bytes) -> None:
-        """Open a new file; its name is durable after the next `_do_due_steps`."""
+        """Open a new file; its name is durable after the next `_run_pending_steps`."""
         if self._files.is_gone(self.path, self._handle):  # afterwards only the new file is checked
             raise self.reject_writes(file_gone(self.path))
         try:
@@ -545,7 +548,7 @@ class Wal:
         self._drop_zeros()
         self._length_bytes = 0
         old, self._handle, self._name = self._handle, handle, name
-        self._due_steps.append(self._sync_name)
+        self._pending_steps.append(self._sync_directory)
         with suppress(OSError):  # all of it was synced
             self._files.close(old)
 

@@ -4,20 +4,19 @@
     records  [1, [[name, value], ...]]
     history  [2, [nil or [action, path, time, refresh, node, previous node], ...]]
     nodes    [3, [row, ...]]     depth first, children in the order of their insertion
-    machine  [5, bytes]          state of a program's state machine; none if it has none
+    machine  [5, bytes]          state of an application's state machine, if it has one
     end      [4, number of node rows]
 
     row      [name, value, modified, created, expiration]    a file
              [name, modified, created, expiration]           a directory begins
              nil                                             the innermost directory ends
 
-Each chunk is one msgpack document. The bytes follow from the applied log alone: equal stores give
+Each chunk is one msgpack document. The bytes depend on the applied log alone: equal stores give
 equal chunks, even if one was restored, or written to meanwhile. Only the state machine's part is as
-its program writes it, and left out of comparisons.
+the application writes it, and is left out of comparisons.
 
-Callers store or send the chunks, with checksums. Invariants: making or reading a chunk visits a
-bounded number of nodes; one that is damaged or out of place raises CorruptSnapshot and nothing
-else.
+Callers store or send the chunks, with checksums. Invariants: encoding or decoding a chunk visits a
+limited number of nodes; a corrupt or misplaced chunk raises CorruptSnapshot and nothing else.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ class State:
 
 
 class SnapshotView(FrozenTree):
-    """A frozen picture of a whole store."""
+    """A frozen view of a whole store."""
 
     def __init__(
         self,
@@ -128,7 +127,7 @@ class SnapshotView(FrozenTree):
             self.close()
 
     def _node_rows(self) -> Iterator[tuple[int, Any]]:
-        """All nodes with about the size of each, the root excepted: it has nothing to tell."""
+        """All nodes but the root, which has no attributes, each with its approximate size."""
         stack = [self.entries(self._root)]
         while stack:
             for node in stack[-1]:
@@ -235,7 +234,7 @@ def _event_node_row(node: EventNode | None) -> tuple[int, Any]:
 
 
 class Restorer:
-    """Builds a store from the chunks of a snapshot, one short call per chunk."""
+    """Builds a store's state from the chunks of a snapshot, one short call per chunk."""
 
     __slots__ = ("_count", "_events", "_last_kind", "_path", "_stack", "_state")
 
@@ -266,7 +265,7 @@ class Restorer:
             )[kind](*parts)
         except CorruptSnapshot:
             raise
-        except Exception as error:  # bytes from outside: damage may raise any of these
+        except Exception as error:  # untrusted bytes: corruption may raise anything
             raise CorruptSnapshot(f"a chunk that is no chunk: {error!r}") from error
 
     def finish(self) -> State:

@@ -1,15 +1,15 @@
-"""Refused operations on keys, and log entries and snapshots that cannot be decoded.
+"""Rejected operations on keys, and log entries and snapshots that cannot be decoded.
 
     KvraftError
-    +-- CallerError           the caller asked for what cannot be done; nothing has changed
-    |   +-- StoreError        an operation on a key was refused
+    +-- CallerError           the request cannot be executed; nothing has changed
+    |   +-- StoreError        an operation on a key was rejected
     +-- MalformedRequest      a log entry cannot be decoded
     |   +-- MalformedCommand  it holds a command that is not bytes
     +-- CorruptSnapshot       a snapshot cannot be decoded
 
-`api/errors.py` turns a StoreError into the number, message and HTTP status that clients see.
-Invariant: a StoreError carries the store index at the moment of the refusal, which is the same on
-every member for a request from the log.
+The API turns a StoreError into the error code, message and HTTP status that clients see. Invariant:
+a StoreError carries the store index at the time of the rejection, which is the same on every member
+for a request from the log.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvraft.errors import CallerError, KvraftError
 
 
 class ErrorKind(Enum):
-    """The reasons for which an operation on the key space is refused."""
+    """The reasons for which an operation on the key space is rejected."""
 
     KEY_NOT_FOUND = auto()
     COMPARE_FAILED = auto()
@@ -34,7 +34,7 @@ class ErrorKind(Enum):
 
 
 class StoreError(CallerError):
-    """An operation was refused and nothing has changed."""
+    """An operation was rejected and nothing has changed."""
 
     __slots__ = ("cause", "index", "kind")
 
@@ -55,8 +55,7 @@ class MalformedRequest(KvraftError):
 class MalformedCommand(MalformedRequest):
     """A command that is not bytes: earlier releases accepted commands that were str or int.
 
-    Each member stopped when it came to such an entry, so none has carried it out, and all can skip
-    it.
+    Every member stopped at such an entry, so none has applied it, and all can skip it.
     """
 
 

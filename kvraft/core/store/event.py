@@ -1,8 +1,8 @@
 """A change of one key, and its JSON document for clients.
 
-One event serves the answer to the write, every watcher and the history; its document is made
-when the first of them asks, and kept. The ttl in it counts from the time of the log at the
-write, so the document is the same on every member and after a restore.
+One event serves the response to the write, every watcher and the history; its document is built on
+first use and cached. Its ttl counts from log time at the write, so the document is the same on
+every member and after a restore.
 
 Invariant: after the constructor nothing changes but the cached document. The documents follow
 etcd-2.3.8.md, section 5.
@@ -44,18 +44,18 @@ class Event:
         self.node = node  # as it is now; None: it has been removed
         self.prev = prev  # as it was; None: there was nothing, or the action does not show it
         self.index = index  # the store index that this change has got
-        self.refresh = refresh  # only the ttl was renewed: no watcher is told
+        self.refresh = refresh  # only the ttl was renewed: watchers are not notified
         self.time_ns = time_ns  # the time of the log at the change
         self._body: bytes | None = None
 
     @property
     def created(self) -> bool:
-        """Whether the key did not exist before: the answer to the write is a 201."""
+        """True if the key did not exist before: the response to the write is a 201."""
         return self.node is not None and self.prev is None
 
     @property
     def removed_directory(self) -> bool:
-        """Whether this is the end of a directory, and with it of all that was below."""
+        """True if a directory was removed, and with it everything below."""
         return self.node is None and type(self.prev) is not File
 
     def identity(self) -> tuple[int, bytes, bytes, bytes]:
@@ -79,7 +79,7 @@ class Event:
         return body
 
     def no_value_body(self) -> bytes:
-        """The document for a client that asked not to be told the value."""
+        """The document for a request with `noValueOnSuccess`."""
         return b'{"action":"%b"}\n' % self.action
 
     def _node_json(self, key: bytes) -> bytes:
@@ -87,7 +87,7 @@ class Event:
             return _event_node_json(key, self.node, self.time_ns)
         removed = self.prev
         assert removed is not None, "a removal without what was removed"
-        # A directory that expires does not say that it was one; that is the original's way.
+        # As in etcd, an expired directory is not marked as a directory.
         kind = b',"dir":true' if type(removed) is not File and self.action != EXPIRE else b""
         return b'{"key":"%b"%b,"modifiedIndex":%d,"createdIndex":%d}' % (
             key,

@@ -1,4 +1,4 @@
-"""Bounds of the key space, each with the reason for its number."""
+"""Limits of the key space, each with the reason for its value."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Final
 
 # --- key space ---------------------------------------------------------------------------
 HISTORY_EVENTS: Final = 1000  # as etcd 2.3; clients rely on error 401 beyond it
-MAX_PATH_DEPTH: Final = 128  # components of a key: nobody needs deeper trees, and each look-up pays
+MAX_PATH_DEPTH: Final = 128  # components of a key: enough for any use; each lookup pays
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
-GET_INLINE_NODES: Final = 2000  # a larger answer is streamed in slices: about 3 ms of loop time
+GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
 
 # --- peers -------------------------------------------------------------------------------
 SNAPSHOT_CHUNK_NODES: Final = 1000  # nodes per snapshot chunk: about 1 ms of encoding
@@ -18,5 +18,5 @@ EXPIRE_BATCH: Final = 2000  # keys that one SYNC expires: some 10 ms; the next o
 VIEW_CHUNK_BYTES: Final = 256 << 10  # one slice of a listing: few large values fill it early
 SORT_RUN_NODES: Final = 4096  # names sorted at once: about 2 ms, then merged lazily
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20  # a chunk ends early at large values: 1 ms of copying
-RECLAIM_SLICE_NODES: Final = 2000  # removed nodes freed in one turn of the loop: about 1 ms
+RECLAIM_SLICE_NODES: Final = 2000  # removed nodes freed per loop iteration: about 1 ms
 RECLAIM_BACKLOG: Final = 1000  # removed directories not yet taken apart; then writers help

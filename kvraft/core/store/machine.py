@@ -31,17 +31,17 @@ from kvraft.errors import ForeignData, KvraftError, StorageError
 
 
 class Machine(Protocol):
-    """A state machine that a program replicates. All members have to run the same code for it.
+    """A state machine that an application replicates. All members must run the same code for it.
 
-    The methods run on the event loop, one at a time: each has to be short.
+    The methods run on the event loop, one at a time: each must be short.
     """
 
     def apply(self, command: bytes, index: int) -> object:
-        """Carry out one command; `index` is its place in the log.
+        """Apply one command; `index` is its position in the log.
 
         The outcome must follow from the state and the command alone: no clock, no randomness, no
-        input or output. The program that submitted the command gets the returned value. It gets an
-        exception as well, which is an outcome like any other; raise it before any change.
+        I/O. The submitter receives the return value, or the exception, which is an outcome like any
+        other; raise it before changing any state.
         """
 
     def snapshot(self) -> Iterable[bytes]:

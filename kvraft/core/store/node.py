@@ -1,13 +1,13 @@
-"""The two kinds of node of the key space.
+"""The two kinds of node in the key space.
 
-A File is never changed: every write puts a new one in its place. So an event, a listing in
-progress and the state can share one object. A Directory is changed in place, but only after those
-who still read an older picture of it have saved what they need (see view.py).
+A File is immutable: every write replaces it, so an event, a listing in progress and the tree can
+share one object. A Directory is changed in place, but only after open views have saved what they
+need (see view.py).
 
-Both know their last name, which they share with the key of the dict that holds them: a picture of a
-directory is one list of nodes. Neither knows its path or its parent; whoever walks to a node knows
-both. A million keys must fit into a few hundred megabytes, and a delete of a directory must not
-have to visit what is in it.
+A node knows its name, which it shares with the key of the dict that holds it, so a saved directory
+is just a list of nodes. It knows neither its path nor its parent; the code that walks to it does. A
+million keys must fit into a few hundred megabytes, and deleting a directory must not visit its
+contents.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class File:
 
     __slots__ = ("created", "expiration_ns", "modified", "name", "value")
 
-    # Lets a walk try to descend without asking what kind of node it has met. Always empty.
+    # Lets a walk descend without checking the kind of node. Always empty.
     children: ClassVar[dict[bytes, Node]] = {}
 
     def __init__(
@@ -48,7 +48,7 @@ class Directory:
         self.modified = modified
         self.created = created
         self.expiration_ns = expiration_ns
-        self.epoch = epoch  # of the last view that need not be told of a change here
+        self.epoch = epoch  # of the last view that needs no copy before a change
 
 
 @final

@@ -1,12 +1,12 @@
-"""One operation on the key space, and its form in the replicated log.
+"""One operation on the key space, and its encoding in the replicated log.
 
-A request is everything that deciding it needs besides the state: two stores that apply the same
-requests in the same order are equal. It therefore holds no clock but the one that a leader
-stamps into SYNC entries.
+A request holds everything needed to apply it besides the state: two stores that apply the same
+requests in the same order are equal. Its only time is the one that a leader stamps into SYNC
+entries.
 
-A number tells the member that proposed it which client waits. Invariants:
-decode_request(encode_request(n, r)) == (n, r), and encode_request refuses fields that
-decode_request would: an entry that no member can read would stop all of them. Any other bytes raise
+The request id identifies the waiting client on the proposing member. Invariants:
+decode_request(encode_request(n, r)) == (n, r), and encode_request rejects the fields that
+decode_request would, because an unreadable entry would stop every member. Any other bytes raise
 MalformedRequest and nothing else, since they may come from a peer or from a disk.
 """
 
@@ -104,14 +104,14 @@ _REFRESH: Final = 4
 _ALL_FLAGS: Final = _DIRECTORY | _RECURSIVE | _REFRESH
 _LAST_OP: Final = max(Op)
 _AFTER_ID: Final = {0xCC: 3, 0xCD: 4, 0xCE: 6, 0xCF: 10}
-"""Where the op of a payload stands, by the first byte of the id: small ones are written short."""
+"""The offset of the op in a payload, by the first byte of the id: small ids are shorter."""
 _new_tuple = tuple.__new__
 
 
 def encode_request(request_id: int, request: Request) -> bytes:
-    """Give the payload of a log entry; the id tells the proposer its own entry.
+    """Return the payload of a log entry; the proposer recognizes its entry by the id.
 
-    Raises TypeError or ValueError for fields that `decode_request` would refuse.
+    Raises TypeError or ValueError for fields that `decode_request` would reject.
     """
     flags = 0
     if request.directory:
@@ -201,7 +201,7 @@ def _are_valid(
 
 
 def _encoding_error(request: Request) -> TypeError | ValueError:
-    """Why no member could read this request."""
+    """The error for a request that no member could decode."""
     operands: dict[str, object] = {
         "command" if request.op == Op.COMMAND else "value": request.value,
         "path": request.path,

@@ -2,12 +2,12 @@
 
 Two stores that apply the same requests in the same order are equal, down to the bytes of their
 snapshots. The operations, their errors and their counters follow etcd-2.3.8.md, sections 4, 7, 8
-and 13, and its section 15 where this server means to differ.
+and 13; section 15 lists the deliberate differences.
 
-Reads no clock: the time of the log arrives in SYNC requests. Invariants: a refused operation
-changes nothing but a counter; the index grows by one with every successful change and each index
-has its place in the history; a directory is announced to the open pictures before it changes; the
-nodes with an expiration are those in `Expirations`.
+Reads no clock: log time arrives in SYNC requests. Invariants: a rejected operation changes nothing
+but a counter; the index grows by one with every successful change, and each index has its slot in
+the history; open views preserve a directory before it changes; the nodes with an expiration are
+those in `Expirations`.
 """
 
 from __future__ import annotations
@@ -120,11 +120,11 @@ class Store:
     # --- for the log -------------------------------------------------------------------
 
     def apply(self, request: Request) -> Event | None:
-        """Carry out one request; None for a SYNC or CHECK. Raises StoreError if it is refused."""
+        """Apply one request; None for a SYNC or CHECK. Raises StoreError if it is rejected."""
         return self._handlers[request.op](request)
 
     def attach(self, machine: Machine | None) -> None:
-        """Carry out commands by this machine, which takes up the state that a snapshot brought.
+        """Pass commands to this machine, after restoring it from the snapshot's state.
 
         Raises MachineMissing or MachineFailed.
         """
@@ -143,7 +143,7 @@ class Store:
             ) from error
 
     def command(self, command: bytes, index: int) -> Applied:
-        """Have the machine carry out a command of the log. Raises MachineMissing."""
+        """Apply a command of the log to the machine. Raises MachineMissing."""
         machine = self.machine
         if machine is None:
             raise MachineMissing(f"entry {index} of the log")
@@ -157,7 +157,7 @@ class Store:
         return bool(self._expirations)
 
     def expiry_due(self) -> bool:
-        """Whether keys are due that the last SYNC left over, having expired enough of them."""
+        """True if the last SYNC reached its limit and left due keys behind."""
         earliest_ns = self._expirations.earliest_ns()
         return earliest_ns is not None and earliest_ns <= self.now_ns
 
@@ -183,9 +183,9 @@ class Store:
     def get_body(
         self, path: bytes, recursive: bool, sorted_: bool, now_ns: int
     ) -> bytes | DirectoryView:
-        """Answer a get: the JSON document, or an open view if that is a long one.
+        """Serve a get: return the JSON document, or an open view if the document is long.
 
-        Counts the read. A view has to be closed, unless all its chunks have been taken.
+        Counts the read. The caller must close a view, unless it takes all its chunks.
         """
         try:
             node = self.get(path)
@@ -202,9 +202,9 @@ class Store:
         return view if document is None else document
 
     def names(self, path: bytes, query: NameQuery, now_ns: int) -> NameListing:
-        """The names below a directory, as an open picture; as with `get_body`, it has to be closed.
+        """List the names below a directory; like a view of `get_body`, it must be closed.
 
-        Raises StoreError, also for a path that is no directory's.
+        Raises StoreError, also if the path is not a directory.
         """
         node = self.get(path)
         if type(node) is not Directory:
@@ -214,7 +214,7 @@ class Store:
         return names
 
     def frozen_tree(self, path: bytes) -> tuple[Node, FrozenTree]:
-        """The node at a path, and a picture of all below, to be opened or thrown away.
+        """The node at a path, and a view of its subtree that the caller may open or discard.
 
         For reads without a document; counts the read. Raises StoreError.
         """
@@ -246,7 +246,7 @@ class Store:
         return self.stats.body(self.hub.count)
 
     def count_auth_lookup(self) -> None:
-        """Count the look at the auth switch that every valid keys request takes."""
+        """Count the lookup of the auth switch that etcd makes for every valid keys request."""
         if _AUTH_SWITCH in self._records.values:
             self.stats.gets_success += 1
         else:
@@ -255,10 +255,10 @@ class Store:
     # --- watchers -----------------------------------------------------------------------
 
     def watch(self, path: bytes, recursive: bool, stream: bool, since_index: int) -> Watcher:
-        """Register a watcher; 0 stands for the next index. Raises StoreError if that is past.
+        """Register a watcher; index 0 means the next one. Raises StoreError if it is too old.
 
-        Events that have happened already are in the watcher's queue at once. A one-shot watcher
-        that has found its event there is closed and was never registered.
+        Past events are in the watcher's queue at once. A one-shot watcher that finds its event in
+        the history is returned closed, and is never registered.
         """
         path = self._checked(path)
         watcher = Watcher(path, recursive, stream, since_index or self.index + 1, self.index)
@@ -292,12 +292,11 @@ class Store:
         return any(a.identity() != b.identity() for a, b in zip(own, others, strict=False))
 
     def take_over(self, old: Store) -> None:
-        """Take over the watchers of a store that this one replaces, after a received snapshot.
+        """Adopt the watchers of the store that this one replaces after a received snapshot.
 
-        Who listens to changes of the records is told to start over. What the watchers missed in
-        between is in the history; those whose part of it is gone have lost events and are closed
-        like those that read too slowly. The old store must not be used any more, but for pictures
-        that are open already.
+        Record listeners are notified that anything may have changed. Watchers get the events they
+        missed from the history; if those are gone, they are closed as overflowed. The old store
+        must not be used any more, except by views that are already open.
         """
         self._records.listeners = old._records.listeners
         self._records.notify(None)
@@ -332,7 +331,7 @@ class Store:
     # --- snapshots, housekeeping ---------------------------------------------------------
 
     def snapshot(self, *, comparable: bool = False) -> SnapshotView:
-        """Open a picture of everything; to be closed, unless all its chunks have been taken.
+        """Open a view of the whole store; close it, unless all its chunks are taken.
 
         `comparable` leaves out the machine, whose bytes may differ between equal members. Raises
         MachineNotSaved, as taking the chunks does.
@@ -397,7 +396,7 @@ class Store:
         return event
 
     def _put(self, action: bytes, path: bytes, request: Request) -> Event:
-        """Put a node where there is none, or (set) in the place of a file."""
+        """Create a node, or (set) replace a file."""
         names = path.split(b"/")
         name = names.pop()
         missing: list[bytes] | None = None
@@ -600,7 +599,7 @@ class Store:
         except StoreError:
             stats.compare_and_delete_fail += 1
             raise
-        stats.compare_and_delete_success += 1  # refusals from here on count so, too
+        stats.compare_and_delete_success += 1  # etcd counts later errors as success, too
         if type(node) is not File:
             raise StoreError(ErrorKind.NOT_A_FILE, path, self.index)
         self._compare(node, request)
@@ -627,10 +626,10 @@ class Store:
         return event
 
     def _sync(self, request: Request) -> None:
-        """Let the time of the log advance, and expire the keys that it has reached.
+        """Advance log time, and expire the keys that are due.
 
-        The number of keys is bounded, so that no heartbeat is missed over a mass expiry. Only
-        keys that do expire count: what removed directories have left over differs between members.
+        The number of keys is limited, so that a mass expiry delays no heartbeat. Only keys that do
+        expire count: the stale entries of removed directories differ between members.
         """
         self.now_ns = max(self.now_ns, request.time_ns)
         left = EXPIRE_BATCH

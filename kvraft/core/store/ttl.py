@@ -1,12 +1,12 @@
-"""The expirations of keys, in their order.
+"""The expirations of keys, in order.
 
 Keys with the same expiration share a bucket, and a heap orders the expirations. Requests of one
-batch see the same time of the log, so buckets are few and heap entries are plain numbers. A key
-that is replaced or deleted leaves its bucket at once; the keys below a removed directory leave
-when the directory is taken apart, so an entry may be stale, and its reader has to check.
+batch see the same log time, so buckets are few and heap entries are plain numbers. A key that is
+replaced or deleted leaves its bucket at once. Keys below a removed directory leave when it is
+reclaimed, so an entry may be stale, and its reader must check.
 
-Callers tell the time and remove the nodes. Invariant: every node of the tree with an expiration is
-in exactly the bucket of that expiration (etcd-2.3.8.md, section 8).
+Callers pass in the time and remove the nodes. Invariant: every node of the tree with an expiration
+is in exactly the bucket of that expiration (etcd-2.3.8.md, section 8).
 """
 
 from __future__ import annotations

@@ -26,38 +26,38 @@ from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 
-_BATCH_NODES = 256  # taken from a directory at once; only bounds what is held, not what is read
+_BATCH_NODES = 256  # taken from a directory at once; limits what is held, not what is read
 
 
 class SavedDirectory:
-    """A directory as it was before its first change under a picture."""
+    """A directory as it was before its first change under an open view."""
 
     __slots__ = ("expiration_ns", "nodes", "users")
 
     def __init__(self, directory: Directory) -> None:
         self.nodes = list(directory.children.values())
         self.expiration_ns = directory.expiration_ns
-        self.users = 0  # pictures that share it
+        self.users = 0  # views that share it
 
 
 class OpenViews:
-    """The open pictures of one store."""
+    """The open views of one store."""
 
     __slots__ = ("_open", "epoch", "garbage")
 
     def __init__(self) -> None:
-        self.epoch = 0  # of the latest picture; directories made later carry it
+        self.epoch = 0  # of the latest view; directories created later carry it
         self.garbage: list[list[Any]] = []  # lists too long to be freed at once
         self._open: dict[FrozenTree, None] = {}
 
     def add(self, view: FrozenTree) -> None:
-        """Open a picture: from here on it does not change."""
+        """Open a view: from now on its content does not change."""
         self.epoch += 1
         view.epoch = self.epoch
         self._open[view] = None
 
     def remove(self, view: FrozenTree) -> None:
-        """Close a picture; harmless if it is not open."""
+        """Close a view; harmless if it is not open."""
         if view in self._open:
             del self._open[view]
             self.garbage.extend(view.leftovers())
@@ -66,13 +66,13 @@ class OpenViews:
         return bool(self._open)
 
     def oldest_epoch(self) -> int:
-        """The epoch of the oldest open picture; beyond the latest if there is none."""
+        """The epoch of the oldest open view; beyond the latest if there is none."""
         for view in self._open:
             return view.epoch
         return self.epoch + 1
 
     def preserve(self, directory: Directory, path: bytes) -> None:
-        """Before a change at `path`, save the directory or its child as pictures need it."""
+        """Before a change at `path`, save the directory for the views that show it."""
         saved: SavedDirectory | None = None
         for view in self._open:
             if view.epoch > directory.epoch and view.shows(path):
@@ -84,7 +84,7 @@ class OpenViews:
 
 
 class FrozenTree:
-    """One picture of the tree, or of a part of it."""
+    """A view of the tree, or of a subtree, as of the moment it was opened."""
 
     def __init__(self, views: OpenViews, path: bytes) -> None:
         self.epoch = 0
@@ -94,16 +94,16 @@ class FrozenTree:
         self._runs: list[list[Node]] = []  # sorted, but not read yet
 
     def shows(self, path: bytes) -> bool:
-        """Whether a change at this path can be seen in the picture."""
+        """True if a change at this path is within the view."""
         return path == self.path or is_below(path, self.path)
 
     def expiration_ns(self, directory: Directory) -> int:
-        """The expiration of a directory in the picture."""
+        """The expiration of a directory in the view."""
         saved = self.saved.get(directory)
         return directory.expiration_ns if saved is None else saved.expiration_ns
 
     def entries(self, directory: Directory) -> Iterator[Node]:
-        """The children of a directory in the picture, in the order of their insertion."""
+        """The children of a directory in the view, in insertion order."""
         live = iter(directory.children.values())
         position = 0
         while True:
@@ -134,7 +134,7 @@ class FrozenTree:
         yield from merge(*(_taken_from_end(run) for run in runs), key=_NAME)
 
     def leftovers(self) -> Iterator[list[Any]]:
-        """The long lists that this picture held, to be freed piece by piece."""
+        """The long lists that this view held, to be freed incrementally."""
         for saved in self.saved.values():
             saved.users -= 1
             if not saved.users:
@@ -148,7 +148,7 @@ class FrozenTree:
         self._views.add(self)
 
     def close(self) -> None:
-        """Let go of the picture; it cannot be read any more."""
+        """Release the view; it cannot be read any more."""
         self._views.remove(self)
 
 
@@ -165,7 +165,7 @@ class _Level:
 
 
 class DirectoryView(FrozenTree):
-    """The answer to a get of a directory, as a JSON document in pieces."""
+    """The response to a get of a directory, as a JSON document in pieces."""
 
     def __init__(
         self,
@@ -185,10 +185,10 @@ class DirectoryView(FrozenTree):
         self._pieces = self._document(directory)
 
     def open_unless_small(self, max_nodes: int) -> bytes | None:
-        """Give the whole document if it has at most so many nodes; else open the picture.
+        """Return the whole document if it has at most `max_nodes` nodes; else open the view.
 
-        Nothing can change during this call, so that the picture need not be known to anyone
-        before the document has turned out to be a long one.
+        Nothing can change during this call, so the view need not be registered until the document
+        turns out to be long.
         """
         self._budget = max_nodes
         self._first = next(self._pieces)
@@ -301,7 +301,14 @@ def file_json(key: bytes, file: File, now_ns: int) -> bytes:
 
 
 class Reclaimer:
-    """The queue of removed directories."""
+    """Frees removed directories, a few nodes at a time.
+
+    A recursive delete only unlinks the directory. Freeing a million nodes takes most of a second,
+    so it is done here in steps, which also cancel the expirations of the removed keys.
+
+    Invariants: only nodes that no request can reach come here; a directory that an open view may
+    show is left alone; nothing visible to a client or another member depends on the progress.
+    """
 
     __slots__ = ("_expirations", "_views", "_removed", "_stack", "freed")
 
@@ -341,7 +348,7 @@ class Reclaimer:
         return bool(self._stack or self._views.garbage or self._is_next_free())
 
     def _is_next_free(self) -> bool:
-        """Whether the first removed directory can no longer be seen in any picture."""
+        """True if no open view can show the first removed directory."""
         return bool(self._removed) and self._removed[0][0] < self._views.oldest_epoch()
 
     def _next_directory(self) -> bool:
@@ -364,23 +371,24 @@ class Reclaimer:
 
 
 class NameQuery(NamedTuple):
-    """The names that a client wants; by default all of the directory itself."""
+    """Selects names for a `NameListing`; by default the directory's own children."""
 
     text: bytes = b""
-    """The path has to contain it; capital letters count as small ones."""
+    """A substring of the path, matched case-insensitively."""
     in_values: bool = False
-    """It may stand in the value instead."""
+    """The text may be in the value instead."""
     recursive: bool = False
     hidden: bool = False
     """Also names that begin with an underscore."""
     max_names: int = 0
-    """No more than so many are told, and nothing is looked at beyond them; 0: they are counted."""
+    """The search stops after this many names; 0: only count them."""
 
 
 class NameListing(FrozenTree):
-    """The names as a JSON document in pieces: `[name, is a directory, keys or bytes in it]`.
+    """The names below a directory for the web UI, which needs no values.
 
-    Behind them stand the facts about the directory itself.
+    A JSON document in pieces: rows of `[name, is a directory, keys or bytes in it]`, followed by
+    the attributes of the directory itself.
     """
 
     def __init__(
@@ -399,9 +407,9 @@ class NameListing(FrozenTree):
         )
 
     def json_chunks(self, max_nodes: int) -> Iterator[bytes]:
-        """The document in slices of at most so many nodes; closes the picture at its end.
+        """The document in slices of at most `max_nodes` nodes; closes the view at its end.
 
-        A slice may be empty: a long value takes several of them.
+        A slice may be empty: a long value takes several.
         """
         query = self._query
         start = b"/" if self.path == b"/" else self.path + b"/"
@@ -443,7 +451,7 @@ class NameListing(FrozenTree):
             self.close()
 
     def _matches(self, path: bytes, node: Node) -> Generator[bytes, None, bool]:
-        """Whether a node is wanted. Pauses within a value that takes more than a slice."""
+        """True if a node matches the query. Yields within a value longer than a slice."""
         if self._search(path.lower()):
             return True
         if not self._query.in_values or type(node) is not File:

@@ -1,12 +1,12 @@
-"""Watchers, and the hub that gives them their events (etcd-2.3.8.md, sections 9, 10 and 15).
+"""Watchers, the hub that delivers their events, and the event history.
 
-A watcher holds the events its client has not been sent yet; the hub finds the watchers of an
-event and keeps a list of those that have something new. It makes no calls: the replica takes that
-list after it has applied requests, and wakes the owners.
+A watcher holds the events not yet sent to its client. The hub finds the watchers of an event and
+lists those that have something new. It makes no callbacks: the replica takes that list after
+applying requests, and wakes the owners. (etcd-2.3.8.md, sections 9, 10 and 15.)
 
 Invariants: a registered watcher is in exactly the group of its path and is not closed; a watcher
-gets the events in the order of their indices, each at most once; the events not taken yet that came
-after the registration never exceed WATCH_QUEUE.
+gets events in index order, each at most once; at most WATCH_QUEUE events from after the
+registration are queued.
 """
 
 from __future__ import annotations
@@ -62,12 +62,12 @@ class Watcher:
         self.woken = False  # already in the hub's list
 
     def matches_history(self, event: Event) -> bool:
-        """Whether an event of the history is for this watcher.
+        """True if an event of the history is for this watcher.
 
-        Differs from the live case in two things. Whether the key existed when a directory above
-        it was removed is no longer known, so that event counts in any case. And of the hidden
-        keys only the children of the watched directory are passed over: those hidden further
-        down are shown, as the recorded answers of etcd 2.3 demand.
+        Differs from live delivery in two ways. It is no longer known whether the key existed when a
+        directory above it was removed, so that event always matches. And only hidden children of
+        the watched directory are skipped; keys hidden further down match, as in the recorded
+        responses of etcd 2.3.
         """
         path = event.path
         if path == self.path:
@@ -142,7 +142,7 @@ class WatcherHub:
             self._publish_below(event, removed)
 
     def _publish_below(self, event: Event, removed: Node) -> None:
-        """Tell the watchers of existing nodes below a removed directory."""
+        """Notify the watchers of existing nodes below a removed directory."""
         below = event.path + b"/"
         skipped = len(below)
         for path in [path for path in self._groups if path.startswith(below)]:
@@ -177,16 +177,20 @@ def _exists(node: Node, names: list[bytes]) -> bool:
 
 
 class History:
-    """A bounded queue of events."""
+    """The latest events, for watches that start in the past.
+
+    Every store index has a slot, without gaps. Record changes (kept as None) and refreshes take one
+    too, though watchers never get them, so an event's index follows from its position.
+    """
 
     __slots__ = ("append", "slots")
 
     def __init__(self) -> None:
         self.slots: deque[Event | None] = deque(maxlen=HISTORY_EVENTS)
-        self.append = self.slots.append  # bound once: it is called for every write
+        self.append = self.slots.append  # looked up once: it is called for every write
 
     def oldest(self, last_index: int) -> int:
-        """The index of the first place; one beyond the last index if there is none."""
+        """The index of the first slot; one beyond the last index if there is none."""
         return last_index - len(self.slots) + 1
 
     def since(self, index: int, last_index: int) -> Iterator[Event]:

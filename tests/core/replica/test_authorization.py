@@ -29,14 +29,14 @@ class Judge:
         self.asked: list[Request | None] = []
         self.later: list[Callable[[], None]] | None = None
 
-    def reauthorize(self, request: Request | None, go_on: Callable[[], None]) -> None:
+    def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
         self.asked.append(request)
         if self.later is not None:
-            self.later.append(go_on)
+            self.later.append(resume)
         elif self.open:
-            go_on()
+            resume()
 
-    def reauthorize_read(self, path: object, params: object, go_on: Callable[[], None]) -> None:
+    def reauthorize_read(self, path: object, params: object, resume: Callable[[], None]) -> None:
         raise AssertionError
 
 
