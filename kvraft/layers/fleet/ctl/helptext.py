@@ -6,16 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvraft.layers.fleet.ctl.columns import tabulated
-from kvraft.layers.fleet.ctl.table import (
-    COMMANDS,
-    GLOBAL_FLAGS,
-    HELP,
-    PROGRAM,
-    SUMMARY,
-    VERSION,
-    Command,
-)
-from kvraft.lib.cli.flags import BOOL, Flag
+from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, PROGRAM, SUMMARY, VERSION
+from kvraft.lib.cli.flags import BOOL, HELP, Command, Flag
 
 _OURS: Final = "FURTHER COMMANDS, which the original does not have"
 

@@ -7,20 +7,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from importlib import import_module
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
 from kvraft.layers.fleet.ctl.context import REAL_TIME, Clock, Connect, Context
-from kvraft.layers.fleet.ctl.table import (
-    COMMANDS,
-    GLOBAL_FLAGS,
-    OLD_FLAGS,
-    PROGRAM,
-    VERSION,
-    Command,
-)
+from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, OLD_FLAGS, PROGRAM, VERSION
 from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
-from kvraft.lib.cli.flags import Flags, Parsed, parse
+from kvraft.lib.cli.flags import Command, Flags, Parsed, parse
 from kvraft.lib.cli.process import run_and_exit
 from kvraft.lib.quoting import quote
 
@@ -78,8 +70,7 @@ def _run(words: Sequence[str], out: TextIO, make_context: Callable[[Flags], Cont
     if parsed.wants_help:
         return _help([command.name], out)
     context = make_context(parsed.flags)
-    module, _, function = command.run.partition(":")
-    work = getattr(import_module(f"kvraft.layers.fleet.ctl.commands.{module}"), function)
+    work = command.load("kvraft.layers.fleet.ctl.commands")
     try:
         status: int = work(context, parsed.flags, parsed.arguments)
         return status

@@ -7,9 +7,9 @@ starts units. Flags may stand anywhere on the line, those of the program, too.
 from __future__ import annotations
 
 import sys
-from typing import Final, NamedTuple
+from typing import Final
 
-from kvraft.lib.cli.flags import BOOL, INT, SECONDS, STRING, Flag
+from kvraft.lib.cli.flags import BOOL, HELP, INT, SECONDS, STRING, Command, Flag
 from kvraft.lib.versions import FLEET_VERSION
 
 # Linked as fleetctl, for scripts that call it so, its texts name the command that was typed.
@@ -19,27 +19,6 @@ SUMMARY: Final = "control the systemd units of a cluster"
 DEFAULT_ENDPOINT: Final = "unix:///var/run/fleet.sock"
 
 
-class Command(NamedTuple):
-    """One command. `run` names its function: `module:function` in the package `commands`.
-
-    That is called as `function(context, flags, arguments)` and returns the exit status; `flags`
-    has the global ones, too.
-    """
-
-    name: str
-    run: str
-    summary: str
-    arguments: str = ""
-    flags: tuple[Flag, ...] = ()
-    description: str = ""
-    examples: tuple[str, ...] = ()
-    ours: bool = False
-    """fleet does not have it: what is short for one of fleet's commands never means this one."""
-    verbatim: bool = False
-    """Its arguments are a command line of their own: no flags after the first of them."""
-
-
-HELP: Final = Flag(("help", "h"), BOOL, "show help")
 GLOBAL_FLAGS: Final = (
     Flag(
         ("endpoint",),

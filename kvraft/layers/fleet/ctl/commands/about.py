@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, HELP, PROGRAM, VERSION
+from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, PROGRAM, VERSION
+from kvraft.lib.cli import completion as scripts
 from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
-from kvraft_cli.commands import completion as scripts
+from kvraft.lib.cli.flags import HELP
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
     from kvraft.lib.cli.flags import Flags
-
-MAKERS: Final = {"bash": scripts.bash, "zsh": scripts.zsh, "fish": scripts.fish}
 
 
 def version(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
@@ -29,16 +28,16 @@ def verify(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
 
 
 def completion(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
-    make = MAKERS.get(arguments[0]) if len(arguments) == 1 else None
+    make = scripts.SHELLS.get(arguments[0]) if len(arguments) == 1 else None
     if make is None:
-        raise Failure(f"Give one shell: {', '.join(MAKERS)}\n", OWN_USAGE)
+        raise Failure(f"Give one shell: {', '.join(scripts.SHELLS)}\n", OWN_USAGE)
     commands = [
         scripts.CompletedCommand(
             command.name,
             command.summary,
             tuple(map(scripts.flag_of, (*command.flags, HELP))),
             files=any(word in command.arguments for word in ("UNIT", "FILE")),
-            choices=tuple(MAKERS) if command.name == "completion" else (),
+            choices=tuple(scripts.SHELLS) if command.name == "completion" else (),
         )
         for command in COMMANDS
     ]
