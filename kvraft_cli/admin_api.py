@@ -1,7 +1,7 @@
-"""Requests about members, users and roles, whose refusals and answers are JSON documents.
+"""Requests to the members and auth APIs, whose responses and errors are JSON documents.
 
-Failures carry the bare text that the commands print. Knows neither endpoints nor retries: those are
-the session's. (etcd-2.3.8.md, sections 19 and 22.)
+Failures carry the bare text that the commands print. Endpoints and retries are left to the session.
+(etcd-2.3.8.md, sections 19 and 22.)
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ANY_STATUS: Final = range(600)
 
 
 class AdminError(RequestError):
-    """The server refused, or cannot be understood; the text is for the user."""
+    """The server rejected the request, or its response is invalid; the text is for the user."""
 
 
 @contextmanager
@@ -49,7 +49,7 @@ def request(
     headers: Sequence[tuple[str, str]] = (),
     limited: bool = True,
 ) -> Response:
-    """The answer, if its status is a `good` one.
+    """The response, if its status is a `good` one.
 
     Raises AdminError otherwise: with the server's message, if the status is one of `explained`.
     """

@@ -117,7 +117,7 @@ class Context:
             from kvraft.lib.cli.http import Transport
 
             if any(options.tls_files(self.flags.text, self.environ)):
-                self._tls_context()  # bad files are refused, whether they will be needed or not
+                self._tls_context()  # reject bad files even if they will not be needed
             limit = min(self.total_timeout_s, MAX_CONNECT_S)
             self._transport = Transport(self._tls_context, limit if limit > 0 else None)
         return self._transport
@@ -130,7 +130,7 @@ class Context:
         return self._tls
 
     def credentials(self) -> str | None:
-        """The `name:password` of --username. Asks once for a password that was left out."""
+        """The `name:password` of --username. Prompts once for an omitted password."""
         if self._credentials is None:
             given = self.flags.text("username")
             if given and ":" not in given:

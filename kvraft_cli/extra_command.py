@@ -93,9 +93,9 @@ def _module_of(command: Command) -> Any:
 
 
 def run(command: Command, context: Context, words: Sequence[str]) -> int:
-    """Run a command. Any failure ends it with one line and the code for that.
+    """Run a command. Any failure becomes a one-line message and exit code 2.
 
-    Python ends with 1 after an unexpected error, and `diff` says by 1 that servers differ.
+    Python exits with 1 after an unexpected error, which for `diff` means that the servers differ.
     """
     prog = f"{PROGRAM} {command.name}"
     is_diff = command.name == "diff"  # its scripts know three codes, and no signal
@@ -300,9 +300,9 @@ def login(context: Context) -> Login:
 
 
 def login_at(context: Context, settings: Settings, side: str) -> Login:
-    """The login of the source or target, by default that of the global options.
+    """The login for the source or target, by default that of the global options.
 
-    Asks for a password that was left out.
+    Prompts for an omitted password.
     """
     given = getattr(settings, f"{side}_user")
     if given is None:
@@ -327,7 +327,7 @@ def split_user(given: str | None) -> tuple[str | None, str | None]:
 
 
 def connect(context: Context, *, only_given: bool = False) -> Client:
-    """A client with the global options. With `only_given` it asks at the given endpoints only."""
+    """A client with the global options. With `only_given` it uses only the given endpoints."""
     urls = ",".join(map(str, context.endpoints()))
     sync = not (only_given or context.flags.boolean("no-sync"))
     return _client(context, urls, login(context), "--endpoints", sync=sync)
@@ -342,7 +342,7 @@ def connect_side(context: Context, settings: Settings, side: str, login: Login) 
 
 
 def _client(context: Context, urls: str, login: Login, argument: str, *, sync: bool) -> Client:
-    """Raises Trouble, also for the URL of a key.
+    """Raises CommandFailed, also for the URL of a key.
 
     Every request would name a key below that one, so the cluster would seem to be empty.
     """
@@ -385,7 +385,7 @@ async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
 
 @asynccontextmanager
 async def bulk_writer_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
-    """Quick ways for plain writes, to the endpoint that the client would ask next."""
+    """A `BulkWriter` for the endpoint that the client would use next."""
     from kvraft_cli.load_generator import server_of
     from kvraft_cli.mirror.bulk_writer import BulkWriter
 
@@ -404,7 +404,7 @@ def print_line(stream: TextIO, text: str) -> None:
 
 
 def shortened(value: str | None, limit: int = 40) -> str:
-    """A value on one line, in quotation marks; a long one is cut, and its length told."""
+    """A value on one line, in quotation marks; a long one is truncated, with its length."""
     import json
 
     if value is None:
@@ -419,9 +419,9 @@ def plural(count: int, noun: str) -> str:
 
 
 async def for_argument(argument: str, call: Coroutine[Any, Any, Result]) -> Result:
-    """Await a call; if it fails, the text says for which argument, SOURCE or TARGET.
+    """Await a call; if it fails, the message names the argument, SOURCE or TARGET.
 
-    Raises Trouble; KeyNotFound and NotADirectory pass, as they say something about a key.
+    Raises CommandFailed; KeyNotFound and NotADirectory pass through, as they are about a key.
     """
     try:
         return await call

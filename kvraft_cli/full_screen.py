@@ -1,6 +1,6 @@
-"""A program that takes the whole terminal, and gives back its content in the end.
+"""A full-screen display that restores the terminal's content on exit.
 
-It draws one picture at a time, anew when something changes or the window gets another size.
+It is redrawn when the data changes or the window is resized.
 """
 
 from __future__ import annotations

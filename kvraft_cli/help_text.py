@@ -33,7 +33,7 @@ def group_help(group: Group) -> str:
 
 
 def overview(commands: Sequence[Command | Group]) -> str:
-    """The answer to an empty command name: the application, shown like a group."""
+    """The help for an empty command name: the application, shown like a group."""
     return _overview(PROGRAM, SUMMARY, commands, GLOBAL_FLAGS)
 
 
@@ -63,13 +63,13 @@ def command_help(command: Command, group: Group | None = None) -> str:
 
 
 def group_stub(group: Group) -> str:
-    """The answer to `help GROUP`, which is shorter than that to `GROUP help`."""
+    """The output of `help GROUP`, which is shorter than that of `GROUP help`."""
     name = f"{PROGRAM} {group.name}"
     return f"NAME:\n{INDENT}{name} - {group.summary}\n\nUSAGE:\n{INDENT}{name} [arguments...]\n"
 
 
 def flag_label(flag: Flag) -> str:
-    """A flag's names and default, as they stand at the left."""
+    """A flag's names and default, for the left column."""
     names = ", ".join(f"--{name}" if len(name) > 1 else f"-{name}" for name in flag.names)
     if flag.kind is BOOL:
         return names

@@ -1,7 +1,7 @@
-"""Lines of help beside etcdctl's texts, on terminals only.
+"""Hints that are added to etcdctl's messages, on terminals only.
 
-Pure. The output that scripts read never changes. Where a command would have been right, the hint is
-that command, ready to be typed.
+Pure. The output that scripts read never changes. Where another command would have been right, the
+hint is that command, ready to be typed.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ _ALSO_CALLED_IN_GROUPS: Final = {
 }
 _NO_SERVER: Final = "hint: is a server running there? `kvraft dev` starts one to try things out"
 _USER: Final = ("--username", "-username", "-u", "--u")
-_INSUFFICIENT: Final = "Insufficient credentials"  # all that user, role and auth are told
+_INSUFFICIENT: Final = "Insufficient credentials"  # the only message that user, role and auth get
 _UNAUTHORIZED: Final = 110
 _MAX_LINE: Final = 400  # characters of a command in a hint: too many to type again
 # Each pattern has Go's wording, then OpenSSL's, which our own commands pass on.
@@ -189,7 +189,7 @@ def _meant(unknown: str, words: Sequence[str]) -> str:
 
 
 def _reordered(words: Sequence[str]) -> str:
-    """The line with its global flags before the command; empty if none stands behind it."""
+    """The line with its global flags before the command; empty if none follows the command."""
     ordered = _globals_first(words)
     if ordered == list(words):
         return ""
@@ -250,7 +250,7 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
         if reason.all_unreachable:
             return f"{_NO_SERVER}; --endpoints names others\n"
         if reason.unavailable_reasons:
-            return ""  # they say it themselves
+            return ""  # the messages already explain it
     # Without a quorum, members hold a request for longer than the default timeout.
     if re.search("no leader|timeout|request timed out|deadline exceeded|in time", texts):
         options = words[: len(words) - len(parse(GLOBAL_FLAGS, words).arguments)]
@@ -310,7 +310,7 @@ def _did_you_mean(words: Sequence[str], program: str = PROGRAM) -> str:
 
 
 def _line(words: Sequence[str], program: str = PROGRAM) -> str:
-    """The words as they are typed. Without a password: the command asks for it."""
+    """The words as a command line, without the password: the command prompts for it."""
     typed = [program]
     for word in words:
         flag, mark, _ = word.partition("=")

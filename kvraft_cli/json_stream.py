@@ -40,30 +40,30 @@ _COMPOUND: Final = re.compile(r'\s*,?\s*"[^"\\]*+"\s*:\s*(?=[{\[])')
 _INTEGER: Final = re.compile(r"-?\d+")
 _DECODER: Final = json.JSONDecoder()
 _TEXTS: Final = frozenset(("key", "value", "expiration"))
-_FIRST: Final = frozenset(("key", "expiration", "ttl"))  # what a directory tells before its content
+_FIRST: Final = frozenset(("key", "expiration", "ttl"))  # a directory's fields before `nodes`
 _NUMBERS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
 
 OPENS: Final = '"nodes":['
 CLOSES: Final = "]"
 Part: TypeAlias = tuple[str | Any, ...]
-"""What an answer says next; texts are as JSON spells them, `unescape` reads them.
+"""The next part of a response; strings are still JSON-escaped, see `unescape`.
 
     (key, value, dir, expiration, ttl, nodes, modifiedIndex, createdIndex)
 
-Each is None where it is not said. `nodes` is OPENS for a directory whose content follows, and
-CLOSES at the end of that, which tells the indices of the directory and nothing else.
+A missing field is None. `nodes` is OPENS for a directory whose children follow, and CLOSES after
+them, in a part that has only the directory's indices.
 """
 _Fields: TypeAlias = dict[str, str | None]
 
 
 class NotStreamable(Exception):
-    """The text is no answer of the keys API, or cannot be read in pieces."""
+    """The text is not a response of the keys API, or cannot be parsed incrementally."""
 
 
 class _Opened(NamedTuple):
-    """The fields of a directory in an unusual form, as told before its content.
+    """The fields that precede the children of a directory in an unusual layout.
 
-    If some are missing, it is late, and belongs at `place` of the waiting parts.
+    If some are missing, the directory is late, and belongs at index `place` of the waiting parts.
     """
 
     fields: _Fields
@@ -71,7 +71,7 @@ class _Opened(NamedTuple):
 
 
 class Reader:
-    """One answer in pieces."""
+    """Parses one response incrementally."""
 
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
@@ -82,7 +82,7 @@ class Reader:
         self._begun = self._ended = False
 
     def feed(self, data: bytes) -> Iterator[Part]:
-        """The parts that are complete with this piece. Raises Unusual."""
+        """The parts that are complete with this piece. Raises NotStreamable."""
         text = self._text + self._decoder.decode(data)
         place = 0 if self._begun else self._begin(text)
         levels, waiting = self._levels, self._waiting
@@ -112,7 +112,7 @@ class Reader:
         self._text = text[place:]
 
     def end(self) -> None:
-        """Raises Unusual if the answer is not complete."""
+        """Raises NotStreamable if the response is not complete."""
         _, place = _fields(self._text, 0, _ROOT)
         closed = _CLOSED.match(self._text, place)
         if not (self._ended and closed and not self._text[closed.end() :].strip()):

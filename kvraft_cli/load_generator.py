@@ -1,7 +1,7 @@
-"""A load generator for v2 servers: closed loops over kept connections.
+"""A closed-loop load generator for v2 servers, over persistent connections.
 
-Each loop sends a request when the answer to the one before is complete, so that the number of loops
-is the number of requests under way. It measures the time from sending until the next answer.
+Each loop sends a request when the previous response is complete, so the number of loops is the
+number of requests in flight. It measures the time from sending a request to its response.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ KINDS: Final = ("put", "get", "quorum", "watch")
 NAMES: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}
 BAR_WIDTH: Final = 40
 PERCENTILES: Final = (50, 90, 99, 99.9)
-CONNECT_S: Final = 5  # for the first answer of each loop
+CONNECT_S: Final = 5  # for the first response of each loop
 
 
 class Server(NamedTuple):
@@ -56,7 +56,7 @@ class Measurement:
     times: array[float] = field(default_factory=lambda: array("d"))
     failed: int = 0
     problem: str = ""  # the first failure
-    cpu_share: float = 0.0  # of one processor, used by the generator itself
+    cpu_share: float = 0.0  # of one CPU, used by the generator itself
 
 
 class Workload(NamedTuple):
@@ -176,7 +176,7 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
 
 
 async def version(server: Server, limit_s: float) -> None:
-    """Ask for something small. Raises Unreachable or Broken."""
+    """Request `/version`. Raises ConnectError or ConnectionLost."""
     request = get(server, "/version")
     await server.pool.exchange(server.url, request, limit_s=limit_s, max_bytes=MAX_RESPONSE_BYTES)
 
@@ -186,8 +186,8 @@ async def run_loop(
     next_request: Callable[[], bytes | None],
     on_response: Callable[[float, int], None],
 ) -> None:
-    """Run one loop to its end. Raises Unreachable or Broken."""
-    # To connect takes time that is not that of an answer.
+    """Run one loop to its end. Raises ConnectError or ConnectionLost."""
+    # Connect first, so that connecting does not count as latency.
     await version(server, CONNECT_S)
     loop = RequestLoop(server, next_request, on_response)
     loop.send()
@@ -280,8 +280,7 @@ def percentile(ordered: Sequence[float], share: float) -> float:
 
 
 def histogram(ordered: Sequence[float]) -> list[str]:
-    """Lines with bars. Each counts answers that took up to twice as long as those of the line
-    before."""
+    """Lines with bars, in buckets whose upper latency limit doubles from line to line."""
     if not ordered:
         return []
     bound_s = 0.000_05

@@ -48,7 +48,7 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
         if stderr.isatty():
             from kvraft_cli.hints import for_usage
 
-            # a pager draws over what stood there before it had any text, but not over what follows
+            # a pager overwrites earlier output, but not what follows its first text
             outputs.insert(stdout.isatty(), (stderr, for_usage(usage, words)))
         for stream, text in outputs:
             stream.write(text)
@@ -138,7 +138,7 @@ def _parse_command(command: Command, group: Group | None, words: Sequence[str]) 
 
 
 def _help(words: Sequence[str], group: Group | None = None) -> Usage:
-    """The answer to `help` and `help NAME`, for the program or for one group."""
+    """The output of `help` and `help NAME`, for the program or for one group."""
     from kvraft_cli import help_text
 
     parsed = _parse_command(help_text.HELP_COMMAND, group, words)

@@ -1,7 +1,7 @@
-"""The status of each member of a cluster, made of its answers, as `top` shows it.
+"""The status of each member of a cluster, as `top` shows it.
 
-Pure: documents and metrics in, rows out. A real etcd says less than kvraft: an unknown value is
-None, and shown as a dash.
+Pure: documents and metrics in, rows out. etcd reports less than kvraft: an unknown value is None,
+and is shown as a dash.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ DEEPEST: Final = 8  # levels of observers that are indented: no tree needs more
 
 @dataclass(slots=True)
 class MemberSample:
-    """The answers of one member; None where it gave none."""
+    """What one member reported at one time; None where a request failed."""
 
     name: str
     url: str
@@ -87,7 +87,7 @@ class MemberRow:
 
 
 def rows_of(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> list[MemberRow]:
-    """One row for each member; `before` are earlier answers by URL, for rates."""
+    """One row for each member; `before` are earlier samples by URL, for rates."""
     rows = [_row(sample, before.get(sample.url)) for sample in now]
     furthest = max((row.commit or row.applied or 0 for row in rows), default=0)
     for row in rows:
@@ -169,7 +169,7 @@ def with_observers(members: Sequence[MemberRow], room: int | None = None) -> lis
 
 
 def _below(member: MemberRow, room: int | None) -> list[MemberRow]:
-    """The last line counts the observers that have no room, and tells their largest lag."""
+    """The last line counts the observers that do not fit, and shows their largest lag."""
     rows = [
         MemberRow(
             name="  " * min(each["level"], DEEPEST) + one_line(each["name"]),
@@ -214,7 +214,7 @@ def table(rows: Sequence[MemberRow]) -> list[str]:
 
 
 def with_own_versions(rows: Sequence[MemberRow]) -> list[MemberRow]:
-    """The rows with the version of kvraft in place of that of its API."""
+    """The rows with the version of kvraft instead of that of its API."""
     return [replace(row, version=row.own_version or row.version) for row in rows]
 
 

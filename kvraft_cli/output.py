@@ -1,7 +1,7 @@
-"""The output of the key commands in the formats simple, extended and json.
+r"""Formats output: results as simple, extended or json, and the log lines of backup and import.
 
-Pure. The JSON is Go's, down to the escapes: `<`, `>`, `&` and control characters as \\u00XX, other
-text as it is, a fixed order of the fields.
+The JSON is Go's, down to the escapes: `<`, `>`, `&` and control characters as \\u00XX, other text
+unchanged, and the fields in a fixed order.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Requests to a cluster, at the first endpoint that answers, and the list of its members.
+"""Blocking requests to a cluster with etcdctl's failover, and the synchronization of endpoints.
 
-A request is tried at each endpoint in turn, beginning with the one that answered last, until one
-answers with something else than 5xx. The end of the total time ends the round at once.
+A request is tried at each endpoint in turn, starting with the last one that worked, until one
+returns a status other than 5xx. When the total timeout expires, no further endpoint is tried.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Session:
         return other
 
     def restart_clock(self) -> None:
-        """Let the total time begin anew with the next request."""
+        """Restart the total timeout with the next request."""
         self._deadline = None
 
     def announce(self) -> None:
@@ -134,12 +134,12 @@ class Session:
         waits: bool = False,
         receiver: Callable[[], Receive] | None = None,
     ) -> Response:
-        """The first answer that is not 5xx.
+        """Return the first response that is not a 5xx.
 
-        `path` is plain text: it is cleaned and escaped here. `limited=False` is not bound by
-        --total-timeout, `waits=True` not by --timeout. `receiver` makes what takes the body of a
-        success in pieces, anew for each attempt; the reply has none then. Raises
-        ClusterUnavailable, DeadlineExceeded or NoEndpoints.
+        `path` is plain text: it is cleaned and escaped here. `limited=False` ignores
+        --total-timeout, and `waits=True` ignores --timeout. `receiver` is called for each attempt,
+        and returns the function that takes the body of a success in pieces; the response then has
+        no body. Raises ClusterUnavailable, DeadlineExceeded or NoEndpoints.
         """
         if not self.endpoints:
             raise NoEndpoints
@@ -207,8 +207,9 @@ class Session:
         return TransportError(text, unsent=late.unsent)
 
     def _in_turn(self, attempts: Sequence[TransportError]) -> Iterator[Url]:
-        """The endpoints, from the one that answered last. If there is no connection to that, the
-        given ones come next: members may advertise names that only they know."""
+        """The endpoints, starting with the last one that worked. If that is unreachable, the given
+        ones come next: members may advertise names that only they can resolve.
+        """
         for endpoint in self.endpoints[self._in_use :] + self.endpoints[: self._in_use]:
             yield endpoint
             if self._spare and all(attempt.unsent for attempt in attempts):
@@ -273,11 +274,10 @@ class Session:
     # the members
 
     def synchronise(self) -> None:
-        """Use the members' own client URLs from here on, or go on with the given ones.
+        """Use the members' own client URLs from now on, or else keep the given ones.
 
-        Something between here and the members may pass on the keys only, and members need not
-        publish any URL, or none that is as safe. Raises Failure with the final words if no
-        endpoint answers.
+        A gateway may forward only the keys API, and members may publish no URL, or only unencrypted
+        ones. Raises Failure with the complete message if no endpoint responds.
         """
         if self._report:
             self._report(f"start to sync cluster using endpoints({self._listed()})")

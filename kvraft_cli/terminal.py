@@ -1,7 +1,7 @@
-"""Asking for a password: the prompt goes to stdout, one line is read from stdin.
+"""Interaction with the user: password prompts, and a progress bar on terminals only.
 
-Stdin need not be a terminal: scripts pipe the password in, and what follows its line stays to be
-read, such as the value of a key.
+Stdin need not be a terminal: scripts pipe the password in, and the input after its line stays
+available, such as the value of a key.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def no_echo(stdin: BinaryIO, *, by_key: bool = False) -> Iterator[None]:
     if not stdin.isatty():
         yield
         return
-    import termios  # only here: most commands never ask, and start faster without
+    import termios  # imported late: most commands never prompt
 
     descriptor = stdin.fileno()
     before = termios.tcgetattr(descriptor)
@@ -57,7 +57,7 @@ def no_echo(stdin: BinaryIO, *, by_key: bool = False) -> Iterator[None]:
 
 
 class Progress:
-    """Calls say what is going on, and how much of how much is done; `total` may be unknown."""
+    """A progress bar on stderr. Call it with a label, the amount done, and the total if known."""
 
     def __init__(self, context: Context, quiet: bool = False, per_second: float = 10) -> None:
         self._bar = None

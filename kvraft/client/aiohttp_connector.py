@@ -1,4 +1,4 @@
-"""Connections for a `Client` by an aiohttp connector that the program has given it."""
+"""Lets a `Client` make its connections with an aiohttp connector that the application passed."""
 
 from __future__ import annotations
 

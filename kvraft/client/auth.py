@@ -1,7 +1,7 @@
-"""Users, roles and the switch of authentication: `client.auth`.
+"""Users, roles, and enabling authentication: `client.auth`.
 
-All of it needs the role root once authentication is on. Patterns of permissions are keys, or
-prefixes that end in `*`. (etcd-2.3.8.md, section 22.)
+Once authentication is enabled, all of it requires the role root. A permission's pattern is a key,
+or a prefix that ends in `*`. (etcd-2.3.8.md, section 22.)
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class UserRecord(NamedTuple):
 
 
 class Auth:
-    """The auth routes of a client's cluster. Refusals are AuthError, or Unauthorized."""
+    """The auth API of a client's cluster. A rejected request raises AuthError or Unauthorized."""
 
     def __init__(self, call: Callable[[Request], Awaitable[ApiResponse]]) -> None:
         self._call = call

@@ -1,13 +1,13 @@
-"""A claim on one given key: the client that wrote it holds it, and keeps it alive.
+"""A lock on one given key: the client that wrote the key holds it, and keeps it alive.
 
-A `Lock` makes its own keys. A claim is for a key whose name and value other programs know, such as
-a role that programs of several makes compete for. Clients that wait get it in no order.
-`kvraft.client.lock` tells what a TTL promises, and what it does not.
+A `Lock` makes its own keys. A claim is for a key whose name and value other applications rely on,
+such as a role that different implementations compete for. Waiters are not served in order.
+`kvraft.client.lock` explains what a TTL does and does not guarantee.
 
-The value names the holder, so each client needs a value of its own. A client that finds its own
-value there goes on with that key: an earlier process or a request without an answer has made it.
-With `resume=False` it waits for such a key as for any other, so clients may share a value.
-Refreshing and deleting name the last modified index, so they leave the keys of others alone.
+The value identifies the holder, so each client needs its own. A client that finds its own value
+resumes that key, which an earlier process or a request with a lost response has written. With
+`resume=False` it waits for such a key as for any other, so clients may share a value. Refreshes and
+deletes are conditional on the modified index, so they never affect another client's key.
 """
 
 from __future__ import annotations

@@ -48,22 +48,21 @@ DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 class Client(KeyMethods):
     """A connection to a cluster, for use within one event loop.
 
-    `endpoints` are client URLs of members or proxies, as a sequence or as one text with commas.
-    `timeout_s` holds for one call with all its tries, `connect_timeout_s` for one connection;
-    `attempt_timeout_s`, if given, for one try. Looking the hosts up for the first time does not
-    count: it may take 10 s more while a name server is dead. With `sync_endpoints` the members are
-    asked for their client URLs before the first call and once a minute; the endpoints given stay as
-    a last resort.
+    `endpoints` are client URLs of members or proxies, as a sequence or a comma-separated string.
+    `timeout_s` applies to one call with all its attempts, `connect_timeout_s` to one connection,
+    and `attempt_timeout_s`, if given, to one attempt. The first DNS lookup of the hosts does not
+    count: it may add 10 s while a name server is dead. With `sync_endpoints` the members' client
+    URLs are fetched before the first call and once a minute; the given endpoints stay as a
+    fallback.
 
-    TLS: either a context, or files (`ca_file` to check the servers with instead of the system's
-    authorities, `cert_file` and `key_file` to show them). Credentials go to the endpoints and to
-    the members' own URLs only, never to another server by a redirect, and never from https to
-    http.
+    TLS: either a context, or files (`ca_file` verifies the servers instead of the system's CAs;
+    `cert_file` and `key_file` are the client certificate). Credentials go only to the endpoints and
+    the members' own URLs, never to another server by a redirect, and never from https to http.
 
     `rng` makes the choice of endpoints repeatable. Deprecated: `connector`, of aiohttp, makes the
     connections if it is given; it is not closed with the client.
 
-    Text is UTF-8. A value that is not comes back with U+FFFD in place of each bad byte, as the
+    Text is UTF-8. A value that is not comes back with U+FFFD instead of each bad byte, as the
     servers send it; values may be given as bytes.
     """
 
@@ -136,11 +135,11 @@ class Client(KeyMethods):
     # --- keys ---------------------------------------------------------------------------
 
     async def scan(self, key: str, receiver: Callable[[], Receiver]) -> int:
-        """Read a key and all below it as it is now; returns the store's index at that moment.
+        """Read a key and everything below it, linearizably; return the store's index.
 
-        The answer, JSON as servers send it, is handed over in pieces and never held as a whole. If
-        one breaks off, the next endpoint is asked, and `receiver` called again: what the one before
-        got does not count. Raises as `get` does.
+        The JSON response is passed on in pieces and never held in memory as a whole. If it is cut
+        off, the next endpoint is tried and `receiver` is called again: discard what the previous
+        receiver got. Raises as `get` does.
         """
         request = requests.get(key, recursive=True, quorum=True)._replace(receiver=receiver)
         response = await self._call(request)
@@ -164,14 +163,14 @@ class Client(KeyMethods):
                     else:
                         ...                     # event.action, event.node, event.prev_node
 
-        Yields each change once, in order. The first one is the first above `after_index`; without
-        it, the first after the watch has begun, which is when the `async with` is entered or the
-        first event is asked for. With `initial` the present tree comes first, as a Resync.
+        Yields each change once, in order, starting after `after_index`. Without that, it starts
+        when the `async with` is entered or the first event is awaited. With `initial` the current
+        tree comes first, as a Resync.
 
-        A watch survives the failure of members, and goes on as long as it takes. If events cannot
-        be had any more, it says so and yields a Resync with the tree to go on from. While no
-        endpoint answers it waits; the logger `kvraft.client` tells when that begins and ends. It
-        raises only what waiting cannot cure: Unauthorized, and other refusals.
+        A watch survives the failure of members. If events are no longer available, it yields a
+        Resync with the current tree. While no endpoint responds it waits; the logger
+        `kvraft.client` reports the start and end of the outage. It raises only non-retryable
+        errors, such as Unauthorized.
         """
         watch = Watch(
             self._get_dispatcher,
@@ -217,7 +216,7 @@ class Client(KeyMethods):
         responses.check_accepted(response, "members")
 
     async def remove_member(self, id: str) -> None:  # noqa: A002
-        """Remove a member for good. Raises MembershipError."""
+        """Remove a member permanently. Raises MembershipError."""
         target = requests.name_target(MEMBERS, id)
         responses.check_accepted(await self._call(requests.change("DELETE", target)), "members")
 
@@ -242,7 +241,7 @@ class Client(KeyMethods):
         return await self._document("/v2/stats/self", endpoint)
 
     async def store_stats(self, endpoint: str | None = None) -> dict[str, Any]:
-        """The number of operations of each kind that a member has carried out."""
+        """The number of operations of each kind that a member has executed."""
         return await self._document("/v2/stats/store", endpoint)
 
     async def leader_stats(self) -> dict[str, Any]:
@@ -297,9 +296,9 @@ class Client(KeyMethods):
         return dispatcher
 
     async def sync(self) -> list[str]:
-        """Ask the members for their client URLs and use them from now on; those URLs.
+        """Fetch the members' client URLs, use them from now on, and return them.
 
-        If an endpoint was given as https, only such URLs count. What was given stays in use:
+        If an endpoint was given as https, only https URLs count. The given endpoints stay in use:
         members may advertise addresses that are not reachable from here.
         """
         return await self._sync(ROUNDS)
@@ -311,7 +310,7 @@ class Client(KeyMethods):
         found = []
         for url in dict.fromkeys(url for member in members for url in member.client_urls):
             if url.startswith(("http://", "https://")):
-                with contextlib.suppress(ValueError):  # what is no URL of a server is passed over
+                with contextlib.suppress(ValueError):  # skip invalid URLs
                     found.append(normal_url(url))
         found = without_downgrades(self._given, found)
         if found:

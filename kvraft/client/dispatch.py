@@ -1,8 +1,8 @@
-"""One call: from a request to an answer, over as many endpoints as the rules allow.
+"""Failover: sends one request to as many endpoints as the retry rules allow.
 
-The rules themselves are in `endpoints` (what may be repeated) and `answers` (what an answer
-means); here they meet connections and the clock. Invariant: after a change may have reached a
-server, nothing is sent for that call any more.
+The rules are in `endpoints` (what may be retried) and `responses` (what a response means); this
+module adds connections and the clock. Invariant: once a change may have reached a server, nothing
+more is sent for that call.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class _Call:
 
 
 class Dispatcher:
-    """Gives requests to endpoints until one answers."""
+    """Sends a request to one endpoint after another until one responds."""
 
     def __init__(
         self, http: Http, endpoints: Endpoints, timeouts: Timeouts, rng: random.Random
@@ -84,11 +84,11 @@ class Dispatcher:
         settled: Callable[[ApiResponse], bool] | None = None,
         rounds: int = ROUNDS,
     ) -> ApiResponse:
-        """The answer to a request: a success, or a refusal that every endpoint would repeat.
+        """Return a success, or a rejection that every endpoint would repeat.
 
-        `only` are the endpoints to ask instead of all; an answer that is not `settled` sends a
-        read on to the next one; `rounds` is how often all of them are tried. Raises
-        DidNotHappen, OutcomeUnknown or ReadFailed.
+        `only` restricts the endpoints. A read whose response is not `settled` goes to the next
+        endpoint. `rounds` is how often all endpoints are tried. Raises DidNotHappen, OutcomeUnknown
+        or ReadFailed.
         """
         await self.http.resolve(only or self.endpoints.urls)
         call = _Call(request, self._now_s() + self._timeouts.timeout_s)
@@ -112,7 +112,7 @@ class Dispatcher:
         raise call.failure()
 
     async def _attempt(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
-        """Ask one endpoint; None if another one may be asked. Raises OutcomeUnknown."""
+        """Try one endpoint; None if the next one may be tried. Raises OutcomeUnknown."""
         request = call.request
         try:
             response = await self.http.send(url, request, limit_s)

@@ -89,7 +89,7 @@ class Election(Held):
     async def observe(self) -> AsyncIterator[Leader | None]:
         """Yield the leader: at once, and after each change; None while there is none.
 
-        It misses leaders that came and went while no server answered, but never the latest.
+        It misses leaders that came and went while no server responded, but never the latest.
         """
         async with aclosing(LeaderChanges(self)) as leaders:
             async for leader in leaders:

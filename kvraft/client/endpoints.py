@@ -1,29 +1,28 @@
-"""The rules of failover: which endpoint comes next, and what may be tried again.
+"""The rules of failover: which endpoint comes next, and what may be retried.
 
-Pure: time and randomness are handed in. Must not know connections.
+Pure: time and randomness are passed in.
 
-**Choice.** A client begins with a random endpoint, so that many clients spread, and stays with one
-that answers: its store never goes back, and its connection is warm. One that failed is passed over
-for a while, longer each time; if all have failed, the one whose time is over first comes first.
+**Choice.** A client starts with a random endpoint, so that clients spread, and stays with one that
+responds: its reads are monotonic, and its connection is warm. An endpoint that failed is skipped
+with exponential backoff; if all have failed, the one whose backoff ends first is tried first.
 
-**Retries.** What is done after a failure depends on what the server may have made of the request:
+**Retries** depend on whether the server may have executed the request:
 
     | Failure | Read | Change |
     |---|---|---|
     | no connection: refused, no route, name unknown, TLS | next endpoint | next endpoint |
-    | connected, nothing sent yet, time is up | next endpoint | next endpoint |
-    | sent, then closed, reset, cut off or silent | next endpoint | OutcomeUnknown |
-    | answered that nothing was done (overload, full disk) | next endpoint | next endpoint |
-    | answered with a timeout, or a proxy failed | next endpoint | OutcomeUnknown |
-    | refused (key exists, compare failed, not allowed ...) | raised | raised |
+    | connected, but timed out before sending | next endpoint | next endpoint |
+    | sent, then closed, reset, cut off or timed out | next endpoint | OutcomeUnknown |
+    | response: nothing was done (overload, full disk) | next endpoint | next endpoint |
+    | response: timeout, or a proxy failed | next endpoint | OutcomeUnknown |
+    | rejected (key exists, compare failed, not allowed ...) | raised | raised |
 
-After all endpoints have failed, there are a few more rounds with pauses in between; then a read
-ends with ReadFailed, a change that nobody took with DidNotHappen.
+After all endpoints have failed, there are a few more rounds with pauses in between. Then a read
+raises ReadFailed, and a change that no server accepted raises DidNotHappen.
 
-**A change whose outcome is unknown is never repeated, compare-and-swap included.** It may have
-succeeded the first time; the repetition would then fail with CompareFailed, and its caller would
-believe that somebody else has changed the key. Only who knows what the values mean can find out:
-read with `quorum=True`, and compare.
+**A change whose outcome is unknown is never retried, compare-and-swap included.** If the first
+attempt succeeded, the retry would raise CompareFailed, and the caller would conclude that another
+client changed the key. Only the application can find out: read with `quorum=True`, and compare.
 """
 
 from __future__ import annotations
@@ -47,8 +46,8 @@ def normal_url(text: str) -> str:
     url = text if "://" in text else f"http://{text}"
     try:
         parts = urlsplit(url)
-        _ = parts.port  # raises for one that is no number
-    except ValueError as error:  # which says what is wrong, but not with what
+        _ = parts.port  # raises if it is not a number
+    except ValueError as error:  # its message does not name the URL
         shown = text.rpartition("@")[2]
         raise ValueError(
             f"the endpoint {shown!r} is not of the form http://host:port: {error}"
@@ -90,7 +89,7 @@ class Endpoints:
 
     @property
     def urls(self) -> list[str]:
-        """All of them, the one that is asked next first."""
+        """All endpoints, starting with the one that is tried next."""
         return list(self._order)
 
     def replace(self, urls: Iterable[str]) -> None:
@@ -111,7 +110,7 @@ class Endpoints:
         return ready + sorted(backing_off, key=lambda url: states[url].backoff_until_s)
 
     def succeeded(self, url: str) -> None:
-        """It answered: stay with it."""
+        """Prefer this endpoint from now on."""
         state = self._states.get(url)
         if state is not None:
             state.failures = 0

@@ -1,23 +1,23 @@
-"""The exceptions of a client: refused, certainly not done, or perhaps done.
+"""The exceptions of a client: rejected, certainly not applied, or possibly applied.
 
     ClientError
-    +-- EtcdError             the server refused: nothing was done; carries code, cause, index
+    +-- EtcdError             the server rejected it: nothing was done; has code, cause, index
     |   +-- KeyNotFound 100, CompareFailed 101, NotAFile 102, NotADirectory 104, KeyExists 105,
     |   |   RootReadOnly 107, DirectoryNotEmpty 108, Unauthorized 110, ValueRequired 200, 201,
     |   |   InvalidRequest (202 to 212), WatcherCleared 400, EventIndexCleared 401
-    |   +-- AuthError           the auth routes refused; a text, no code
-    |   +-- MembershipError     the members routes refused; a text, no code
-    +-- DidNotHappen          no server took the request; it may be repeated
-    +-- OutcomeUnknown        a change was sent, and no answer told its outcome
-    +-- ReadFailed            a read had no answer in time; nothing depends on it
+    |   +-- AuthError           the auth API rejected it; a message, no code
+    |   +-- MembershipError     the members API rejected it; a message, no code
+    +-- DidNotHappen          no server accepted the request; it may be retried
+    +-- OutcomeUnknown        a change was sent, and no response reported its outcome
+    +-- ReadFailed            a read got no response in time; it has no effect
     |   +-- MappingTimeout      a mapping could not be loaded in time
     +-- LockLost, LeaseLost   a lock, leadership or key is lost
     +-- LockTimeout           a lock, or an election, was not won in time
 
-`OutcomeUnknown` is not a failure: the change may have been made, may still be made, or never will
-be. To find out, read the key with `quorum=True`, or make changes that can be repeated
-(compare-and-swap). Error 300 to 399 of a server (raft internals, elections) is `DidNotHappen` or
-`OutcomeUnknown`, by what its cause says. (etcd-2.3.8.md, section 12.)
+After `OutcomeUnknown` the change may have been applied, may still be, or never will be. To find
+out, read the key with `quorum=True`, or make writes idempotent (compare-and-swap). Error codes 300
+to 399 (Raft internals, elections) become `DidNotHappen` or `OutcomeUnknown`, depending on their
+cause. (etcd-2.3.8.md, section 12.)
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class ClientError(KvraftError):
 
 
 class EtcdError(ClientError):
-    """The server refused a request: nothing has changed.
+    """The server rejected a request: nothing has changed.
 
     `code` is the v2 error code, 0 where the route has none; `index` the store's index then.
     """
@@ -95,15 +95,15 @@ class WatcherCleared(EtcdError):
 
 
 class EventIndexCleared(EtcdError):
-    """401: the history no longer reaches back to the index that was asked for."""
+    """401: the history no longer reaches back to the requested index."""
 
 
 class AuthError(EtcdError):
-    """Users, roles or the switch of authentication: refused."""
+    """The server rejected a request about users, roles or enabling authentication."""
 
 
 class MembershipError(EtcdError):
-    """A change of the members: refused."""
+    """The server rejected a membership change."""
 
 
 class DidNotHappen(ClientError):
@@ -111,11 +111,11 @@ class DidNotHappen(ClientError):
 
 
 class OutcomeUnknown(ClientError):
-    """A change may have happened, or may still happen: see the module's description."""
+    """A change may have been applied, or may still be: read with `quorum=True` to find out."""
 
 
 class ReadFailed(ClientError):
-    """A read was not answered by any endpoint in time."""
+    """No endpoint responded to a read in time."""
 
 
 class MappingTimeout(ReadFailed, TimeoutError):
@@ -131,7 +131,7 @@ class LockTimeout(ClientError, TimeoutError):
 
 
 class LeaseLost(ClientError):
-    """Keys of a lease are lost; `keys` tells why for each."""
+    """Keys of a lease are lost; `keys` has the reason for each."""
 
     def __init__(self, keys: dict[str, str]) -> None:
         super().__init__("; ".join(f"{key}: {why}" for key, why in sorted(keys.items())))

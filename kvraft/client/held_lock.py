@@ -97,7 +97,7 @@ class Held:
 
     @property
     def held(self) -> bool:
-        """Whether it is held for certain at this moment: an exact answer, by the clock."""
+        """Whether it is certainly held at this moment, according to the local clock."""
         return self.remaining_s() > 0
 
     def remaining_s(self) -> float:
@@ -121,10 +121,10 @@ class Held:
 
     @property
     def fencing_index(self) -> int:
-        """The index at which the key was created: greater for each holder than for those before.
+        """The index at which the key was created; it increases from holder to holder.
 
-        Send it along with everything that is done under the lock, and let the receiver refuse
-        what carries a smaller one than it has seen. Raises LockLost if nothing is held.
+        Send this fencing token with every request made under the lock, and let the receiver reject
+        a smaller one than it has seen. Raises LockLost if nothing is held.
         """
         index = index_of(self.key)
         assert index is not None
@@ -138,7 +138,7 @@ class Held:
     # --- for those who derive from it -----------------------------------------------------------
 
     async def _acquire(self, timeout_s: float | None) -> None:
-        """Reach the front. Raises LockTimeout, or what a refusal raises; nothing is left then."""
+        """Raises LockTimeout, or the error of a rejected request; no key is left behind then."""
         reject_fork(self._pid)
         caller = CALLING_THREAD.get(asyncio.current_task())
         if caller is self._holder or caller in self._waiters:
@@ -286,19 +286,18 @@ class Exclusive(Held):
     """Adds `acquire` and `release`; base of `Lock` and `Claim`."""
 
     async def acquire(self, *, timeout_s: float | None = None) -> Self:
-        """Wait until it is held, through outages too, at most `timeout_s` seconds.
+        """Wait until it is held, also through outages, for at most `timeout_s` seconds.
 
-        Raises LockTimeout after that time (and a few seconds more, if no server answers when the
-        place is given up), EtcdError if the servers refuse (no permission, a file where a directory
-        should be, or the other way round), RuntimeError if the calling task or thread already holds
-        it. After an error or a cancellation nothing is held, and no key is left if a server can be
-        reached.
+        Raises LockTimeout after that time (plus a few seconds, if no server responds to the
+        cleanup), EtcdError if the servers reject it (no permission, a file instead of a directory,
+        or the reverse), RuntimeError if the calling task or thread already holds it. After an error
+        or a cancellation nothing is held, and no key is left if a server is reachable.
         """
         await self._acquire(timeout_s)
         return self
 
     async def try_acquire(self) -> bool:
-        """Take it if it is free. Raises ClientError if no server answers."""
+        """Take it if it is free. Raises ClientError if no server responds."""
         try:
             await self._acquire(0)
         except LockTimeout:

@@ -1,7 +1,7 @@
-"""One request to one endpoint, with credentials and redirects.
+"""Sends one request to one endpoint, with credentials and redirects.
 
-A failure tells whether the server may have seen the request: the caller decides about retries.
-Must not know other endpoints.
+A failure reports whether the server may have seen the request; the caller decides about retries
+and other endpoints.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ LOOKUP_S: Final = 10  # for new names, before a call's timeout starts: one dead 
 
 _SEE_OTHER: Final = 303
 _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
-_PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # what stays as it is in the path of an endpoint
+_PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # not escaped in the path of an endpoint
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
 _Head = TypeVar("_Head", Response, Stream)
 
 
 class AttemptFailed(Exception):
-    """An attempt without an answer. `sent`: the server may have seen the request."""
+    """An attempt without a response. `sent`: the server may have seen the request."""
 
     def __init__(self, text: str, sent: bool) -> None:
         super().__init__(text)
@@ -64,8 +64,9 @@ class Http:
         dial: Dial | None,
         trusted: Callable[[str], bool],
     ) -> None:
-        """`trusted` says whether an URL belongs to the cluster, so that it gets the credentials.
-        `dial` makes connections in another way than over TCP."""
+        """`trusted` returns whether a URL belongs to the cluster, and so gets the credentials.
+        `dial` replaces connecting over TCP.
+        """
         self._authorization = authorization
         self._trusted = trusted
         self._resolves = dial is None
@@ -78,7 +79,7 @@ class Http:
         )
 
     async def close(self) -> None:
-        """Close all connections; requests under way fail."""
+        """Close all connections; requests in flight fail."""
         await self._pool.close()
 
     async def resolve(self, endpoints: Sequence[str]) -> None:
@@ -94,10 +95,10 @@ class Http:
             async with asyncio.timeout(LOOKUP_S):
                 await asyncio.gather(*map(DNS_CACHE.prepare, hosts))
         except TimeoutError:
-            return  # the hosts that were found can be asked
+            return  # the hosts that were resolved can be used
 
     async def send(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
-        """Send a request, return its complete answer. Raises Failed."""
+        """Send a request, return its complete response. Raises AttemptFailed."""
         deadline_s = self._now_s() + timeout_s
 
         async def exchange(origin: str, message: bytes) -> Response:
@@ -115,9 +116,9 @@ class Http:
         return ApiResponse(status, headers, body, endpoint)
 
     async def open(self, endpoint: str, request: Request, timeout_s: float) -> Stream:
-        """Send a request, return its answer as soon as the head has come. Raises Failed.
+        """Send a request, and return as soon as the headers arrive. Raises AttemptFailed.
 
-        The caller reads the answer and closes it.
+        The caller reads the stream and closes it.
         """
         deadline_s = self._now_s() + timeout_s
 
@@ -129,9 +130,9 @@ class Http:
     async def _follow(
         self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_Head]]
     ) -> _Head:
-        """Send, and follow redirects with method and body kept. Raises Failed.
+        """Send, and follow redirects with the same method and body. Raises AttemptFailed.
 
-        A redirecting server has not done what was asked, so following is safe also for a change.
+        A redirecting server has not executed the request, so following is safe even for a change.
         """
         url, with_credentials = endpoint + request.target, True
         for _ in range(MAX_REDIRECTS + 1):

@@ -29,7 +29,7 @@ class KeyMethods(KeyOperations):
 
     @abstractmethod
     async def _perform(self, request: Request) -> Result:
-        """Carry out a request on a key."""
+        """Execute a request on a key."""
 
     async def get(
         self,
@@ -39,11 +39,10 @@ class KeyMethods(KeyOperations):
         sorted: bool = False,  # noqa: A002
         quorum: bool = False,
     ) -> Result:
-        """Read a key, or a directory with its children (`recursive`: with all below it).
+        """Read a key, or a directory with its children (`recursive`: with everything below it).
 
-        Without `quorum` one member answers from what it has: that may be behind, but never goes
-        back on the same member. With it, the answer holds everything that was written before.
-        Raises KeyNotFound, NotADirectory, ReadFailed.
+        Without `quorum` this is a local read: it may be stale, but is monotonic on one member. With
+        `quorum` it is linearizable. Raises KeyNotFound, NotADirectory, ReadFailed.
         """
         request = requests.get(key, recursive=recursive, sorted_=sorted, quorum=quorum)
         return await self._perform(request)
@@ -129,7 +128,7 @@ class KeyMethods(KeyOperations):
         return await self._perform(requests.delete(key, recursive=recursive, directory=True))
 
     async def refresh(self, key: str, ttl: int, *, prev_index: int | None = None) -> Result:
-        """Give a key another TTL and keep its value; watchers are not told.
+        """Give a key a new TTL and keep its value, without notifying watchers.
 
         Raises KeyNotFound, and CompareFailed if its modified index is not `prev_index`.
         """

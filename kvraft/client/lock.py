@@ -1,23 +1,21 @@
-"""A lock that one client of the cluster holds at a time, for as long as it keeps a key alive.
+"""A distributed lock, held for as long as the client keeps a key alive.
 
-**What a lock with a TTL does not promise.** A process can be stopped for any time at any
-instruction: by the scheduler, a garbage collection, a suspended machine. When it goes on, its key
-may have expired and another one may hold the lock; and a request that it sends then, or that the
-network delivers only then, still has its effect. No check before the request changes that. The
-lock keeps two holders from believing in it at the same time, as long as clocks run at about the
-same speed. It does not keep the late end of one holder's work out of the next one's. Where
-that would do harm, let the resource decide: send `fencing_index` along with every request, and
-let it refuse those with a smaller one than the greatest it has seen. For writes to the same
-cluster, conditions (`compare_and_swap`) do it without a lock.
+**A lock with a TTL does not guarantee mutual exclusion.** A process can be paused at any point for
+any time: by the scheduler, a garbage collection, a suspended machine. When it resumes, its key may
+have expired and another client may hold the lock. A request that it sends then, or that the network
+delivers late, still takes effect; no check before the request prevents that. The lock guarantees
+only that two clients never consider themselves the holder at the same time, provided that clocks
+run at about the same speed. Where a late request would do harm, send `fencing_index` with every
+request, and let the resource reject a smaller one than the greatest it has seen. For writes to the
+same cluster, use `compare_and_swap` instead of a lock.
 
-Nor does a holder that is cut off learn at once that another one has the lock. It learns that it
-cannot be *certain* any more, at the latest one TTL after it sent the last refresh that succeeded.
-That is before the servers let another client in.
+A partitioned holder does not learn at once that it has lost the lock. It stops being *certain* at
+most one TTL after it sent its last successful refresh, before the servers admit another client.
 
-Locks are given in the order in which they were asked for. Names, order and keys are those of the
-lock of python-etcd (`/_locks/NAME/<index>`), and either waits for the other. The directory stays.
-An administrator frees a lock by deleting the key in front; its holder notices at its next
-refresh, a third of the TTL later at most.
+Locks are granted in the order of the requests. Names, order and keys are those of python-etcd's
+lock (`/_locks/NAME/<index>`), so the two exclude each other. The directory is never deleted. An
+administrator frees a lock by deleting the first key; the holder notices at its next refresh, within
+a third of the TTL.
 """
 
 from __future__ import annotations
@@ -41,13 +39,13 @@ class Lock(Exclusive):
         async with client.lock("migration", ttl=10) as lock:
             await storage.write(data, fence=lock.fencing_index)
 
-    A holder that stood still may go on, and write, after the next one has got the lock. Where that
-    would do harm, send `fencing_index` along, and let the resource refuse smaller ones than it has
+    A paused holder may resume, and write, after another client has acquired the lock. Where that
+    would do harm, send `fencing_index` along, and let the resource reject smaller ones than it has
     seen.
 
     The block is interrupted when the lock is lost, and `LockLost` is raised; `held`, `check()` and
-    `lost` tell at any time. If a process dies, its lock is free after `ttl` seconds. Not
-    reentrant; may be used again after it was released. Tasks and threads that share one take turns.
+    `lost` show the state. If a process dies, its lock is free after `ttl` seconds. Not reentrant,
+    but reusable after a release. Tasks and threads that share one take turns.
     """
 
     _noun = "lock"

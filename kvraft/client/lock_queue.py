@@ -1,16 +1,15 @@
-"""A place in a queue of in-order keys; the lowest key is at the front.
+"""The wait queue of locks and elections: in-order keys, of which the lowest is at the front.
 
-Locks and elections use it. A candidate creates an in-order key with a TTL in the directory
-of the queue, keeps it alive, and waits until the key before its own is gone; only that one is
-watched, so a change wakes one candidate and not all. Names of in-order keys grow with the
-store's index and never come back, so the order is that of creation, and nobody gets the key of
-another.
+A candidate creates an in-order key with a TTL in the queue's directory, keeps it alive, and waits
+until the preceding key is gone. It watches only that key, so a change wakes one candidate and not
+all. The names of in-order keys grow with the store's index and are never reused, so the order is
+that of creation, and no client gets another client's key.
 
-**Creating a key may have an unknown outcome.** Each place therefore has a mark of its own in the
-value. After such an outcome the queue is read: a key with our mark is ours. If there is none, the
-request may still be under way, and another key is created; one that turns up later is deleted when
-it is seen. It is not refreshed, so it is gone after its TTL at the latest. A client counts only on
-a key that it has seen, so such a key can delay others, but never let two of them in.
+**Creating a key may have an unknown outcome.** So each entry has a unique mark in its value. After
+such an outcome the queue is read, and a key with our mark is ours. If there is none, the request
+may still be in flight, and another key is created. A duplicate that appears later is deleted when
+it is seen; it is not refreshed, so it expires after its TTL at the latest. A client relies only on
+a key that it has seen, so a duplicate can delay others, but never admit two holders.
 """
 
 from __future__ import annotations
@@ -79,7 +78,7 @@ class QueueEntry:
         self._ttl = check_ttl(ttl)
         self._clock = clock
         self._creating: asyncio.Task[Result] | None = None
-        # the time before the first request to create that had no answer, until that is cleared up
+        # when the first create with an unknown outcome was sent, until that is resolved
         self._unsure_s: float | None = None
         # whether a key of ours may exist, or come to exist, beside that of the refresher
         self._strays = False
@@ -173,7 +172,7 @@ class QueueEntry:
         """Keep a key with our mark alive; a request at `sent_s` or later has made it."""
         self._unsure_s = None
         self.refresher = Refresher(self._operations, key, self._ttl, sent_s, self._clock)
-        # it may be old; only its deadline tells how much of its life is left
+        # it may be old; only a refresh establishes its deadline
         await self.refresher.refresh()
         self.refresher.start()
 

@@ -1,19 +1,19 @@
-"""A background thread with an event loop, for programs that have none.
+"""A background thread with an event loop, for applications that have none.
 
     portal = Portal()
     portal.call(client.get, "/a")           # runs the coroutine there, waits for it here
     for event in portal.iterate(watch): ...
     portal.close()
 
-A class whose objects live in that thread gets a synchronous `SyncProxy` from it:
+A `SyncProxy` gives an object in that thread a blocking interface:
 
-    class SyncAuth(Twin[Auth]):
+    class SyncAuth(SyncProxy[Auth]):
         users = blocking(Auth.users)
 
-Knows nothing of what it runs. Any thread may call, several at a time; so may a thread that runs an
-event loop of its own, which then waits like any other. Ctrl-C cancels the call that is waited for.
-The thread runs as long as any twin or iterator refers to the portal. A portal does not survive a
-fork: threads are not copied, and the child gets a clear error.
+Any thread may call, several at a time, including a thread that runs its own event loop, which then
+blocks. Ctrl-C cancels the call that is being waited for. The thread runs as long as a proxy or
+iterator refers to the portal. A portal does not survive a fork: threads are not copied, and the
+child gets a clear error.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class Portal:
         return future
 
     def iterate(self, iterator: AsyncIterator[T]) -> Iteration[T]:
-        """A plain iterator over an asynchronous one; an item is fetched when it is asked for."""
+        """A blocking iterator over an asynchronous one; items are fetched on demand."""
         return Iteration(self, iterator)
 
     def at_end(self, function: Callable[[], Awaitable[None]]) -> None:
@@ -184,7 +184,7 @@ class Iteration(Generic[T]):
 
 
 class SyncProxy(Generic[T]):
-    """Stands for an object in a portal's thread; `blocking` wraps the object's methods for it."""
+    """The blocking interface of an object in a portal's thread; `blocking` makes its methods."""
 
     def __init__(self, portal: Portal, original: T) -> None:
         self._portal = portal

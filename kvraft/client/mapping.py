@@ -29,7 +29,7 @@ class SharedMapping(Mapping[str, Any]):
             await settings.set("colour", {"r": 1})
             print(settings["colour"])
 
-    Each read makes a new object: to change a value, `set` it. While no server answers, reads show
+    Each read makes a new object: to change a value, `set` it. While no server responds, reads show
     what was there before.
     """
 

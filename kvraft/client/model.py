@@ -16,9 +16,9 @@ from kvraft.client.codec import MemberRecord as MemberRecord
 class KeyNode:
     """A file or a directory as it was at one index.
 
-    `value` is None for a directory and for what has been removed; `ttl` are the seconds left when
-    the answer was made, `expiration` the moment as the server writes it (RFC 3339, UTC); both None
-    for a node that stays. `nodes` are the children that were asked for.
+    `value` is None for a directory and for a removed node. `ttl` is the seconds left at the time of
+    the response, `expiration` the time as the server writes it (RFC 3339, UTC); both are None for a
+    permanent node. `nodes` are the requested children.
     """
 
     key: str
@@ -41,10 +41,10 @@ class KeyNode:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The answer to one operation.
+    """The result of one operation.
 
-    `etcd_index` is the store's index when the answer was made: a watch from `etcd_index + 1` on
-    misses nothing that came after a read. `raft_index` and `raft_term` are 0 if they are unknown.
+    `etcd_index` is the store's index at the time of the response: a watch from `etcd_index + 1`
+    misses no change after a read. `raft_index` and `raft_term` are 0 if they are unknown.
     """
 
     action: str
@@ -88,10 +88,10 @@ class WatchEvent:
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """Events were lost for good; this is the state that replaces them.
+    """Events are no longer available; this is the state that replaces them.
 
-    `node` is the watched key as a linearizable read found it, with everything below it if the
-    watch is recursive, or None if it does not exist. The next event's index is above `index`.
+    `node` is the watched key from a linearizable read, with everything below it if the watch is
+    recursive, or None if it does not exist. The next event's index is above `index`.
     """
 
     node: KeyNode | None

@@ -1,6 +1,7 @@
-"""The operations on keys that clients and members in this process have in common.
+"""The key operations that clients and embedded members have in common, and `rewrite`.
 
-Locks, elections and leases need nothing else, so they work on both.
+Locks, elections and leases need nothing else, so they work on both. The v2 API has no transactions,
+so `rewrite` makes its write conditional on the version that it read, and retries after a conflict.
 """
 
 from __future__ import annotations

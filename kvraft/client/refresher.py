@@ -1,13 +1,12 @@
-"""Keeps a key alive by refreshing its TTL, and knows until when it certainly lives.
+"""Keeps a key alive by refreshing its TTL. `Holdings` tracks what a client releases on close.
 
-The server counts a TTL from when it takes the request, which is after it was sent. So a key that
-was refreshed lives for at least its TTL counted from *before the request was sent*, by a clock of
-this machine that never jumps. That is the deadline: then the holder must stop, whether or not a
-server answers. (A lost answer does not move it: the key may live longer than we know, never
-shorter.)
+The server counts a TTL from when it receives the request, which is after it was sent. So a
+refreshed key lives for at least its TTL from *before the request was sent*, on a monotonic clock of
+this machine. At that deadline the holder must stop, whether or not a server responds. A lost
+response does not move the deadline: the key may live longer than assumed, never shorter.
 
-This assumes that clocks on both sides run at the same speed, and that servers do not set theirs
-forward. kvraft's time is the leader's and monotone; with etcd, members' clocks have to agree.
+This assumes that the clocks on both sides run at the same speed, and that servers do not set theirs
+forward. kvraft uses the leader's time, which is monotonic; with etcd, members' clocks must agree.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ Clock = Callable[[], float]
 
 
 def boot_time() -> float:
-    """Seconds of a clock that never jumps and goes on while the machine sleeps, where there is one.
+    """Seconds on a monotonic clock that includes suspended time, where the system has one.
 
-    The ordinary monotonic clock of Linux stands still while a laptop or a virtual machine is
-    suspended, and the servers' clocks do not.
+    The ordinary monotonic clock of Linux stops while a laptop or a virtual machine is suspended,
+    and the servers' clocks do not.
     """
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -87,7 +86,7 @@ class Refresher:
     async def refresh(self) -> None:
         """Refresh now; sets `deadline_s`, or `lost`."""
         sent_s = self._clock()
-        # One try gets a part of the time only: the next one may meet a member that answers.
+        # One attempt gets only part of the time: the next one may reach a healthy member.
         limit_s = self._interval_s
         if self.deadline_s > sent_s:
             limit_s = min(limit_s, self.deadline_s - sent_s)

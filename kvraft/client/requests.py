@@ -1,10 +1,8 @@
-"""Makes requests: values that hold a quoted path and its parameters.
+"""Builds the library's requests, and validates their arguments. Pure.
 
-Pure: text in, bytes and text out. Must not know endpoints, connections or retries.
-
-Where parameters stand: conditions and flags in the query, as they are short; value, TTL and the
-value to compare with in the form of a PUT or POST, since old servers cut off a request line above
-4 KiB. A DELETE has no form, so everything is in its query. (etcd-2.3.8.md, section 2.)
+Conditions and flags go into the query, as they are short. The value, the TTL and the previous value
+go into the form of a PUT or POST, since old servers truncate a request line above 4 KiB. A DELETE
+has no form, so everything is in its query. (etcd-2.3.8.md, section 2.)
 """
 
 from __future__ import annotations
@@ -31,11 +29,10 @@ _NO_STATUS: Final[frozenset[int]] = frozenset()
 class Request(NamedTuple):
     """One request to any endpoint.
 
-    `target` is path and query, quoted. `changes` says that the server may change something: then
-    the request is not repeated while its outcome is unknown. `expected` are statuses beside the
-    successes that are an answer on this route, rather than a failure of the endpoint. `receiver`
-    makes what takes the body of a success in pieces, anew for each attempt; the answer has no body
-    then.
+    `target` is the quoted path and query. `changes` marks a write, which is not retried while its
+    outcome is unknown. `expected` are the error statuses that are a final response on this route,
+    rather than a failure of the endpoint. `receiver` is called for each attempt, and returns the
+    function that takes the body of a success in pieces; the response then has no body.
     """
 
     method: str
@@ -127,14 +124,14 @@ def get(
 
 
 def head(key: str) -> Request:
-    """Ask for the store's index; whether the key exists does not matter."""
+    """Request the store's index; whether the key exists does not matter."""
     return Request("HEAD", key_target(key), expected=frozenset((400, 401, 403, 404)))
 
 
 def wait(key: str, *, recursive: bool, from_index: int, stream: bool = False) -> Request:
     """Wait for the first event at `from_index` or later; as a stream, for all of them.
 
-    A server whose streams leave nothing out says so in its answer, by the same header.
+    A server whose streams omit no event echoes the header in its response.
     """
     query = {"wait": "true", "waitIndex": _index("from_index", from_index)}
     if recursive:
@@ -186,7 +183,7 @@ def _conditions(prev_value: Value | None, prev_index: int | None) -> dict[str, s
 
 
 def refresh(key: str, ttl: int, prev_index: int | None = None) -> Request:
-    """Give a key that exists another TTL, and tell no watcher."""
+    """Give an existing key a new TTL, without notifying watchers."""
     query = {"prevExist": "true", "refresh": "true"}
     if prev_index is not None:
         query["prevIndex"] = _index("prev_index", prev_index)
@@ -226,9 +223,9 @@ def read(target: str, *expected: int) -> Request:
 
 
 def change(method: str, target: str, document: object = None, *, new: bool = False) -> Request:
-    """Change something beside the keys; the document is sent as JSON.
+    """A write outside the keys API; the document is sent as JSON.
 
-    With `new`, kvraft refuses to change what exists; etcd does not look at that.
+    With `new`, kvraft rejects a change to something that exists; etcd ignores the header.
     """
     if document is None:
         return Request(method, target, changes=True)

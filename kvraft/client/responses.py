@@ -1,21 +1,19 @@
-"""Reads a server's answer: a result, a refusal, or a failure of that endpoint.
+"""Turns a response into a result, a rejection, or a failure of that endpoint. Pure.
 
-Pure: status, headers and body in, values out. Must not know endpoints, connections or retries.
+A response may come from a member, or from an intermediary that is unaware of etcd. So `classify` is
+conservative: a change counts as not applied only if a member, or a kvraft proxy, reports that with
+a message that it uses for nothing else.
 
-An answer may come from a member, or from something in between that knows nothing of etcd. So
-`classify` is careful: a change counts as not done only if a member (or a proxy of this
-project) says so in words that it uses for nothing else.
-
-    | Answer to a change | Means |
+    | Response to a change | Outcome |
     |---|---|
-    | 2xx | done |
-    | 400, 403, 404, 409, 412 and other 4xx; any error code below 300, 400 and 401 | refused |
-    | 300 `too many requests`, `no space left ...`, `too many passwords ...` | not done |
-    | 503 `too many connections ...`, `proxy: zero endpoints ...`; 429 | not done |
-    | 300 `server stopped` | unknown: some say it before, some after giving it to the leader |
+    | 2xx | applied |
+    | 400, 403, 404, 409, 412 and other 4xx; any error code below 300, 400 and 401 | rejected |
+    | 300 `too many requests`, `no space left ...`, `too many passwords ...` | not applied |
+    | 503 `too many connections ...`, `proxy: zero endpoints ...`; 429 | not applied |
+    | 300 `server stopped` | unknown: reported both before and after forwarding to the leader |
     | 300 `request timed out...`, `request cancelled`; 301; any other text | unknown |
     | 408, 500, 502, 503, 504 without such a text | unknown |
-    | 2xx that cannot be read | unknown |
+    | 2xx that cannot be parsed | unknown |
 
 After any of these failures a read goes to another endpoint. (etcd-2.3.8.md, sections 11 and 12.)
 """
@@ -50,8 +48,8 @@ _REQUEST_TIMEOUT: Final = 408
 _TOO_MANY: Final = 429
 _RAFT_CODES: Final = range(300, 400)
 
-# Said only before anything was given to the leader, or to any member at all.
-_NOT_DONE: Final = frozenset(
+# Sent only before the request was forwarded to the leader, or to any member at all.
+_NOT_APPLIED: Final = frozenset(
     (
         "etcdserver: too many requests",
         "etcdserver: no space left on the device of the data directory",
@@ -63,7 +61,7 @@ _NOT_DONE: Final = frozenset(
 
 
 class ApiResponse(NamedTuple):
-    """One complete answer. Names of headers are compared without regard to case."""
+    """A complete response and the endpoint that sent it. Header names are case-insensitive."""
 
     status: int
     headers: Mapping[str, str]
@@ -71,28 +69,28 @@ class ApiResponse(NamedTuple):
     endpoint: str = ""
 
     def etcd_index(self) -> int:
-        """The store's index when the answer was made; 0 if it does not say."""
+        """The store's index at the time of the response; 0 if the header is missing."""
         return header_number(self.headers, INDEX_HEADER)
 
 
 class Disposition(Enum):
-    """The verdict on a request, by its answer."""
+    """What a response implies about its request."""
 
-    FINAL = "answered"
-    """A success or a refusal: another endpoint would answer the same."""
-    NOT_APPLIED = "not done"
+    FINAL = "final"
+    """A success or a rejection: another endpoint would answer the same."""
+    NOT_APPLIED = "not applied"
     """This endpoint cannot serve it now, and has certainly done nothing."""
-    UNKNOWN = "unclear"
+    UNKNOWN = "unknown"
     """This endpoint failed; it may have passed the request on."""
 
 
 class InvalidResponse(ClientError):
-    """An answer is not what the API promises."""
+    """A response is not what the API promises."""
 
 
 @contextmanager
 def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
-    """Turn `InvalidResponse` into the error that a caller gets for such an answer."""
+    """Turn `InvalidResponse` into the error that a caller gets for such a response."""
     try:
         yield
     except InvalidResponse as error:
@@ -112,11 +110,11 @@ def header_number(headers: Mapping[str, str], name: str) -> int:
 def classify(
     status: int, body: bytes, expected: frozenset[int] = frozenset()
 ) -> tuple[Disposition, str]:
-    """The verdict on an answer, and the text of a failure; `expected`: see `Request`."""
+    """The disposition of a response, and the message of a failure; `expected`: see `Request`."""
     if 200 <= status < 300 or status in expected:
         return Disposition.FINAL, ""
     code, text = _reason(status, body)
-    if text in _NOT_DONE or status == _TOO_MANY:
+    if text in _NOT_APPLIED or status == _TOO_MANY:
         return Disposition.NOT_APPLIED, text
     if code in _RAFT_CODES:
         return Disposition.UNKNOWN, text
@@ -128,16 +126,16 @@ def classify(
 
 
 def unavailable_reason(status: int, body: bytes) -> str:
-    """Why a member takes no request at present, if it says so; else empty."""
+    """The reason that a member gives for accepting no requests at present; else empty."""
     text = _reason(status, body)[1]
-    return text if text in _NOT_DONE else ""
+    return text if text in _NOT_APPLIED else ""
 
 
 def _reason(status: int, body: bytes) -> tuple[int, str]:
-    """The error code, 0 if there is none, and the most telling text of an answer."""
+    """The error code, 0 if there is none, and the most specific message of a response."""
     (code, message, cause, _), _ = codec.parse_error(body)
     text = cause if code in _RAFT_CODES else ""
-    if not (text or message) and (line := _first_line(body)) in _NOT_DONE:
+    if not (text or message) and (line := _first_line(body)) in _NOT_APPLIED:
         text = line
     return code, text or message or f"status {status}{_detail(body)}"
 
@@ -153,7 +151,7 @@ def _first_line(body: bytes) -> str:
 
 
 def error_of(response: ApiResponse, route: str = "") -> EtcdError:
-    """The error that an answer stands for; `route` is where it came from."""
+    """The exception for an error response; `route` is "auth", "members" or empty."""
     error, _ = codec.parse_error(response.body)
     if error.code:
         return etcd_error(*error)
@@ -177,7 +175,7 @@ def error_of(response: ApiResponse, route: str = "") -> EtcdError:
 
 
 def result_of(response: ApiResponse) -> Result:
-    """The result of an operation on keys. Raises EtcdError if it was refused, or Unreadable."""
+    """The result of a key operation. Raises EtcdError or InvalidResponse."""
     check_accepted(response)
     headers = response.headers
     return Result(
@@ -190,7 +188,7 @@ def result_of(response: ApiResponse) -> Result:
 
 
 def event_of(line: bytes) -> WatchEvent:
-    """One event of a watch. Raises Unreadable."""
+    """One event of a watch. Raises InvalidResponse."""
     action, node, previous = _parse(line, "an event")
     return WatchEvent(action, node, previous, node.modified_index)
 
@@ -223,7 +221,7 @@ def _excerpt(text: bytes) -> str:
 
 
 def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
-    """The JSON object of an answer. Raises EtcdError if it was refused, or Unreadable."""
+    """The JSON object of a response. Raises EtcdError or InvalidResponse."""
     check_accepted(response, route)
     try:
         document = json.loads(response.body)
@@ -235,20 +233,20 @@ def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
 
 
 def check_accepted(response: ApiResponse, route: str = "") -> None:
-    """Check a change whose answer has no content. Raises EtcdError."""
+    """Raise EtcdError unless the response is a success."""
     if not 200 <= response.status < 300:
         raise error_of(response, route)
 
 
 def member_of(document: object) -> MemberRecord:
-    """One member. Raises Unreadable."""
+    """One member. Raises InvalidResponse."""
     if not isinstance(document, dict):
         raise InvalidResponse(f"not a member: {document!r}")
     return codec.member_of(document)
 
 
 def members_of(document: Mapping[str, Any]) -> list[MemberRecord]:
-    """The members of a list. Raises Unreadable."""
+    """The members of a list. Raises InvalidResponse."""
     members = document.get("members")
     if not isinstance(members, list):
         raise InvalidResponse("no list of members")

@@ -1,4 +1,4 @@
-"""Makes the client of a daemon for the store, from the daemon's own flags."""
+"""Makes a daemon's client of the store from the daemon's flags."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ class StoreAccess:
     username: str = ""
     password: str = ""
     attempt_timeout_s: float | None = None
-    """How long one endpoint has for an answer; None for the client's default."""
+    """The timeout of one attempt at one endpoint; None for the client's default."""
     tls: SSLContext | None = None
     """Instead of the files."""
 
     def client(self) -> Client:
-        """A client that has connected to nothing yet. Raises BadAccess."""
+        """A client that has connected to nothing yet. Raises InvalidStoreSettings."""
         if bool(self.cert_file) != bool(self.key_file):
             raise InvalidStoreSettings(
                 "KeyFile and CertFile must both be present"

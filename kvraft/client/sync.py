@@ -8,7 +8,7 @@
 
 It runs the asyncio client in a background thread and waits for it, so a connection is kept
 between calls and several threads may share one client. Ctrl-C cancels the call that is waited for;
-a change that was under way then may have happened, as with OutcomeUnknown.
+a change that was in flight then may have happened, as with OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
         """Follow the changes of a key; see `Client.watch`.
 
         A plain iterator, and a context manager that closes it. `next(timeout_s)` waits for one
-        event and raises TimeoutError; the next one goes on where it ended.
+        event and raises TimeoutError; the next one continues where it ended.
         """
         watch = self._original.watch(
             key, recursive=recursive, after_index=after_index, initial=initial

@@ -1,8 +1,8 @@
-"""Locks, elections, mappings and the like without an event loop; see their asynchronous twins.
+"""The blocking versions of locks, elections, leases and mappings.
 
-The keys are refreshed in the portal's thread, so they live on while the program computes or
-waits. A block cannot be interrupted from there when its lock is lost: ask `held`, or call
-`check()` before anything that needs the lock.
+The keys are refreshed in the portal's thread, so they stay alive while the application computes or
+waits. That thread cannot interrupt a block whose lock is lost: test `held`, or call `check()`,
+before anything that needs the lock.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class SyncHeld(SyncProxy[H]):
 
     @property
     def held(self) -> bool:
-        """Whether it is held for certain at this moment: an exact answer, by the clock."""
+        """Whether it is certainly held at this moment, according to the local clock."""
         return self._original.held
 
     @property

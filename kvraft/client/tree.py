@@ -1,4 +1,4 @@
-"""A subtree kept current: what a watch yields, put together to the state that it comes to.
+"""A local copy of a subtree, kept current by the events of a watch.
 
     tree = Tree("/services")
     async with client.watch("/services", recursive=True, initial=True) as changes:
@@ -6,8 +6,8 @@
             for key in tree.take(change):
                 print(key, tree.files.get(key))     # None: it is gone
 
-Holds files only: a directory is there while something is in it. No I/O. Invariant: after `take`
-the files are those that the store had at `index`, as far as the watch has told.
+It holds files only: a directory exists while it has content. No I/O. Invariant: after `take`, the
+files are those that the store had at `index`, as far as the watch has reported.
 """
 
 from __future__ import annotations
@@ -72,12 +72,12 @@ class Tree:
 
 
 def parent_of(key: str) -> str:
-    """The directory that holds the key; "/" for what stands in the root."""
+    """The directory that contains the key; "/" for a top-level key."""
     return key[: key.rindex("/")] or "/"
 
 
 def is_within(key: str, root: str) -> bool:
-    """Whether the key is the root or stands below it."""
+    """Whether the key is the root or is below it."""
     return root == "/" or key == root or key.startswith(root + "/")
 
 
@@ -85,7 +85,12 @@ _REMOVALS = frozenset(("delete", "expire"))
 
 
 class EventFilter:
-    """The keys of one watch."""
+    """Drops the events that a watch must not show, though some servers send them.
+
+    From their history, etcd 2.3 and 3.4 also return events of hidden keys, and of keys that merely
+    share a prefix. A live watch shows neither, so a resumed watch must not show them either.
+    (etcd-2.3.8.md, sections 9, 10 and 15.)
+    """
 
     __slots__ = ("_below", "_key", "_recursive")
 

@@ -1,28 +1,27 @@
-"""Watches that lose nothing in silence.
+"""Watches that never lose an event silently.
 
-A watch is a chain of requests, each from the index after the last event: whatever breaks, the next
-request goes on where the last one ended, at another endpoint if need be. Servers keep the last 1000
-events; if those do not reach back far enough, the watch reads the present state and says so.
+A watch is a chain of requests, each from the index after the last event: after any failure the next
+request resumes there, at another endpoint if necessary. Servers keep the last 1000 events; if those
+do not reach back far enough, the watch reads the current state and yields a Resync.
 
-**Indices.** `seen` is the index up to which everything has been yielded; what comes with an index
-at or below it is a repetition, and dropped. `resume` is where the next request begins, and is
-ahead of `seen` while a watch is quiet: a store where a thousand other keys change must not make it
-lose its place. It moves when a poll has been silent for `WATCH_SETTLED_S` after its head: a
-poll whose index lies in the past is answered from the history at once, or not at all, so up to the
-index in its head there was nothing. That index is the answering member's own, so a member that
-lags does no harm.
+**Indices.** `seen` is the index up to which everything has been yielded; an event at or below it is
+a duplicate, and is dropped. `resume` is where the next request starts. It runs ahead of `seen`
+while a watch is idle, so that 1000 changes to other keys do not push it out of the history. It
+advances when a poll has been idle for `WATCH_SETTLED_S` after its headers: an event from the
+history is returned at once or not at all, so there was none up to the index in those headers. That
+index is the responding member's own, so a lagging member does no harm.
 
-**Silence.** A poll from an index that a member has not reached waits there. So does a server that
-came back with an empty store, and one that is cut off from the others, or stopped. So the member
-that is silent gets a linearizable read now and then: without an answer, another one is asked; an
-index below what was seen tells that the store is not the same any more.
+**Idle polls.** A poll from an index that a member has not reached blocks. So does a poll of a
+server that restarted with an empty store, is partitioned, or is paused. So the member of an idle
+poll periodically gets a linearizable read. If that fails, another member is tried; an index below
+`seen` shows that the store has been replaced.
 
-**Polls and streams.** etcd's streams skip what lies between the past and the present, and are
-dropped without a word when their reader is slow; so each poll there is answered by one event. A
-kvraft member says that its streams have neither fault, and gives all events to one request.
+**Polls and streams.** etcd's streams skip the events between the history and the present, and are
+dropped silently if the reader is slow; so each poll of etcd returns one event. A kvraft member
+declares that its streams have neither fault, and sends all events in one response.
 
-**Memory.** Nothing is read ahead: who takes events slowly finds the rest in the server's history,
-or gets a Resync.
+**Memory.** Nothing is read ahead: a slow consumer finds the rest in the server's history, or gets a
+Resync.
 """
 
 from __future__ import annotations
@@ -76,7 +75,12 @@ _log: Final = logging.getLogger("kvraft.client")
 
 
 class Outage:
-    """The present outage, as the watches of one client see it."""
+    """Logs the start and the end of an outage, once for all watches of a client.
+
+    A watch waits silently during an outage, so its application would not notice stale keys. An
+    outage starts once every endpoint has failed since a watch was last served. It is logged only if
+    it lasts some seconds: a broken stream, or a restarting member, is not an outage.
+    """
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
@@ -93,7 +97,7 @@ class Outage:
             self.begin(summary(list(self._failed.items())))
 
     def begin(self, reason: str) -> None:
-        """No endpoint answers; `reason` names them."""
+        """All endpoints have failed; `reason` names them."""
         self._reason = reason
         if self._timer is None:
             loop = asyncio.get_running_loop()
@@ -140,7 +144,7 @@ _RETRIED: Final = (ReadFailed, DidNotHappen, _EndpointFailed)
 
 
 class _Poll:
-    """The answer to one poll, as it comes in."""
+    """The response to one poll, as it arrives."""
 
     def __init__(self, stream: Stream, url: str, now_s: float) -> None:
         self.url = url
@@ -166,7 +170,7 @@ class _Poll:
         return line
 
     async def more(self) -> bool:
-        """Wait for further bytes; False at the end of the answer. May be cancelled."""
+        """Wait for further bytes; False at the end of the response. May be cancelled."""
         data = await self._stream.read()
         self._buffer += data
         if len(self._buffer) > MAX_RESPONSE_BYTES:
@@ -174,7 +178,7 @@ class _Poll:
         return bool(data)
 
     def is_idle(self) -> bool:
-        """Whether there is nothing to read, not even the end of the answer."""
+        """Whether there is nothing to read, not even the end of the response."""
         return self._stream.is_idle
 
     def close(self) -> None:
@@ -182,11 +186,11 @@ class _Poll:
 
 
 class Watch:
-    """The changes of a key, or of all below it: see `Client.watch`, which makes it.
+    """The changes of a key, or of everything below it; made by `Client.watch`.
 
     An asynchronous iterator of WatchEvent and Resync, for one task at a time; a context manager.
-    A cancelled wait loses nothing: the next one goes on. So a watch ends with `aclose`, with the
-    `async with` around it, or with its client.
+    A cancelled wait loses nothing: the next one resumes. So a watch ends only with `aclose`, with
+    the `async with` around it, or with its client.
     """
 
     def __init__(
@@ -222,7 +226,7 @@ class Watch:
         self._problem = ""
         self._served_s = 0.0  # when it last went well
         self._next_item: WatchEvent | Resync | None = None  # stays if the caller gives up
-        self._task: asyncio.Task[None] | None = None  # what is under way
+        self._task: asyncio.Task[None] | None = None  # the fetch in progress
         self._waited_for = False
         self._closed = False
 
@@ -250,7 +254,7 @@ class Watch:
                 try:
                     self._next_item = self._buffered_event()
                 except InvalidResponse as error:
-                    self._close_poll()  # so that it is asked for again
+                    self._close_poll()  # so that the event is requested again
                     self._problem = str(error)
             if self._next_item is None:
                 await self._run(self._fetch)
@@ -283,9 +287,9 @@ class Watch:
         self._close_poll()
 
     async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Do some work that `aclose` may interrupt, and that goes on if the caller is cancelled.
+        """Run work that `aclose` can interrupt, but that continues if the caller is cancelled.
 
-        So a caller that waits with a timeout, however short, gets each event in the end.
+        So a caller that waits with a timeout, however short, eventually gets each event.
         """
         if self._waited_for:
             raise RuntimeError("this watch is being waited for already")
@@ -337,13 +341,13 @@ class Watch:
             except _RETRIED as error:
                 await self._report_failure(error)
         index = response.etcd_index()
-        if not index:  # a refusal of the request, rather than of its key
+        if not index:  # the request was rejected, not just its key
             raise error_of(response)
         self._seen = self._resume = index
         self._begun = True
 
     async def _read_state(self) -> Resync:
-        """Read the present state; the events go on after it."""
+        """Read the current state; the events resume after it."""
         node, index = await self._state()
         reason_, self._resync = self._resync, ""
         self._seen = self._resume = index
@@ -352,7 +356,7 @@ class Watch:
         return Resync(node, index, reason_)
 
     async def _index_at(self, url: str) -> int:
-        """The store's index, if this endpoint can confirm it with the others. Raises _Trouble."""
+        """The store's index, if this endpoint has a quorum. Raises _EndpointFailed."""
         try:
             return (await self._state(url))[1]
         except ReadFailed as error:
@@ -393,7 +397,7 @@ class Watch:
             dispatcher.endpoints.failed(url, loop.time())
             timed_out = loop.time() >= began_s + 0.9 * limit_s
             if timed_out and isinstance(error, AttemptFailed) and error.sent:
-                # A proxy of etcd's holds back even the head until there is an event.
+                # etcd's proxy holds back even the headers until there is an event.
                 dispatcher.only_polls.add(url)
                 if self._problem or loop.time() >= self._served_s + WATCH_QUIET_MAX_S:
                     await self._index_at(url)  # but one that has stopped looks the same
@@ -416,7 +420,7 @@ class Watch:
         return poll
 
     async def _raise_for_status(self, url: str, stream: Stream) -> None:
-        """Raise the error that a refused poll means."""
+        """Raise the error of a poll that was not accepted."""
         try:
             async with asyncio.timeout(WATCH_HEAD_S):
                 body = (await stream.read())[:MAX_ERROR_BODY_BYTES]
@@ -475,7 +479,7 @@ class Watch:
         self._quiet_s = quiet_interval_s(self._quiet_s, behind)
         poll.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
         if WATCH_BEHIND <= behind < WATCH_TOO_FAR:
-            self._close_poll()  # asked anew, the head brings a later index
+            self._close_poll()  # the headers of a new poll have a later index
 
     # --- failures -----------------------------------------------------------------------
 
@@ -524,9 +528,9 @@ async def parse_result(response: ApiResponse) -> Result:
 
 
 def quiet_interval_s(last_s: float, behind: int) -> float:
-    """The time until the next look at a quiet watch that is so many events behind.
+    """The time until the next check of an idle watch that is this many events behind.
 
-    About `WATCH_BEHIND` events shall pass until then. It is never too short to tell a silence.
+    About `WATCH_BEHIND` events should pass until then. It is at least `WATCH_SETTLED_S`.
     """
     wanted_s = last_s * WATCH_BEHIND / max(1, behind)
     wanted_s = min(wanted_s, 2 * last_s, WATCH_QUIET_MAX_S)

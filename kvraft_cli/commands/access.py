@@ -1,6 +1,6 @@
 """`kvraftctl user`, `role` and `auth`.
 
-Where the answer to a change would not tell what is wrong, the user or role is looked up first.
+Where the response to a change would not explain the error, the user or role is looked up first.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _list(
 
 
 list_users: Final = partial(_list, kind="user")
-# the one listing whose refusals are not read: `unexpected status code 401`
+# the only listing whose error body is ignored: `unexpected status code 401`
 list_roles: Final = partial(_list, kind="role", explained=())
 
 
@@ -112,7 +112,7 @@ def _new_password(context: Context, api: Session) -> str:
 
 @bare_failures()
 def add_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    """The password stands behind a colon, or is asked for."""
+    """The password follows a colon, or is prompted for."""
     name, colon, password = _single(arguments, "username").partition(":")
     api = _session(context)
     if _user_exists(api, name):
@@ -125,12 +125,12 @@ def add_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def _user_exists(api: Session, name: str) -> bool:
-    """Ask first: the request to add a user would replace the password of an existing one."""
+    """Check first: the request to add a user would replace the password of an existing one."""
     try:
         _user(api, name)
     except AdminError as error:
-        # The server also says this of an existing user, one of whose roles was removed. The attempt
-        # to add the user meets any other refusal again.
+        # The server also returns this for an existing user, one of whose roles was removed. Any
+        # other error recurs in the attempt to add the user.
         return error.text.startswith("auth: Role ")
     return True
 
@@ -248,7 +248,7 @@ def _switch(context: Context, flags: Flags, arguments: Sequence[str], *, on: boo
     api = _session(context)
     hint = ""
     if on and context.stderr.isatty():
-        hint = _hint_for_guest(api)  # once auth is on, only an administrator may ask
+        hint = _hint_for_guest(api)  # once auth is on, only an administrator may read roles
     request(api, "PUT" if on else "DELETE", AUTH_ENABLE, good=DONE)
     context.stdout.write(f"Authentication {'Enabled' if on else 'Disabled'}\n")
     context.stdout.flush()

@@ -1,8 +1,8 @@
 """`kvraftctl backup`: a copy of a data directory under new ids, also while its member runs.
 
-The storage of the server itself judges the data (`server/backup.py`). Here are only the order of
-the checks, and the words, of etcdctl. A rejected source leaves no new directory; an interrupted
-copy is marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
+The server's own storage code validates the data (`server/backup.py`); this module adds etcdctl's
+order of checks and its messages. A rejected source leaves no new directory; an interrupted copy is
+marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
 """
 
 from __future__ import annotations

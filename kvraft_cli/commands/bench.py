@@ -1,4 +1,4 @@
-"""`bench`: measures how fast a server answers, from here."""
+"""`bench`: measures the throughput and latency of a cluster from this machine."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ examples:
 
 exit codes: 0 measured; 1 some requests failed; 2 bad arguments, or no server can be reached
 """
-BUSY: Final = 0.9  # of a processor: then the generator and not the server may have been the limit
+BUSY: Final = 0.9  # of a CPU: above this, the generator may have been the bottleneck
 FILLERS: Final = 16
 HEAD: Final = (
     "",
@@ -83,7 +83,7 @@ HEAD: Final = (
 )
 PRINTED: Final = (12, 9, 9, *(10 for _ in PERCENTILES), 10, 8)  # widths where programs may read
 GAP: Final = 2  # between two columns on a terminal
-PROGRESS_INTERVAL_S: Final = 0.5  # how often a terminal is told how far it is
+PROGRESS_INTERVAL_S: Final = 0.5  # between updates of the progress bar
 
 
 def add_arguments(parser: Parser) -> None:
@@ -149,7 +149,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 async def _servers(context: Context, client: Client, pool: Pool) -> list[Server]:
-    """The endpoints that answer, including those that the members advertise if asked for."""
+    """The reachable endpoints, including those that the members advertise if enabled."""
     user = split_user(context.credentials())
     found = []
     for url in dict.fromkeys(client.endpoints):

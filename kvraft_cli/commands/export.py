@@ -72,7 +72,7 @@ async def run(context: Context, settings: Settings) -> int:
             omitted = await left_behind(client, None, (settings.key, *settings.hidden))
         lines = encode(head, _counted(records, progress))
         if output.is_stdout and context.stdout.isatty():
-            progress.close()  # the bar would stand in the first line
+            progress.close()  # the bar would cover the first line
             context.stdout.writelines(line.decode() for line in lines)
         else:
             with output.open() as write:
@@ -103,7 +103,7 @@ async def _read(
             ) from None
         if key == settings.key:
             index, taken_s = found_index, time.time()
-        # A hidden key is read a moment later; times are told as of the first read.
+        # A hidden key is read a moment later; TTLs are recorded as of the first read.
         late_s = int(time.time() - taken_s)
         for record in found:
             if late_s and record.ttl_s is not None:

@@ -1,6 +1,6 @@
-"""`kvraftctl cluster-health`: asks each member for its health.
+"""`kvraftctl cluster-health`: checks the health of each member.
 
-The members are those that the given endpoints list. There is no synchronisation before, so that it
+The members are those that the given endpoints list. The endpoints are not synchronized first, so it
 works on a cluster of which only one endpoint is left.
 """
 
@@ -59,7 +59,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def _round(context: Context, members: Sequence[MemberRecord]) -> bool:
-    """Ask all members; one healthy member makes a healthy cluster."""
+    """Check all members; one healthy member makes a healthy cluster."""
     healthy = [_check(context, member) for member in members]
     well = any(healthy)
     context.stdout.write(f"cluster is {'healthy' if well else 'unhealthy'}\n")
@@ -67,7 +67,7 @@ def _round(context: Context, members: Sequence[MemberRecord]) -> bool:
 
 
 def _check(context: Context, member: MemberRecord) -> bool:
-    """Print the health of one member, or why there is no answer. Returns whether it is healthy."""
+    """Print the health of one member, or why it is unknown. Returns whether it is healthy."""
     say = context.stdout.write
     failures: list[Exception] = []
     for url in _urls(context, member, failures):
@@ -104,7 +104,7 @@ def _urls(context: Context, member: MemberRecord, failures: Sequence[Exception])
 
 
 def _request(context: Context, url: str) -> Response:
-    """Ask once, without failover, credentials or --debug line."""
+    """Send one request, without failover, credentials or --debug line."""
     transport = context.transport
     try:
         return transport.exchange("GET", parse_url(url), header_timeout_s=HEALTH_TIMEOUT_S)

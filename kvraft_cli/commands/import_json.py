@@ -1,7 +1,7 @@
 """`import-json`: writes the keys of an `export` to a server.
 
 It checks the whole file before it writes anything, and first reads the keys of the server, so that
-a refusal leaves everything as it was.
+a rejection leaves everything as it was.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ async def run(context: Context, settings: Settings) -> int:
     roots = _roots(head, settings, wanted)
     async with connect(context) as client:
         there = await _read_existing(client, roots, wanted)
-        # what the server holds otherwise
+        # the keys that have another value on the server
         others = [
             key for key, entry in wanted.items() if there.get(key, entry.value) != entry.value
         ]
@@ -141,7 +141,7 @@ async def run(context: Context, settings: Settings) -> int:
 def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
     """The wanted part of the file, and how many of its keys have expired.
 
-    Raises Trouble, also for a mistake in the last line: nothing is written of such a file.
+    Raises CommandFailed, also for a mistake in the last line: nothing is written of such a file.
     """
     name = settings.file
     now = time.monotonic()
@@ -221,7 +221,7 @@ def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
 
 
 def _check_conflicts(settings: Settings, there: ExistingKeys, others: Sequence[str]) -> None:
-    """Raise Trouble if something else is in the place of wanted keys, and may not be replaced."""
+    """Raise CommandFailed if wanted keys have other values that may not be replaced."""
     if not others or settings.if_absent:
         return
     if not settings.overwrite:

@@ -1,6 +1,6 @@
 """The commands on single keys and directories.
 
-Each makes one request after the synchronisation, which comes before any look at the arguments.
+Each sends one request. As in etcdctl, endpoints are synchronized before arguments are checked.
 """
 
 from __future__ import annotations

@@ -261,7 +261,7 @@ class _Job:
 
 
 async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:
-    """Whether no other machine has begun within the TTL; then the key gets the mark of this one."""
+    """Mark the period as ours, unless another machine has started within the TTL."""
     while True:
         try:
             # the mark of another machine has no successor, and stays

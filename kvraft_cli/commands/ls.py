@@ -1,7 +1,7 @@
-"""`ls`: the keys of a directory, printed while they arrive.
+"""`ls`: prints the keys of a directory as they arrive.
 
-A listing may be of any length, so nothing of it is kept. What has been printed cannot be taken
-back: an answer that breaks off behind that ends the command instead of being asked for elsewhere.
+A listing may have any length, so none of it is kept. Output cannot be taken back: if the response
+is cut off after something was printed, the command fails instead of trying another endpoint.
 """
 
 from __future__ import annotations
@@ -43,26 +43,26 @@ def ls(context: Context, flags: Flags, arguments: list[str]) -> int:
 
 
 class _Listing:
-    """Prints the keys of an answer; `mark` puts a slash behind directories."""
+    """Prints the keys of a response; `mark` appends a slash to directories."""
 
     def __init__(self, context: Context, mark: bool) -> None:
         self._context = context
         self._mark = mark
         self._terminal = context.stdout.isatty()
         self._reader = Reader()
-        self._at_top = True  # the root of the answer is still to come
+        self._at_top = True  # the root of the response is still to come
         self._received = False
         self._printed = False
 
     def begin(self) -> Receive:
-        """Prepare for an answer. Raises RequestError if part of an earlier one has been printed."""
+        """Prepare for a response. Raises RequestError if part of an earlier one was printed."""
         if self._printed:
             raise BadResponse("client: the listing broke off, and is not complete")
         self._reader, self._at_top, self._received = Reader(), True, False
         return self._take
 
     def end(self, response: Response) -> None:
-        """Raises RequestError if the answer was no listing."""
+        """Raises RequestError if the response was not a listing."""
         if response.status not in (200, 201):
             read_result(response.status, "", response.body)
         if not self._received:

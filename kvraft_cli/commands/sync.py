@@ -1,8 +1,7 @@
-"""`sync`: moves the keys of one server to another: plan, copy, follow, verify, and say when it is
-safe.
+"""`sync`: migrates the keys of one cluster to another: plan, copy, follow, verify.
 
-`kvraft_cli.mirror.engine` does the work. Here are the safeguards before it begins, the display
-while it runs, and the verdict in the end.
+`kvraft_cli.mirror.engine` does the work. This module has the checks before it starts, the display
+while it runs, and the final verdict on whether it is safe to switch.
 """
 
 from __future__ import annotations
@@ -78,7 +77,7 @@ exit codes: 0 identical (with --dry-run: the plan is shown); 1 not identical in 
 arguments, or refused, or a server cannot be reached; 130 aborted
 """
 SETTLE_ROUNDS: Final = 4
-FINISH_S: Final = 60.0  # to come to an end after Ctrl-C; a target that is away is not waited for
+FINISH_S: Final = 60.0  # to finish after Ctrl-C; an unreachable target is not waited for
 REFRESH_S: Final = 0.25  # of the display on a terminal
 VERBS: Final = {
     DifferenceKind.MISSING: "create ",
@@ -168,7 +167,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 async def _check_distinct_clusters(source: Client, target: Client, settings: Settings) -> None:
-    """A mirror from a cluster to itself would prolong its own TTLs for ever."""
+    """A mirror from a cluster to itself would extend its own TTLs indefinitely."""
     if settings.same_ids:
         return
     try:
@@ -301,7 +300,7 @@ class _SyncRun:
             await asyncio.gather(task, end, return_exceptions=True)
 
     async def _verify(self) -> tuple[bool, list[str]]:
-        """Set exact TTLs, compare both trees, and see whether the source stood still meanwhile."""
+        """Set exact TTLs, compare both trees, and check that the source did not change."""
         mirror = self._mirror
         try:
             async with asyncio.timeout(FINISH_S if self._wanted_end.is_set() else None):

@@ -1,4 +1,4 @@
-"""`top`: shows the status of the members of a cluster, again and again."""
+"""`top`: shows the status of a cluster's members, refreshed periodically."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 class _Panel:
-    """Asks the members, and remembers their last answers."""
+    """Polls the members, and keeps their previous samples."""
 
     def __init__(self, context: Context, pool: Pool) -> None:
         self._context = context
@@ -102,16 +102,16 @@ class _Panel:
         self._before: dict[str, MemberSample] = {}
         self._given = [str(url).rstrip("/") for url in context.endpoints()]
         self._members: list[MemberRecord] = []
-        self._found: dict[str, str] = {}  # members by id that are not where they say, and their URL
+        self._found: dict[str, str] = {}  # by id: the URL of a member unreachable at its own
 
     async def poll(self) -> list[MemberRow]:
-        """Ask all members once. Raises ClientError if no endpoint lists them."""
+        """Sample all members once. Raises ClientError if no endpoint lists them."""
         try:
             async with connect(self._context, only_given=True) as client:
                 members = await client.members()
             self._members = [member for member in members if member.client_urls]
         except ClientError:
-            if not self._members:  # else the last ones known are asked
+            if not self._members:  # otherwise use the last known list
                 raise
         now = await asyncio.gather(*map(self._find, self._members))
         rows = rows_of(now, self._before)
@@ -119,7 +119,7 @@ class _Panel:
         return rows
 
     async def _find(self, member: MemberRecord) -> MemberSample:
-        """The answers of a member. It may advertise a name that cannot be looked up from here."""
+        """Sample a member. It may advertise a name that cannot be resolved from here."""
         sample = await self._sample(member, self._found.get(member.id, member.client_urls[0]))
         if sample.self_stats is None:
             for url in self._given:
@@ -144,7 +144,7 @@ class _Panel:
         return sample
 
     async def _document(self, url: str, path: str) -> dict[str, Any] | None:
-        """The JSON object at this path; None if the member does not answer with one."""
+        """The JSON object at this path; None if the member does not return one."""
         response = await self._get(url, path)
         return None if response is None else object_of(response.body)
 
@@ -162,7 +162,7 @@ class _Panel:
             ConnectError,
             ConnectionLost,
             ValueError,
-        ):  # the last for an URL that makes no sense
+        ):  # the last for a URL that makes no sense
             return None
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:

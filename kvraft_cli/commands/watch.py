@@ -1,7 +1,6 @@
-"""`watch` and `exec-watch`: one request after the other, each for the next change.
+"""`watch` and `exec-watch`: one long poll after another, each for the next change.
 
-Nothing is done about lost history: an error answer ends the command. An interrupt ends it with exit
-code 0.
+An error response, even for a cleared history, ends the command. An interrupt exits with code 0.
 """
 
 from __future__ import annotations
@@ -69,13 +68,14 @@ def exec_watch(context: Context, flags: Flags, arguments: list[str]) -> int:
 
 
 def wait_index(after: int) -> int:
-    """The `waitIndex` that asks for the change after an index; 0 is from now on."""
+    """The `waitIndex` for the first change after an index; 0 is from now on."""
     return (after + 1) & _UINT64 if after else 0
 
 
 def key_and_command(arguments: list[str]) -> tuple[str, list[str]]:
-    """With a `--` anywhere but first the key stands first and the command begins with the third
-    word. Otherwise the key is the last word, since flags before it moved it there."""
+    """If a `--` follows the first word, the key is first and the command starts at the third word.
+    Otherwise the key is the last word, since `rearrange` moved it there.
+    """
     if len(arguments) > 1:
         if "--" in arguments[1:]:
             key, command = arguments[0], arguments[2:]

@@ -1,1 +1,6 @@
-"""Copies of keys: trees and their differences, export files, and the mirror of a source."""
+"""Copying and comparing key trees, for `sync`, `diff`, `export` and `import-json`.
+
+Start at `engine`, the live mirror: `model` turns events into steps, `target_writer` applies them,
+and `status` reports. `tree` holds and compares trees, and `store_io` reads and writes them.
+`export_file` is the file format, `importer` loads it, and `bulk_writer` is the fast write path.
+"""

@@ -1,8 +1,8 @@
-"""Many plain writes in a short time.
+"""The fast path for many simple writes.
 
-The client library does a lot for each request, which takes longer than the server needs for it.
-Here writes leave in batches, and each answer is only checked for being the usual one. The client
-deals with any other, since it knows how to ask again, elsewhere, and why not.
+The client library spends more time on a request than the server does. Here writes are sent in
+batches, and each response is only checked for being an ordinary success. Anything else is left to
+the client, which has the rules for retries and failover.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ BULK_DRAIN_S: Final = 2  # for outstanding responses when the command is interru
 Outcome: TypeAlias = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""
 
-_DONE: Final = b'{"action":'  # how the answer to a write begins
+_DONE: Final = b'{"action":'  # how the response to a write begins
 # Most keys and values are sent as they are, which is quickly seen.
 _PLAIN_KEY: Final = re.compile(r"(?:/[\w:@-][\w:@.-]*+)+", re.ASCII).fullmatch
 _PLAIN_VALUE: Final = re.compile(r"[\w.~-]*+", re.ASCII).fullmatch
@@ -52,7 +52,7 @@ class Put(NamedTuple):
 
 
 def put(key: str, entry: Entry, ttl_s: int | None, *, new: bool) -> Put:
-    """Make the key what the entry says. `new`: only if nothing is there."""
+    """A write that sets the key to the entry. `new`: only if the key does not exist."""
     form = ""
     if entry.value is not None:
         value = entry.value
@@ -70,7 +70,7 @@ def refresh(key: str, ttl_s: int) -> Put:
 
 
 class _PendingWrite:
-    """A write that was sent: an `ResponseHandler` that counts down the rest of its batch."""
+    """A write that was sent: a `ResponseHandler` that counts down the rest of its batch."""
 
     __slots__ = ("_batch", "_body", "_key", "_status", "connection", "outcome")
 
@@ -89,7 +89,7 @@ class _PendingWrite:
         self.on_body(body, complete)
 
     def on_body(self, data: bytes, complete: bool) -> None:
-        if len(self._body) < MAX_ERROR_BODY_BYTES:  # the beginning says enough
+        if len(self._body) < MAX_ERROR_BODY_BYTES:  # the beginning is enough
             self._body += data
         if complete:
             if self._status in (200, 201) and self._body.startswith(_DONE):
@@ -131,10 +131,10 @@ class _Batch:
 
 
 class BulkWriter:
-    """Quick ways to the server that `server` names at the time."""
+    """Sends batches of writes to the server that `server` returns at the time."""
 
     def __init__(self, server: Callable[[], load_generator.Server]) -> None:
-        self.unclaimed = 0  # successful writes whose task was cancelled before the answer
+        self.unclaimed = 0  # successful writes whose task was cancelled before the response
         self._server = server
         self._loop = asyncio.get_running_loop()
 
@@ -150,7 +150,7 @@ class BulkWriter:
         try:
             await asyncio.wait((batch.finished,), timeout=BULK_TIMEOUT_S)
         except asyncio.CancelledError:
-            # The server may still carry out the sent writes.
+            # The server may still apply the writes that were sent.
             await asyncio.wait((batch.finished,), timeout=BULK_DRAIN_S)
             self.unclaimed += sum(each.outcome is True for each in writes)
             raise

@@ -1,23 +1,21 @@
-"""A mirror keeps the keys of one server like those of another.
+"""A mirror keeps the keys of a target cluster equal to those of a source.
 
     source --- watch ---> Model --- steps ---> Pending --- workers ---> target
                             ^                     ^
                             +------ checks -------+     both trees read and compared
 
-Events say what has changed, and the model holds the keys of the source. A worker (`targetwriter`)
-brings the target to what the model says *now*. So nothing depends on a step being carried out
-exactly once: it is repeated until it succeeds, and a key that changed often is written once. Per
-key the target goes through states of the source in their order; different keys may overtake each
-other.
+The model holds the keys of the source, and events update it. A worker (`target_writer`) writes what
+the model holds *now*. So steps are idempotent: each is retried until it succeeds, and a key that
+changed often is written once. For each key the target goes through states of the source in order;
+different keys may overtake each other.
 
-TTLs. No event tells that a key of the source was refreshed, so a copy with exactly the remaining
-time would vanish while its owner keeps the original alive. While the mirror runs, the target gets
-`grace_s` more than that, expiry itself is an event and removes the copy, and times are compared
-every `poll_s`. If the mirror dies, copies outlive their originals by the grace at most. `settle`
-then sets the exact times.
+TTLs. A refresh causes no event, so a copy with exactly the remaining TTL would expire while its
+owner keeps the original alive. So while the mirror runs, copies get `grace_s` more, the expiry
+event of the original removes the copy, and TTLs are compared every `poll_s`. If the mirror dies,
+copies outlive their originals by at most the grace period. `settle` sets the exact TTLs.
 
-Checks read both trees (linearizably) and compare them, apart from keys that had steps meanwhile.
-They find what others wrote at the target, and the effect of a step with an unknown outcome.
+Checks read both trees linearizably and compare them, except keys that had steps in the meantime.
+They find other clients' writes at the target, and the effects of steps with an unknown outcome.
 """
 
 from __future__ import annotations
@@ -62,7 +60,7 @@ MIRROR_INDIVIDUAL_TTLS: Final = 64  # with more keys that have a TTL, the whole 
 MIRROR_CHECK_SHARE: Final = 10  # the pause after a check, in its durations: checks take 10%
 
 NEVER: Final = math.inf  # a tolerance: times are looked at elsewhere
-ROUNDING_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for two answers
+ROUNDING_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for latency
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +100,9 @@ class Mirror:
         clock: Callable[[], float],
         bulk_writer: BulkWriter | None = None,
     ) -> None:
-        """`bulk_writer` are quick ways to write at the target, if there are any."""
+        """`bulk_writer`, if given, is the fast path for writes at the target."""
         self.status: Final = MirrorStatus()
-        self.failed: BaseException | None = None  # why the mirror cannot go on at all
+        self.failed: BaseException | None = None  # the fatal error, if any
         self._source = source
         self._target = target
         self._settings = settings
@@ -119,7 +117,7 @@ class Mirror:
             delete_extra=settings.delete_extra,
             grace_s=settings.grace_s,
         )
-        self._there: Tree = {}  # what the target had, until that is dealt with
+        self._there: Tree = {}  # the target's initial tree, until the first steps are made
         self._surveyed: tuple[Tree, int, Tree] | None = None  # the source, its index, the target
         self._tasks: list[asyncio.Task[None]] = []
         self._reading = asyncio.Lock()  # one tree of the source at a time: they must not overtake
@@ -211,16 +209,16 @@ class Mirror:
         return found
 
     def update_source_error(self) -> None:
-        """Note in the status why the watches make no progress, if they do not.
+        """Record in the status why the watches make no progress, if they do not.
 
-        A source that is away sends no events, which must not pass for one where nothing happens.
+        An unreachable source sends no events, which must not be mistaken for an idle source.
         """
         problems = [str(getattr(root.watch, "problem", "")) for root in self._roots]
         self.status.source_error = next(filter(None, problems), "")
 
     async def source_index(self) -> int:
         first = self._roots[0]
-        # Any answer tells it, and that about a file is short.
+        # Any response has the index, and the response for a file is short.
         files = (key for key, entry in first.model.entries.items() if not entry.is_dir)
         try:
             result = await self._source.get(next(files, first.key), quorum=True)
@@ -236,7 +234,7 @@ class Mirror:
         self.status.pending = len(self._writer.pending)
 
     async def check(self) -> list[Difference]:
-        """Read both trees, compare them, and mend what differs without a reason.
+        """Read both trees, compare them, and repair unexplained differences.
 
         Returns those differences; TTLs count once the mirror is settling.
         """
@@ -361,7 +359,7 @@ class Mirror:
         try:
             result = await self._source.get(key, quorum=True)
         except EtcdError:
-            return  # gone: the event that says so is on its way
+            return  # deleted: its event is on its way
         entry = model.entries.get(key)
         newer = entry_of(result.node, self._clock())
         if entry is None or entry.value != newer.value or newer.modified < entry.modified:

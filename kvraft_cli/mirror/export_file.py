@@ -7,13 +7,13 @@
     {"end": true, "count": 2, "sha256": "..."}
 
 The first line is the head, the last one the end, and there is one line for each key between them,
-a directory before its content. `time` is when the answer arrived, in seconds since 1970 (UTC);
+a directory before its content. `time` is when the response arrived, in seconds since 1970 (UTC);
 `ttl` are the seconds that were left then, `expiration` the same as the server writes it; both are
 missing where a key stays. Each key is at or below `key`, or one of `hidden`. The digest is that of
 all bytes before the end line. Unknown fields are ignored, unknown numbers of the format are
 refused.
 
-A file that breaks off has no end line, and is refused as a whole, as is one that says something
+A file that breaks off has no end line, and is rejected as a whole, as is one that says something
 else than was written.
 Pure: lines in, values out.
 """

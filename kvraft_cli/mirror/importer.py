@@ -1,7 +1,7 @@
-"""Writes the keys of an export to a server, so that an interrupted import can begin again.
+"""Writes the keys of an export to a server, so that an interrupted import can be repeated.
 
-To write a key twice does no harm, and a key that is there already is not written at all. A write
-with an unknown outcome is looked at before it is repeated, so that nothing is counted twice.
+Writes are idempotent, and a key that already has its value is skipped. After a write with an
+unknown outcome the key is read before any retry, so that nothing is counted twice.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class WriteOrder:
 
 
 class Importer:
-    """Writes many keys at the same time; by lanes if there are any."""
+    """Writes many keys concurrently, in bulk if there is a `BulkWriter`."""
 
     def __init__(
         self, server: KeyOperations, bulk_writer: BulkWriter | None, clock: Callable[[], float]
@@ -183,7 +183,7 @@ class Importer:
             self.written += self._bulk_writer.unclaimed if self._bulk_writer else 0
 
     async def _write_all(self, batch: list[MissingKey]) -> None:
-        """Write these keys by the lanes, and the rest by the client."""
+        """Write these keys in bulk, and the rest with the client."""
         if self._bulk_writer is None:
             outcomes: list[Outcome] = [False] * len(batch)
         else:

@@ -1,8 +1,14 @@
-"""The keys of the source below one root, kept up to date by its events.
+"""A model of the source's keys below one root, and the steps pending at the target.
 
-A tree as of one index, and every event behind it applied: the same as a later read would show,
-apart from TTLs that were refreshed, since no event tells of a refresh. Each change says what has to
-be done at the target. Invariant: the directories between the root and an entry are entries.
+The model is a tree as of one index with all later events applied. It equals a later read, except
+for refreshed TTLs, which cause no event. Each change yields steps for the target. Invariant: the
+directories between the root and an entry are entries.
+
+A limited number of steps run concurrently, but never dependent ones: nothing is written below a key
+whose removal is pending, or below a directory that is still to be written, and a key has one step
+at a time. Waiting steps are a set of keys, not a list of changes: a key that changes 100 times
+while the target is unreachable is written once. Invariant: the target's copy of a key without a
+pending step is the source's entry as it was last read.
 
 Pure: no clock, no I/O. (etcd-2.3.8.md, sections 4, 8 and 10.)
 """
@@ -173,7 +179,7 @@ class Pending:
 
     def __init__(self) -> None:
         # Ordered ones, since a plain dict whose front is taken off all the time gets slow.
-        self._writes: OrderedDict[str, bool] = OrderedDict()  # whether all they need is a time
+        self._writes: OrderedDict[str, bool] = OrderedDict()  # True: only the TTL must be set
         self._removals: OrderedDict[str, None] = OrderedDict()
         self._running: dict[str, Step] = {}
         self._followers: list[Touched] = []

@@ -1,4 +1,8 @@
-"""The status of a mirror, and the verdict in the end. Pure: numbers in, text out."""
+"""What `sync`, `diff` and `export` report: counters, the final verdict, and omitted data.
+
+Listings omit hidden keys, so a copy of "/" is not a copy of the cluster. The hidden keys of known
+applications are requested by name; everything else that a copy omits is reported.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +37,13 @@ class MirrorStatus:
     events: int = 0
     writes: int = 0
     removals: int = 0
-    retimes: int = 0  # TTLs set anew without a change of the value
+    retimes: int = 0  # TTLs updated without a change of the value
     resyncs: int = 0  # the source's history was gone, and its tree was read instead
     retries: int = 0  # steps that failed and were tried again
     unknown: int = 0  # retries of steps that may have happened
     checks: int = 0  # comparisons of both trees
     repaired: int = 0  # keys that the checks found to differ, without a reason
-    replaced: int = 0  # keys of the source with bytes that are no UTF-8
+    replaced: int = 0  # keys of the source with bytes that are not UTF-8
     last_error: str = ""  # why nothing gets through at present
     source_error: str = ""  # why no events come from the source
 

@@ -1,6 +1,6 @@
-"""Steps at the target that may be repeated after any outcome.
+"""Streaming reads of trees, and idempotent writes that may be retried after any outcome.
 
-They raise the errors of the client, except a refusal that means "already so".
+They raise the client's errors, except those which mean that the work is already done.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from kvraft_cli.mirror.tree import Entry, Tree, flatten
 
 
 class Listing(Reader):
-    """One answer as entries, each directory before its content, without the root."""
+    """Parses one response into entries, each directory before its content, without the root."""
 
     def __init__(self) -> None:
         super().__init__()
         self._first_piece_s: float | None = None  # when the first piece came
 
     def entries(self, data: bytes, now: float) -> list[tuple[str, Entry]]:
-        """The entries that are complete with this piece, which has come `now`.
+        """The entries that this piece completes; it arrived at `now`.
 
-        TTLs count from the first piece: the server has looked at its clock before that, and a long
-        answer may take longer than many a key lives.
+        TTLs count from the first piece: the server read its clock before that, and a long response
+        may take longer than some keys live.
         """
         if self._first_piece_s is None:
             self._first_piece_s = now
@@ -45,7 +45,7 @@ class Listing(Reader):
 
 
 class RecordListing(Reader):
-    """One answer as lines of an export, each directory behind its content, without the root."""
+    """Parses one response into records, each directory after its content, without the root."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -55,7 +55,7 @@ class RecordListing(Reader):
         for key, value, directory, expiration, ttl, nodes, modified, created in self.feed(data):
             modified_index = int(modified or 0)
             created_index = modified_index if created == modified else int(created or 0)
-            if nodes == CLOSES:  # only now it tells the indices of the directory
+            if nodes == CLOSES:  # a directory's indices follow its content
                 opened = self._open.pop()
                 if opened is not None:
                     yield opened._replace(
@@ -79,10 +79,10 @@ Take: TypeAlias = Callable[[Iterable[tuple[str, Entry]]], None]
 
 
 async def write(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None) -> None:
-    """Make the key what the entry says. A file gives way to a directory, but not the reverse.
+    """Set the key to the entry. A directory replaces a file, but not the reverse.
 
-    Raises NotAFile where a directory stands in place of a file, NotADirectory where a file stands
-    in place of a directory above the key.
+    Raises NotAFile if the key is a directory and the entry a file, and NotADirectory if an ancestor
+    of the key is a file.
     """
     if entry.value is not None:
         await server.set(key, entry.value, ttl=ttl_s)
@@ -94,7 +94,7 @@ async def write(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None
 
 
 async def retime(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None) -> None:
-    """Let the key expire when the entry says. This is an event only if it becomes permanent."""
+    """Set the key's TTL. This causes an event only if the key becomes permanent."""
     if ttl_s is None:
         await write(server, key, entry, None)
         return
@@ -114,10 +114,10 @@ async def remove(server: KeyOperations, key: str) -> None:
 async def scan(
     server: KeyOperations, key: str, clock: Callable[[], float], begin: Callable[[], Take]
 ) -> int:
-    """Hand over all entries at and below the key, as a majority agrees, while they arrive.
+    """Stream all entries at and below the key, from a linearizable read; return its index.
 
-    Returns the index of that state. `begin` makes the function that takes the entries. It is called
-    anew if an answer breaks off, and the entries before are void then.
+    `begin` returns the function that takes the entries. It is called again if a response is cut
+    off, and the earlier entries must then be discarded.
     """
     if isinstance(server, Client):
         listing = Listing()

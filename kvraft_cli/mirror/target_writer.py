@@ -1,4 +1,4 @@
-"""Carries out the steps of a mirror at its target, and repeats them until they succeed."""
+"""Applies the steps of a mirror at its target, and retries them until they succeed."""
 
 from __future__ import annotations
 
@@ -94,16 +94,15 @@ class TargetWriter:
             self._notify()
 
     def _take(self) -> list[Step]:
-        """Steps that one worker may carry out at the same time."""
+        """Steps that one worker may apply concurrently."""
         if self._clock() < self._backoff_until:
             return []
         return list(islice(self.pending.ready(), BULK_WRITES if self._bulk_writer else 1))
 
     async def _try(self, step: Step, problem: OutcomeUnknown | None) -> None:
-        """Carry out one step by the client, unless the outcome of an earlier attempt is a
-        `problem`.
+        """Apply one step with the client, unless an earlier attempt left a `problem`.
 
-        Raises an error that ends the mirror; the step still runs then.
+        Raises fatal errors; the step then still counts as running.
         """
         try:
             if problem is not None:
@@ -130,7 +129,7 @@ class TargetWriter:
         self._backoff_s, self._status.last_error = FIRST_BACKOFF_S, ""
 
     async def _write_in_bulk(self, steps: Sequence[Step]) -> dict[Step, OutcomeUnknown | None]:
-        """Carry out steps by the lanes. Returns those left to the client, with unknown outcomes."""
+        """Apply steps in bulk. Returns those left to the client, with any unknown outcome."""
         if self._bulk_writer is None:
             return dict.fromkeys(steps)
         problems: dict[Step, OutcomeUnknown | None] = {}

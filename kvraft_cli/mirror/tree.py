@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeAlias
 
 from kvraft.client.model import KeyNode
 
-REPLACEMENT = "\N{REPLACEMENT CHARACTER}"  # what a server shows for a byte that is no UTF-8
+REPLACEMENT = "\N{REPLACEMENT CHARACTER}"  # what a server shows for a byte that is not UTF-8
 
 
 class Entry(NamedTuple):
@@ -93,7 +93,7 @@ def entry_of(node: KeyNode, now: float) -> Entry:
 
 
 def flatten(node: KeyNode | None, now: float) -> Tree:
-    """The tree of a recursive answer that arrived at `now`."""
+    """The tree of a recursive response that arrived at `now`."""
     if node is None:
         return {}
     return {each.key: entry_of(each, now) for each in node.walk() if each.key not in ("", "/")}
@@ -131,7 +131,7 @@ def _kind_of(wanted: Entry, found: Entry | None, tolerance_s: float) -> Differen
 def count_replaced(tree: Tree) -> int:
     """How many entries show U+FFFD in their name or value.
 
-    The API writes it for bytes that are no UTF-8, which it cannot show: such a copy is not exact.
+    The API writes it for bytes that are not UTF-8, which it cannot show: such a copy is not exact.
     """
     return sum(
         REPLACEMENT in key or REPLACEMENT in (entry.value or "") for key, entry in tree.items()

@@ -153,7 +153,7 @@ def test_a_get_loads_little():
     expensive = (
         "argparse asyncio aiohttp contextvars dataclasses email.message http.client logging"
         " random rich signal ssl stringprep subprocess threading urllib.parse kvraft.client.client"
-        " kvraft.lib.go.quoting kvraft.lib.net.tls kvraft_cli.help_text kvraft_cli.hints"
+        " kvraft.lib.quoting kvraft.lib.net.tls kvraft_cli.help_text kvraft_cli.hints"
     )
     assert not loaded.intersection(expensive.split())
 

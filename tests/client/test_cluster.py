@@ -15,7 +15,7 @@ from kvraft import Client, Resync
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft.client.watcher import Watch
 from tests.server.transport.authority import Authority
-from tests.system.integration.test_tls import flags
+from tests.system.integration.support import tls_flags
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -122,7 +122,7 @@ def test_certificates(tmp_path: Path) -> None:
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         member = cluster.members[0]
         member.client_url = member.client_url.replace("http:", "https:")
-        member.extra_flags = flags(authority.issue("server"))
+        member.extra_flags = tls_flags(authority.issue("server"))
         member.context = authority.context(files)
         cluster.start()
 

@@ -37,7 +37,7 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("status", "body", "verdict"),
+    ("status", "body", "disposition"),
     [
         (200, b"{}", Disposition.FINAL),
         (201, b"", Disposition.FINAL),

@@ -244,7 +244,7 @@ def test_importing_the_package_is_cheap(nowhere: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=30, check=True
     )
-    assert done.stdout == b"['kvraft']\n"
+    assert done.stdout == b"['kvraft', 'kvraft._moved']\n"
 
 
 def test_the_package_exports_what_it_says() -> None:

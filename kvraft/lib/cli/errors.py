@@ -1,17 +1,17 @@
-"""The errors that end a command, with text and exit code, and those of requests.
+"""The errors and exit codes of commands, and the errors of their requests.
 
-    Failure             the complete text for stderr, and the exit code
-    +-- ConfigError     flags, variables or files from which no client can be made
-    Usage               something to print on stdout instead of running a command; no failure
-    RequestError        `text` is the bare reason
-    +-- ServerRefused   the server's own error object
-    +-- BadAnswer       the answer is not what an etcd server says
-    +-- NoEndpoints     the cluster publishes no client URL
+    Failure                 the complete text for stderr, and the exit code
+    +-- ConfigError         flags, variables or files from which no client can be made
+    Usage                   text for stdout instead of running a command; not a failure
+    RequestError            `text` is the bare reason
+    +-- ApiError            the server's own error object
+    +-- BadResponse         not a response of an etcd server
+    +-- NoEndpoints         the cluster publishes no client URL
     +-- DeadlineExceeded    --total-timeout has passed
-    +-- ClusterUnavailable  no endpoint answered; `detail` lists the attempts
-    +-- TransportError  one attempt at one endpoint failed
-        +-- Answered    though the server answered
-            +-- MemberRefused     with a reason that etcd does not have
+    +-- ClusterUnavailable  all endpoints failed; `detail` lists the attempts
+    +-- TransportError      one attempt at one endpoint failed
+        +-- ServerError         the server responded, but with a failure
+            +-- MemberUnavailable   with a reason that only kvraft reports
 
 A command turns a `RequestError` into a `Failure` in the style of its group: `command_failure` for
 the key commands, `bare_failure` for member, user, role and auth.
@@ -54,7 +54,7 @@ class ApiError(RequestError):
 
 
 class BadResponse(RequestError):
-    """The answer cannot be understood."""
+    """The response cannot be parsed."""
 
 
 class NoEndpoints(RequestError):
@@ -77,7 +77,7 @@ class TransportError(RequestError):
 
 
 class ServerError(TransportError):
-    """A server answered, but with a failure of its own, or is none of ours."""
+    """The server responded with a failure of its own, or is not an etcd server."""
 
 
 class MemberUnavailable(ServerError):
@@ -143,9 +143,9 @@ def missing(what: str) -> Failure:
 
 
 def require_utf8(text: str, what: str) -> str:
-    """Raise Failure for a text that was no UTF-8 before "surrogateescape" let it pass.
+    """Raise Failure if the text has invalid UTF-8 bytes, which "surrogateescape" let through.
 
-    A server would answer with U+FFFD in place of each other byte.
+    A server would return U+FFFD for each of these bytes.
     """
     try:
         text.encode()
@@ -156,7 +156,7 @@ def require_utf8(text: str, what: str) -> str:
 
 
 class Topic(Enum):
-    """The questions about the program as a whole."""
+    """Requests for information about the program as a whole."""
 
     COMMANDS = 1
     VERSION = 2
@@ -165,8 +165,8 @@ class Topic(Enum):
 class Usage(Exception):
     """Text for stdout instead of running a command.
 
-    The rest is for hints: `unknown` is the unknown command, `problem` says what is wrong with the
-    flags, and `topic` is the question, if it is about the whole program.
+    The rest is for hints: `unknown` is the unknown command, `problem` is the error in the flags,
+    and `topic` is set if the text is about the whole program.
     """
 
     def __init__(

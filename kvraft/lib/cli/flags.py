@@ -105,9 +105,9 @@ HELP: Final = Flag(("help", "h"), BOOL, "show help")
 
 
 def parse(flags: Sequence[Flag], words: Sequence[str], *, anywhere: bool = False) -> Parsed:
-    """Read flags off the front of `words`, up to the first argument or behind a `--`.
+    """Parse the flags at the start of `words`, up to the first argument or a `--`.
 
-    With `anywhere` they may also stand between and behind the arguments.
+    With `anywhere`, flags may also appear between and after the arguments.
     """
     known = {name: flag for flag in flags for name in flag.names}
     values: dict[str, object] = {
@@ -142,10 +142,10 @@ def _two_forms(flags: Sequence[Flag], seen: set[str]) -> str | None:
 
 
 def rearrange(words: Sequence[str]) -> list[str]:
-    """The order in which the words after a command are parsed.
+    """Reorder the words after a command, as etcdctl does before it parses them.
 
-    From the first flag up to a `--` (or the end), then what stood before it, then the `--` and the
-    rest. Without a flag before the `--` nothing moves.
+    First the words from the first flag up to a `--` (or the end), then those before that flag, then
+    the `--` and the rest. Without a flag before the `--`, nothing moves.
     """
     words = list(words)
     end = words.index("--") if "--" in words else len(words)

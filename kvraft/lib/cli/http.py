@@ -1,10 +1,10 @@
-"""HTTP for all commands: single exchanges, one kept connection per server, exact time limits.
+"""Blocking HTTP for commands: single requests, one persistent connection per server.
 
-Which endpoint is asked is the business of `session`.
+The caller chooses the endpoint.
 
-Time is kept by two limits: an answer has to begin within --timeout (none for watches), and
-everything has to end by the deadline of the command. Neither counts the time that looking up names
-takes: a dead name server costs 5 s for each, and says nothing about the cluster.
+There are two timeouts: the response headers must arrive within --timeout (none for watches), and
+everything must finish by the command's deadline. Neither includes DNS lookups: a dead name server
+costs 5 s for each, and says nothing about the cluster.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 
 Dial = Callable[[float | None], socket.socket]
-"""Makes a connection within so many seconds. Raises Unreachable."""
+"""Makes a connection within so many seconds. Raises ConnectError."""
 
 
 class Transport:
@@ -84,10 +84,10 @@ class Transport:
         header_timeout_s: float | None = None,
         receive: Receive | None = None,
     ) -> Response:
-        """Send one request and return its answer, with any status.
+        """Send one request and return its response, whatever the status.
 
-        With `receive`, that gets the body piece by piece: there may be no end to it.
-        Raises TransportError, HeaderTimeout among them, and DeadlineExceeded.
+        `receive`, if given, gets the body piece by piece, so the body may be endless.
+        Raises TransportError, including HeaderTimeout, and DeadlineExceeded.
         """
         _check(url)
         if deadline is not None and self.now_s() >= deadline:

@@ -1,7 +1,7 @@
-"""Runs a command line program and ends the process.
+"""Runs a command line program and exits the process.
 
-Text passes through as bytes, whatever the locale: words of the command line, values, output.
-An interrupt, or a reader of the output that has gone, ends the process as it does any program in C.
+Arguments, values and output pass through as bytes, whatever the locale. An interrupt or a closed
+pipe kills the process by its signal, as it would a C program.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 
 def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> NoReturn:
     """Run a program on this process's words and streams, and end the process."""
-    gc.set_threshold(50_000)  # what a command loads stays: no looking through it for garbage
+    gc.set_threshold(50_000)  # loaded modules are never garbage: skip scanning them
     words = [_as_utf8(word) for word in (sys.argv[1:] if argv is None else argv)]
     stdin, stdout, stderr = _stream(sys.stdin, 0), _stream(sys.stdout, 1), _stream(sys.stderr, 2)
     try:

@@ -1,8 +1,8 @@
-"""Output to a terminal without the characters that would steer it.
+r"""Escapes control characters in output to a terminal.
 
-Any client may write keys and values. Written as they are, they could move the cursor, set the
-title, or make one line look like another. On a terminal such characters are therefore shown as
-Python writes them, `\\x1b` for an escape; pipes and files get the bytes.
+Any client may write keys and values. Printed verbatim, they could move the cursor, set the title,
+or make one line look like another. So a terminal gets such characters in Python's notation,
+`\\x1b` for an escape; pipes and files get the bytes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""TLS for the client: contexts out of files."""
+"""The TLS context for a command's certificate flags."""
 
 from __future__ import annotations
 

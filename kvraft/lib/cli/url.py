@@ -154,10 +154,10 @@ def _is_decimal(text: str) -> bool:
 
 
 def _unescape(text: str, *, in_host: bool = False, in_zone: bool = False) -> str:
-    """Replace the escapes in a text. Raises UrlError for an invalid one.
+    """Decode percent escapes. Raises UrlError for an invalid one.
 
-    In a host only bytes beyond ASCII and the percent sign may be escaped, in the zone of an address
-    also what could stand there as it is.
+    In a host, only non-ASCII bytes and the percent sign may be escaped. In an IPv6 zone, so may the
+    characters that are valid there unescaped.
     """
     if not in_host and "%" not in text:
         return text

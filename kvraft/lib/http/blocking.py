@@ -1,10 +1,9 @@
-"""HTTP over a plain socket, for programs without an event loop, `kvraftctl` above all.
+"""A blocking HTTP client, for programs without an event loop such as `kvraftctl`.
 
-Failures are those of `response`, which tell whether the request may have been executed. Their texts
-are Go's, as users of etcdctl know them. Loads as few modules as possible: a program that asks once
-spends more time on loading than on asking.
+It raises the errors of `message`, with Go's wording, which users of etcdctl know. It imports as
+little as possible: a program that sends one request spends most of its time loading modules.
 
-All limits are seconds, and None is none.
+All timeouts are in seconds; None means no timeout.
 """
 
 from __future__ import annotations
@@ -43,12 +42,12 @@ class Connection:
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self._send_error: OSError | None = None
-        self._begun = False  # something of the answer has come
+        self._begun = False  # part of the response has arrived
         self._reused = False  # it has served an earlier request
         self.response = ResponseParser()
 
     def send(self, request: bytes, limit_s: float | None) -> ResponseParser:
-        """Send a request, and read its answer as far as the end of the head. Raises Broken."""
+        """Send a request, and read the headers of its response. Raises ConnectionLost."""
         deadline_s = _deadline(limit_s)
         self.response.begin()
         self._reused, self._begun = self._begun, False
@@ -58,20 +57,20 @@ class Connection:
         except OSError as error:
             if _is_our_timeout(error):
                 raise ReadTimeout("i/o timeout") from None
-            self._send_error = error  # the server may have answered before it had read everything
+            self._send_error = error  # the server may have responded without reading it all
         while not self.response.has_head:
             self._receive(deadline_s)
         return self.response
 
     def read(self, limit_s: float | None) -> bytes:
-        """The next part of the body, as soon as there is any; empty at its end. Raises Broken."""
+        """The next piece of the body; empty at its end. Raises ConnectionLost."""
         deadline_s = _deadline(limit_s)
         while not self.response.body and not self.response.complete:
             self._receive(deadline_s)
         return self.response.take_body()
 
     def read_all(self, limit_s: float | None, max_bytes: int) -> bytes:
-        """The rest of the body. Raises Broken, also if that is longer."""
+        """The rest of the body. Raises ConnectionLost, also if that is longer."""
         deadline_s = _deadline(limit_s)
         pieces: list[bytes] = []
         while piece := self.read(_left_s(deadline_s)):
@@ -82,13 +81,13 @@ class Connection:
         return b"".join(pieces)
 
     def is_stale(self) -> bool:
-        """Whether the server has closed it since the last answer, or said something unasked."""
+        """Whether the server has closed it, or sent unsolicited data, since the last response."""
         input_ = select.poll()
         input_.register(self._socket, select.POLLIN)
         return bool(input_.poll(0))
 
     def close(self) -> None:
-        """The parts of the answer that were read stay, but for its status."""
+        """The parsed parts of the response stay available, except its status."""
         self._socket.close()
         self.response.close()
 
@@ -107,7 +106,7 @@ class Connection:
             self.response.feed(data)
         except MalformedResponse as error:
             self.response.keep_alive = False
-            if not self.response.complete:  # data after a complete answer belongs to no request
+            if not self.response.complete:  # data after a complete response belongs to no request
                 raise ConnectionLost(_malformed(data)) from error
 
     def _ended_early(self, text: str = "") -> ConnectionLost:
@@ -136,9 +135,9 @@ def get(
     headers: Sequence[tuple[str, str]] = (),
     context: ssl.SSLContext | None = None,
 ) -> Connection:
-    """Send a GET to a server, which a URL names; the caller reads the body, and closes.
+    """Send a GET to the server with this URL. The caller reads the body, and closes.
 
-    `limit_s` is for connecting, and for the beginning of the answer. Raises Unreachable or Broken.
+    `limit_s` applies to connecting, and to the headers. Raises ConnectError or ConnectionLost.
     """
     from kvraft.lib.net.addresses import host_header, server_address
 
@@ -159,7 +158,7 @@ def get(
 
 
 def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
-    """The addresses of a host. Raises Unreachable."""
+    """The addresses of a host. Raises ConnectError."""
     # numbers and this name need no name server, and so no time limit
     flags = 0 if host == "localhost" else socket.AI_NUMERICHOST
     try:
@@ -178,7 +177,7 @@ def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
 
 
 def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
-    """A connection to the first address that answers. Raises Unreachable."""
+    """Connect to the first address that accepts. Raises ConnectError."""
     try:
         sock = connect_first(addresses, limit_s)
     except NoConnection as error:
@@ -193,9 +192,10 @@ def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.
 
 
 def enable_keepalive(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
-    """Have the system notice that the server's machine is gone: a watch may wait for days.
+    """Make the kernel detect that the server's machine is down: a watch may wait for days.
 
-    `unacknowledged_ms` bounds the wait for the acknowledgement of what was sent; 0: the system's.
+    `unacknowledged_ms` limits how long sent data may stay unacknowledged; 0 is the kernel's
+    default.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
@@ -211,7 +211,7 @@ def enable_keepalive(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
 def start_tls(
     sock: socket.socket, host: str, context: ssl.SSLContext, limit_s: float | None
 ) -> socket.socket:
-    """Continue the connection over TLS, if the certificate names the host. Raises Unreachable."""
+    """Continue the connection over TLS, if the certificate names the host. Raises ConnectError."""
     from kvraft.lib.net.addresses import certified_name
     from kvraft.lib.net.tls import describe
 
@@ -240,7 +240,7 @@ def _left_s(deadline_s: float | None) -> float | None:
 
 
 def _is_our_timeout(error: OSError) -> bool:
-    """Whether a time limit that was set here is over; an error of the system has a number."""
+    """Whether one of our timeouts expired; a timeout of the kernel has an errno."""
     return isinstance(error, TimeoutError) and error.errno is None
 
 

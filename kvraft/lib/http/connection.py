@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 SMALL_RESPONSE_BYTES: Final = 64 << 10  # buffered completely, and delivered in one call
 IDLE_CONNECTION_S: Final = 30  # less than servers and most load balancers allow
 
-# Nearly all answers are small ones about keys, whose heads members write like this. Go's order of
-# what its server adds is not that of what a proxy passes on.
+# Fast path for small responses of the keys API, whose headers members write exactly like this. A
+# proxy forwards them in another order, as Go's does.
 _COMMON_RESPONSE: Final = re.compile(
     rb"HTTP/1\.1 ((?:20[01]|4\d\d|500) [^\r\n]+)\r\n(Content-Type: [^\r\n]+\r\n)"
     rb"(X-Etcd-Cluster-Id: \w+\r\nX-Etcd-Index: \d+\r\n"
@@ -44,7 +44,7 @@ _COMMON_RESPONSE: Final = re.compile(
 
 
 class ResponseHandler(Protocol):
-    """Asks a server, and hears of the answer."""
+    """Receives the response to one request."""
 
     connection: Connection | None
     """Where the request is; set by the connection."""
@@ -52,21 +52,21 @@ class ResponseHandler(Protocol):
     def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
-        """The answer begins; a small one comes whole.
+        """The headers have arrived; a small response arrives complete.
 
-        `status` is the code and the reason; `headers` are lines, sorted by name, without what
-        concerns this connection only. `sized`: they state the length of the body, or there is none.
+        `status` is the code and the reason; `headers` are lines, sorted by name, without hop-by-hop
+        headers. `sized`: they state the length of the body, or there is no body.
         """
 
     def on_body(self, data: bytes, complete: bool) -> None:
         """More of its body, or its end."""
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        """There is no answer, or no more of it."""
+        """The response did not arrive, or was cut off."""
 
 
 class Connection(asyncio.Protocol):
-    """See the module's description."""
+    """The asyncio protocol of one HTTP/1.1 client connection."""
 
     __slots__ = (
         "_handler",
@@ -102,15 +102,15 @@ class Connection(asyncio.Protocol):
         self._paused = False
         self._ended = False
         self._used = False  # for a request before the present one
-        self._begun = False  # the asker has heard of the answer
-        self._fresh = True  # the reader has seen nothing of the answer
+        self._begun = False  # `on_headers` has been called
+        self._fresh = True  # the parser has seen nothing of the response
         self._repeatable = b""  # a safe request on a reused connection, until the server responds
         self._parser = ResponseParser()
         self._input: select.poll | None = None
         self.loss_reason = ""  # why it is over, once it is
         self.on_end: Callable[[], None] | None = None  # for the caller that made it
 
-    # --- the asker's side --------------------------------------------------------------
+    # --- the handler's side ------------------------------------------------------------
 
     def send(
         self,
@@ -120,9 +120,9 @@ class Connection(asyncio.Protocol):
         limit_s: float | None,
         repeatable: bool = False,
     ) -> None:
-        """Send a request; `limit_s` bounds each silence of the server.
+        """Send a request; `limit_s` is the timeout of each read.
 
-        `repeatable`: if the connection ends without any response, send it again on a new one.
+        `repeatable`: if the connection closes without any response, resend it on a new one.
         """
         self._repeatable = request if repeatable else b""
         self._handler = handler
@@ -135,20 +135,20 @@ class Connection(asyncio.Protocol):
         self.transport.write(request)
 
     def has_input(self) -> bool:
-        """Whether something has come that the loop has not read yet; if idle, that is the end.
+        """Whether the socket has unread input; on an idle connection, that means it is closed.
 
-        The server may or may not have seen a request that is sent then.
+        The server may or may not see a request that is sent in that state.
         """
         return self._input is not None and bool(self._input.poll(0))
 
     def pause(self) -> None:
-        """The asker can take no more for now."""
+        """Stop reading until `resume`, because the handler's buffer is full."""
         if not self._paused:
             self._paused = True
             self.transport.pause_reading()
 
     def resume(self) -> None:
-        """The asker can take more again."""
+        """Continue reading after `pause`."""
         if self._paused:
             self._paused = False
             self._since_s = self._loop.time()
@@ -163,7 +163,7 @@ class Connection(asyncio.Protocol):
     def check_deadline(self, now_s: float) -> None:
         """End it if it has been silent or idle for too long; called twice a second."""
         if self.transport.get_write_buffer_size():
-            self._since_s = now_s  # the request is still leaving, which the kernel bounds
+            self._since_s = now_s  # still sending; the kernel's timeout covers that
             return
         silent_s = now_s - self._since_s
         if self._handler is None:
@@ -189,7 +189,7 @@ class Connection(asyncio.Protocol):
         self._pool.forget(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the asker; this may be the end of its answer."""
+        """Notify the handler; this may be the regular end of its response."""
         self._pool.forget(self)
         self.loss_reason = _loss_reason(exc)
         handler = self._handler
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
             self.on_end()
 
     def data_received(self, data: bytes) -> None:
-        """Tell the asker what has come of its answer."""
+        """Parse the data, and pass it on to the handler."""
         handler = self._handler
         if handler is None:
             self.abort()  # there was no request
@@ -243,7 +243,7 @@ class Connection(asyncio.Protocol):
             self._deliver(handler, False)
 
     def _deliver(self, handler: ResponseHandler, complete: bool) -> None:
-        """Hand on what is here. The connection is free before the asker hears of the end."""
+        """Pass on what has arrived. The connection is idle before the handler sees the end."""
         parser, begun = self._parser, self._begun
         body = parser.take_body()
         status = b"%d %b" % (parser.status, parser.reason)
@@ -259,7 +259,7 @@ class Connection(asyncio.Protocol):
             handler.on_headers(status, end_to_end(fields), sized, body, complete)
 
     def _become_idle(self) -> None:
-        """Wait for the next request, if this answer has ended as it should."""
+        """Return to the pool, if the response ended cleanly."""
         clean = self._parser.keep_alive and not self._ended
         self._begun = False
         self._fresh = self._used = True
@@ -279,7 +279,7 @@ class Connection(asyncio.Protocol):
             handler.on_error(error)
 
     def _is_small(self) -> bool:
-        """Whether the rest of this answer is worth waiting for."""
+        """Whether the rest of this response is worth waiting for."""
         length = value_of(self._parser.fields, b"content-length")
         return length is not None and int(length) <= SMALL_RESPONSE_BYTES
 

@@ -71,7 +71,7 @@ class Headers(Mapping[str, str]):
 
     def __init__(self, lines: bytes) -> None:
         self.lines = lines
-        self._found: dict[str, str] | None = None  # most answers are not asked for any
+        self._found: dict[str, str] | None = None  # parsed lazily: most callers read no header
 
     def _by_name(self) -> dict[str, str]:
         if self._found is None:
@@ -129,7 +129,7 @@ _BARE_LF: Final = re.compile(rb"(?<!\r)\n")
 
 
 class MalformedResponse(ValueError):
-    """The data is no HTTP, or not the answer to one request."""
+    """The data is not HTTP, or not exactly one response."""
 
 
 class ConnectError(Exception):
@@ -137,10 +137,10 @@ class ConnectError(Exception):
 
 
 class ConnectionLost(Exception):
-    """The connection was lost, or the time was up, after the request had left.
+    """The connection was lost, or timed out, after the request was sent.
 
-    `reused`: the connection had served requests before, and nothing of an answer has come. The
-    server may have closed it just then.
+    `reused`: the connection had served earlier requests, and no byte of the response arrived. The
+    server may have closed it as idle just then.
     """
 
     def __init__(self, text: str, *, reused: bool = False) -> None:
@@ -149,12 +149,15 @@ class ConnectionLost(Exception):
 
 
 class ReadTimeout(ConnectionLost):
-    """The server has not answered in the time that it may take."""
+    """The server did not respond in time."""
 
 
 class ResponseParser:
-    """Reads one answer, and after `begin` the next one. `close` it at the end: the parser refers to
-    its reader, and only the garbage collector could free the two."""
+    """Parses one response, and after `begin` the next one.
+
+    `close` it after use: httptools refers back to it, a cycle that only the garbage collector
+    frees.
+    """
 
     __slots__ = (
         "_feed",
@@ -176,7 +179,7 @@ class ResponseParser:
         self._reset()
 
     def begin(self, *, head_only: bool = False) -> None:
-        """Get ready for the next answer; that to a HEAD request has no body."""
+        """Prepare for the next response; the response to a HEAD request has no body."""
         if self._head_only:
             self._new_parser()  # this one still waits for a body
         self._head_only = head_only
@@ -202,12 +205,12 @@ class ResponseParser:
 
     @property
     def status(self) -> int:
-        """The code, once there is a head."""
+        """The status code, once the headers are complete."""
         return self._parser.get_status_code()
 
     @property
     def has_length(self) -> bool:
-        """Whether the head tells how long the body is, or that there is none."""
+        """Whether the headers state the length of the body, or there is no body."""
         bodiless = self._head_only or self.status in _BODILESS
         return bodiless or value_of(self.fields, b"content-length") is not None
 
@@ -225,7 +228,7 @@ class ResponseParser:
     # --- reading ------------------------------------------------------------------------
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes. Raises Malformed."""
+        """Take the next bytes. Raises MalformedResponse."""
         try:
             self._feed(data if self.has_head else self._feed_headers(data))
         except HttpParserError as error:
@@ -256,7 +259,7 @@ class ResponseParser:
         return data[start:]
 
     def end(self) -> bool:
-        """Note that the connection has ended; whether the answer is complete with that."""
+        """Note that the connection has closed; return whether that completes the response."""
         lengths = (b"content-length", b"transfer-encoding")
         if self.has_head and all(value_of(self.fields, name) is None for name in lengths):
             self.complete = True
@@ -283,7 +286,7 @@ class ResponseParser:
         self.body.append(data)
 
     def on_message_complete(self) -> None:
-        """All of it is here, unless it only announces the answer."""
+        """The response is complete, unless it was informational (1xx)."""
         if self._parser.get_status_code() < 200:
             self._reset()
         else:

@@ -1,4 +1,4 @@
-"""Connections to servers, kept open between requests: for the client library and for proxies.
+"""An asyncio HTTP client with persistent connections, for the client library and for proxies.
 
 The caller chooses the server, and decides about retries. Only a safe request that meets an idle
 connection just as the server closes it is repeated here, once (RFC 9112, section 9.3.1).
@@ -40,7 +40,7 @@ Dial = Callable[[str, Callable[[], Connection]], Coroutine[Any, Any, Connection]
 
 
 class Pool:
-    """Connections of one event loop; see the module's description."""
+    """The connections of one event loop, to any number of servers."""
 
     def __init__(
         self,
@@ -81,9 +81,9 @@ class Pool:
         head_only: bool = False,
         receive: Receive | None = None,
     ) -> Response:
-        """Ask one server, and wait for the whole answer. Raises Unreachable or Broken.
+        """Send a request, and wait for the complete response.
 
-        See `send` and `BufferingHandler` for the arguments.
+        See `send` and `BufferingHandler` for the arguments. Raises ConnectError or ConnectionLost.
         """
         handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
         self.send(endpoint, handler, request, safe=safe, head_only=head_only)
@@ -99,9 +99,9 @@ class Pool:
     async def open(
         self, endpoint: str, request: bytes, limit_s: float, *, safe: bool = True
     ) -> Stream:
-        """Ask one server, and wait until its answer begins. Raises Unreachable or Broken.
+        """Send a request, and wait for the headers. Raises ConnectError or ConnectionLost.
 
-        The caller reads the answer and closes it. See `send` for `safe`.
+        The caller reads the stream and closes it. See `send` for `safe`.
         """
         stream = Stream(self)
         self.send(endpoint, stream, request, safe=safe)
@@ -126,10 +126,10 @@ class Pool:
         head_only: bool = False,
         open_ended: bool = True,
     ) -> None:
-        """Ask one server; the asker hears what comes of it, though not before this returns.
+        """Send a request. The handler is called with the outcome, but never before this returns.
 
         `safe`: the request may be repeated. `head_only`: it is a HEAD request. `open_ended`: the
-        answer may rightly be long in coming.
+        response may legitimately take long, as for a watch.
         """
         limit_s = self._open_ended_s if open_ended else self._prompt_s
         while idle := self._idle.get(endpoint):
@@ -156,7 +156,7 @@ class Pool:
         )
 
     def cancel(self, handler: ResponseHandler) -> None:
-        """Drop the request of an asker that waits no longer, and its connection."""
+        """Abandon the request of this handler, and close its connection."""
         if handler.connection is not None:
             handler.connection.abort()
         elif (task := self._dials.pop(handler, None)) is not None:
@@ -174,7 +174,7 @@ class Pool:
             await asyncio.wait(dials)
         for connection in list(self.connections):
             connection.abort()
-        await asyncio.sleep(0)  # sockets are closed a turn of the loop later
+        await asyncio.sleep(0)  # sockets are closed in the next event loop iteration
 
     # --- for connections ---------------------------------------------------------------
 
@@ -245,10 +245,10 @@ class Pool:
 
 
 class BufferingHandler:
-    """An `ResponseHandler` that collects a whole answer for a future.
+    """A `ResponseHandler` that collects a complete response for a future.
 
-    A success of more than `max_bytes` is refused; of a page that explains at length why there is
-    none, the beginning is enough. With `receive`, that gets the body of a success in pieces.
+    A successful response of more than `max_bytes` is an error; a long error page is truncated.
+    `receive`, if given, gets the body of a successful response piece by piece instead.
     """
 
     __slots__ = (
@@ -268,7 +268,7 @@ class BufferingHandler:
     ) -> None:
         self.connection: Connection | None = None
         self.future = future
-        self.finished = False  # the connection will say no more
+        self.finished = False  # the connection will make no further calls
         self._max_bytes = max_bytes
         self._receive = receive
         self._status = 0
@@ -312,7 +312,7 @@ class BufferingHandler:
 
 
 class Stream:
-    """An `ResponseHandler` for one reader, who gets pieces by `read`.
+    """A `ResponseHandler` whose body is read piece by piece, as for a watch.
 
     A slow reader makes the server wait. `close` it in the end.
     """
@@ -330,11 +330,11 @@ class Stream:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing has come that was not read; the end of the answer counts as something."""
+        """Whether there is nothing to read, not even the end of the response."""
         return not self._unread and not self._ended
 
     async def read(self) -> bytes:
-        """The next part of the body, as soon as there is any; empty at the end. Raises Broken.
+        """The next piece of the body; empty at its end. Raises ConnectionLost.
 
         May be cancelled without a loss.
         """
@@ -383,7 +383,7 @@ class Stream:
 
 
 def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:
-    """The error of an answer that did not come in time."""
+    """The error of a response that did not come in time."""
     return ConnectError("timeout") if handler.connection is None else ReadTimeout("timeout")
 
 

@@ -1,1 +1,6 @@
-"""From a URL to a connection, for all clients: looks up names, tries their addresses in turn."""
+"""From a URL to a connection, for all clients.
+
+`urls` and `addresses` parse URLs. `sockets` (asyncio) and `blocking` connect to the first address
+of a host that accepts, with `dns_cache` and `lookup` as their resolvers. `srv` looks up SRV
+records, and `tls` makes TLS contexts. Start at `sockets`.
+"""

@@ -1,8 +1,7 @@
-"""Connections for programs without an event loop: the first address of a host that answers.
+"""Connects to the first address of a host that accepts, without an event loop.
 
-The same rule as in `sockets`: while an address has not answered after a quarter of a second, the
-next one is tried as well, so that one whose packets are dropped never uses up the whole time. Loads
-next to nothing.
+The rule is that of `sockets`: if an address has not responded after 250 ms, the next one is tried
+in parallel, so an address whose packets are dropped cannot use up the timeout. Imports very little.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ NAME_FRESH_S: Final = 10  # addresses are used without a new lookup; a moved hos
 
 
 class NoConnection(OSError):
-    """None of the addresses has answered; `address` is the first that failed, and why."""
+    """No address accepted the connection; `address` and errno are those of the first failure."""
 
     def __init__(self, number: int, address: tuple[Any, ...]) -> None:
         """`number` 0: the time was up."""

@@ -1,10 +1,10 @@
-"""Looks up host names in threads of their own, and keeps the addresses for all clients.
+"""Resolves host names in background threads, and caches the addresses for all clients.
 
-The system's resolver cannot be interrupted, and takes 5 s and more for each name while the first
-name server is dead. So no look-up counts towards the time that connecting may take; there is one
-per name at a time for all clients; and old addresses stay in use while the name servers fail, but
-not once the name is reported to be gone: its address may belong to another host (RFC 8767).
-A client that fails to connect casts `mark_stale` on a name: a host may have moved.
+The system's resolver cannot be interrupted, and takes 5 s or more for each name while the first
+name server is dead. So lookups do not count towards connect timeouts, and all clients share one
+lookup per name. Old addresses stay in use while the name servers fail, but not after NXDOMAIN: the
+address may belong to another host by then (RFC 8767). A client that cannot connect calls
+`mark_stale`, because the host may have moved.
 
 `DNS_CACHE` serves all threads and event loops of the process.
 """
@@ -33,11 +33,11 @@ NAMES_KEPT: Final = 1024  # members and endpoints are few; each costs about 500 
 NAME_THREADS: Final = 16  # concurrent lookups: each may take 5 s or more, and costs a thread
 
 Resolve = Callable[[str], "list[AddrInfoType]"]
-"""What a host name leads to, with any port. Blocks; raises OSError."""
+"""Returns the addresses of a host name, with any port. Blocks; raises OSError."""
 
 
 def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
-    """The system's answer, hosts file and search list included. Blocks; raises OSError."""
+    """Call getaddrinfo, which uses the hosts file and search list. Blocks; raises OSError."""
     try:
         return list(socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM))
     except UnicodeError as error:  # a label that is empty or too long
@@ -51,7 +51,7 @@ class _CacheEntry(NamedTuple):
 
 
 class DnsCache:
-    """See the module's description."""
+    """The addresses of host names, and the lookups in progress."""
 
     def __init__(
         self, resolve: Resolve = resolve_with_system, now_s: Callable[[], float] = time.monotonic
@@ -64,7 +64,7 @@ class DnsCache:
     def forget_threads(self) -> None:
         """Start without running lookups; a fork inherits them, but not their threads."""
         self._lock = threading.Lock()
-        self._running: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not answered yet
+        self._running: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not finished yet
         self._waiting: deque[str] = deque()  # those of them that no thread has taken
         self._threads = 0
 
@@ -86,7 +86,7 @@ class DnsCache:
             return
 
     def mark_stale(self, host: str) -> None:
-        """Note that no address answered: the name is looked up again before its next use."""
+        """Note that no address was reachable: the name is looked up again before its next use."""
         with self._lock:
             if kept := self._entries.get(host):
                 self._entries[host] = kept._replace(stale=True)
@@ -98,7 +98,7 @@ class DnsCache:
         return kept.addresses
 
     async def _looked_up(self, host: str) -> list[AddrInfoType]:
-        """The answer to a new question; the old one if that takes long, or fails."""
+        """The result of a new lookup; the cached addresses if it is slow or fails."""
         kept = self._entries.get(host)
         if kept is not None and self._now_s() - kept.found_s >= NAME_KEPT_S:
             kept = None
@@ -118,7 +118,7 @@ class DnsCache:
     # --- the threads ----------------------------------------------------------------------
 
     def _start_lookup(self, host: str) -> Future[list[AddrInfoType] | OSError]:
-        """The question that is being asked about this name, or a new one."""
+        """The running lookup of this name, or a new one."""
         with self._lock:
             if host in self._running:
                 return self._running[host]
@@ -127,7 +127,7 @@ class DnsCache:
                 future.set_result(fresh)
                 return future
             self._running[host] = future
-            future.set_running_or_notify_cancel()  # nobody cancels it for others
+            future.set_running_or_notify_cancel()  # so one waiter cannot cancel it for the others
             self._waiting.append(host)
             if self._threads >= NAME_THREADS:
                 return future
@@ -170,7 +170,7 @@ class DnsCache:
 
 
 DNS_CACHE: Final = DnsCache()
-"""What this process knows."""
+"""The cache of this process."""
 os.register_at_fork(after_in_child=DNS_CACHE.forget_threads)
 
 

@@ -1,7 +1,7 @@
-"""Connections on an event loop, to whichever address of a host answers first.
+"""Connects to the first address of a host that accepts, on an event loop.
 
-A firewall that drops packets says nothing, so the next address is tried as well after a quarter of
-a second, IPv6 and IPv4 in turn. (RFC 8305.) Looking up the name is outside the time limit.
+A firewall may drop packets silently, so after 250 ms the next address is tried in parallel,
+alternating between IPv6 and IPv4 (RFC 8305). The DNS lookup does not count towards the timeout.
 """
 
 from __future__ import annotations

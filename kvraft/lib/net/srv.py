@@ -1,8 +1,8 @@
-"""Services of a domain: its SRV records, as the name servers of this machine have them.
+"""Looks up the SRV records of a domain.
 
-Where no name server listens, dnspython waits until all its time is up: the sockets that it uses
-hear nothing of a port that is closed. So it is given connected ones, and a machine whose name
-server is down says so at once. The reasons are in Go's words, as scripts know them.
+If no name server listens, dnspython waits for its whole timeout, because its unconnected UDP
+sockets do not report a closed port. So it is given connected sockets, and fails at once. The error
+messages are Go's, since scripts match them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MISSING: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)
 
 
 class Service(NamedTuple):
-    """One record; `target` as it stands there, with a dot at its end."""
+    """One SRV record; `target` keeps its trailing dot."""
 
     target: str
     port: int
@@ -40,7 +40,7 @@ class Service(NamedTuple):
 
 
 class ServicesUnknown(LookupError):
-    """There are no records, or no answer; the text has the name, the server, the reason."""
+    """There are no records, or no response; the message has the name, server and reason."""
 
     def __init__(self, text: str, missing: bool = False) -> None:
         super().__init__(text)
@@ -90,7 +90,7 @@ async def find(name: str) -> list[Service]:
 
 
 class _Connected(socket.socket):
-    """A socket for datagrams to one address, which the system refuses if no program listens."""
+    """A connected UDP socket, which reports an error if nothing listens at its address."""
 
     def sendto(self, data: Any, *_address: Any) -> int:
         """To that address: not every system lets one name it again."""
@@ -138,7 +138,7 @@ def _reason(error: Exception) -> str:
     if isinstance(error, dns.exception.Timeout):
         return "i/o timeout"
     if isinstance(error, dns.resolver.NoNameservers):
-        # Of each server: its name, whether over TCP, the port, and what came instead of an answer.
+        # Of each server: its name, whether over TCP, the port, and what came instead of a response.
         causes = [cause for _, _, _, cause, _ in error.kwargs.get("errors", ())]
         if any(isinstance(cause, ConnectionRefusedError) for cause in causes):
             return "connection refused: no name server listens there"

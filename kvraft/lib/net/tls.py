@@ -1,12 +1,11 @@
-"""TLS for all that connects to a server, and what both sides need of certificate files.
+"""TLS contexts for all clients, and the loading of certificate files for clients and servers.
 
-Members, the client library, kvraftctl and the tools of operators make their contexts here, so that
-a file which one of them takes is good for all. Verification follows etcd, that is Go: what is
-trusted may be an authority, an intermediate one, or the server's own certificate; and an authority
-needs no keyUsage, which Python demands by default from 3.13 on. The messages about unusable files
-are those of etcd, with a remark where they leave people alone.
+Members, the client library, kvraftctl and the operators' tools all make their contexts here, so
+they accept the same files. Verification follows etcd, that is Go: the trust anchor may be a root
+CA, an intermediate CA or the server's own certificate, and a CA needs no keyUsage, which Python
+requires by default from 3.13 on. The messages about unusable files are etcd's, with advice added.
 
-Knows nothing of what runs over a connection. `kvraftctl` loads this for https only.
+`kvraftctl` loads this module for https only.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class TlsError(KvraftError):
 def client_context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.SSLContext:
     """The context of a client, with its certificate if there is one. Raises TlsError.
 
-    Without `ca_file` the system's authorities are trusted. The key may stand in `cert_file`, too.
+    Without `ca_file` the system's CAs are trusted. The key may also be in `cert_file`.
     Blocks for some milliseconds.
     """
     context = bare_client_context()
@@ -68,7 +67,7 @@ def default_context() -> ssl.SSLContext:
 
 
 def bare_client_context() -> ssl.SSLContext:
-    """A context without authorities."""
+    """A context without CAs."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Early releases of Python 3.11 set this option, which hides a truncated response.
     context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", ssl.Options(0))
@@ -84,7 +83,7 @@ def harden(context: ssl.SSLContext) -> None:
 
 
 def trust(context: ssl.SSLContext, path: str) -> None:
-    """Trust what is in a file, or the system's authorities if it is not given. Raises TlsError."""
+    """Trust what is in a file, or the system's CAs if it is not given. Raises TlsError."""
     if not path:
         context.load_default_certs(
             ssl.Purpose.CLIENT_AUTH
@@ -155,7 +154,7 @@ def _pair_reason(error: OSError, cert_file: str, key_file: str) -> str:
 
 
 def _check_pair(cert_file: str, key_file: str) -> None:
-    """Say what is wrong in the words of etcd, where OpenSSL would only say `PEM lib`."""
+    """Report the problem in etcd's wording, where OpenSSL would only report `PEM lib`."""
     certificate, key = read(cert_file), read(key_file)
     found = list(_pem_types(certificate))
     if not found:
@@ -208,17 +207,17 @@ _GO_WORDS: Final = {
 }
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
 _OF_CERTIFICATES: Final = ("certificate", "handshake failure", "access denied")
-# OpenSSL's codes for a certificate without a trusted authority.
+# OpenSSL's codes for a certificate without a trusted CA.
 _UNKNOWN_AUTHORITY: Final = (2, 18, 19, 20, 21)
 _EXPIRED: Final = (9, 10)
 _WRONG_NAME: Final = (62, 64)
 
 
 def remote_alert(error: BaseException) -> str:
-    """Why the other side ended a connection, in Go's words; empty if it did not say so.
+    """The TLS alert with which the peer closed a connection, in Go's wording; else empty.
 
-    With TLS 1.3 the client's handshake is over before the server has looked at its certificate: a
-    refusal arrives in place of an answer, perhaps wrapped into the error of some library.
+    With TLS 1.3 the client's handshake completes before the server checks its certificate. So the
+    alert arrives instead of a response, perhaps wrapped in the error of some library.
     """
     found = re.search(_ALERT, str(error))
     if found is None:
@@ -228,13 +227,13 @@ def remote_alert(error: BaseException) -> str:
 
 
 def is_certificate_rejected(error: BaseException) -> bool:
-    """Whether the other side refused our certificate: it has not looked at the request then."""
+    """Whether the peer rejected our certificate, in which case it has not read the request."""
     alert = remote_alert(error)
     return any(word in alert for word in _OF_CERTIFICATES)
 
 
 def is_not_tls(error: BaseException) -> bool:
-    """Whether a handshake failed because the other side answered in another protocol."""
+    """Whether a handshake failed because the other side responded in another protocol."""
     return getattr(error, "reason", None) in _NO_TLS
 
 

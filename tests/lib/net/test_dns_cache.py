@@ -106,7 +106,7 @@ async def test_an_old_answer_is_used_while_a_newer_one_does_not_come(names, reso
     assert await found(names, "m0") == "10.0.0.1"
     assert resolver.asked == ["m0"] * 2, "the second question is still open"
     resolver.answer("m0", "10.0.0.2")
-    await until(lambda: not names._asked)
+    await until(lambda: not names._running)
     assert await found(names, "m0") == "10.0.0.2"
     assert resolver.asked == ["m0"] * 2
 
@@ -184,5 +184,5 @@ async def test_there_are_bounds(names, resolver, monkeypatch):
         resolver.answer(host, "10.0.0.1")
     await asyncio.gather(*waiting)
     assert sorted(resolver.asked) == hosts, "the others had their turn"
-    assert len(names._kept) == 3
+    assert len(names._entries) == 3
     await until(lambda: names._threads == 0)
