@@ -1,14 +1,14 @@
-"""Protects a server that aiohttp runs: guards, deadlines, and a bound on connections.
+"""Protects an aiohttp server: Host and Origin checks, deadlines and a connection limit.
 
     runner = web.AppRunner(application, handler_cancellation=True)
     await runner.setup()
-    front = ApplicationFront(runner, guards, log)
-    await front.open(host="127.0.0.1", port=0)
+    server = GuardedApplication(runner, guards, log)
+    await server.open(host="127.0.0.1", port=0)
     ...
-    await front.cleanup()
+    await server.cleanup()
 
-aiohttp alone would wait for any client for ever. A client at a unix socket is a program of this
-machine, and may call the server by any name. For the discovery service, fleet's API and flannel.
+aiohttp alone would wait indefinitely for any client. A client on a unix socket is a local process,
+and may use any host name. Used by the discovery service, fleet's API and flannel.
 """
 
 from __future__ import annotations
@@ -23,8 +23,7 @@ from typing import Any, Final, cast
 from aiohttp import hdrs, web
 
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.slots import IDLE_TIMEOUT_S
-from kvraft.lib.http.slots import ConnectionSlots, connection_cap, usual_backlog
+from kvraft.lib.http.slots import IDLE_TIMEOUT_S, ConnectionSlots, connection_cap, usual_backlog
 from kvraft.lib.http.user_gate import gated
 
 # aiohttp logs a stack trace for each malformed request of a stranger.
@@ -36,7 +35,7 @@ _OVERLOADED: Final = (
 
 
 class Connection(web.RequestHandler):
-    """A client's connection, which knows for how long it has waited for its client."""
+    """A client connection that tracks how long it has waited for its client."""
 
     def __init__(self, server: web.Server, slots: ConnectionSlots[Connection]) -> None:
         super().__init__(
@@ -51,8 +50,8 @@ class Connection(web.RequestHandler):
         self._slots = slots
         self._client: asyncio.Transport | None = None
         self._served: web.BaseRequest | None = None
-        self._begun = True  # who connects wants to ask; later, whether a request has begun
-        self._since_s = slots.loop.time()  # when this state began, or the client took something
+        self._begun = True  # a request has begun; a new connection counts as one
+        self._since_s = slots.loop.time()  # when this state began, or the client last read
         self._unsent = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -75,7 +74,7 @@ class Connection(web.RequestHandler):
         request: web.BaseRequest,
         respond: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
     ) -> web.StreamResponse:
-        """Have a request answered whose head is complete."""
+        """Serve a request whose headers are complete."""
         self._served = request
         try:
             return await respond(request)
@@ -94,7 +93,7 @@ class Connection(web.RequestHandler):
             limit_s = timeouts.stall_s
         elif self._served is not None:
             if self._served.content.is_eof():
-                return  # it is the server that takes its time
+                return  # the delay is the server's
             limit_s = timeouts.request_s
         else:
             limit_s = timeouts.head_s if self._begun else timeouts.idle_s
@@ -140,7 +139,7 @@ class GuardedServer:
         return [sock.getsockname() for each in self._listeners for sock in each.sockets]
 
     async def open(self, **where: Any) -> None:
-        """Listen there as well: at a `path`, or where `loop.create_server` is told to."""
+        """Add a listener: at a `path`, or with the arguments of `loop.create_server`."""
         loop = self.slots.loop
         sock = where.get("sock")
         is_unix = "path" in where or (sock is not None and sock.family == socket.AF_UNIX)
@@ -151,7 +150,7 @@ class GuardedServer:
             self.slots.start()
 
     def close(self) -> None:
-        """Take no connection any more; those that there are belong to the server."""
+        """Stop accepting; open connections are left to the server."""
         for listener in self._listeners:
             listener.close()
         self.slots.stop()
@@ -168,19 +167,19 @@ class GuardedServer:
         return await connection.serve(request, self.respond)
 
     async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer a request whose head is complete."""
+        """Check a request whose headers are complete, and call the handler."""
         if rejection := self._rejection(request):
             return web.Response(status=HTTPStatus.FORBIDDEN, text=rejection.decode("latin-1"))
         try:
             return await self._handler(request)
         except (ConnectionError, web.HTTPException):
-            raise  # the client has gone, or this is its answer: aiohttp knows how to deal with both
+            raise  # a disconnect, or a response as an exception: aiohttp handles both
         except Exception:
             self._log.exception("a request could not be served")
             return web.Response(status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
     def _rejection(self, request: web.BaseRequest) -> bytes:
-        """Why a request does not pass; empty if it does."""
+        """The body of the 403 response; empty if the request is allowed."""
         if cast(Connection, request.protocol).is_unix:
             return b""
         host = request.headers.get(hdrs.HOST, "").encode("utf-8", "surrogateescape")
@@ -192,7 +191,7 @@ class GuardedServer:
 
 
 class GuardedApplication(GuardedServer):
-    """The front of an application whose runner has been set up, and ends with it."""
+    """Guards an application whose runner has been set up, and cleans the runner up."""
 
     def __init__(
         self,
@@ -212,10 +211,9 @@ class GuardedApplication(GuardedServer):
 
 
 class _RejectedConnection(asyncio.Protocol):
-    """A connection beyond the bound: told so, and closed."""
+    """A connection beyond the limit: gets a 503 and is closed."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Answer before anything is asked."""
         assert isinstance(transport, asyncio.Transport)
         transport.write(_OVERLOADED)
         transport.close()

@@ -1,11 +1,9 @@
-"""Judges the Host and Origin of requests, and makes the headers of cross-origin answers.
+"""Checks the Host and Origin of requests, and builds CORS headers.
 
-A page of a foreign site must not reach a server through the user's browser: neither by a name of
-its own that resolves to the server's address (Host), nor by posting a form (Origin). Only browsers
-can be misled like that, so by default only requests that look like a browser's have to use one of
-the server's names: clients that reach it under any other name, as they could reach etcd 2.3, notice
-nothing. A list of further names makes the rule strict for all clients. Knows nothing of connections
-or routes.
+A page of a foreign site must not reach a server through the user's browser: neither by DNS
+rebinding (Host), nor by posting a form (Origin). Only browsers can be misled like that, so by
+default only requests that look like a browser's must use one of the server's names: other clients
+may use any name, as with etcd 2.3. A whitelist makes the rule strict for all clients.
 """
 
 from __future__ import annotations
@@ -15,7 +13,9 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from kvraft.lib.http.limits import MAX_KNOWN_HOST_BYTES, MAX_KNOWN_HOSTS
+MAX_KNOWN_HOSTS: Final = 1024  # Host headers already checked; servers have a few names
+MAX_KNOWN_HOST_BYTES: Final = 300  # each of them: a name of 255 bytes and a port
+
 
 _HOST = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;=\['\]_~]*").fullmatch
 FOREIGN_HOST: Final = (
@@ -28,7 +28,7 @@ READS_ONLY: Final = (
     b"This member's web page may only read; start the member with --ui=edit to let it change data\n"
 )
 WEB_UI_PATH: Final = b"/ui/"
-"""Where the web page of a member lies. It calls from there, also if it was opened at `/`."""
+"""The path of a member's web UI. Its requests come from there, even if it was opened at `/`."""
 
 
 def host_name(host: bytes) -> bytes:
@@ -67,10 +67,10 @@ def from_browser(fields: Iterable[tuple[bytes, bytes]]) -> bool:
 
 
 class RejectionTexts(NamedTuple):
-    """Advice for users who are refused though they mean no harm."""
+    """The bodies of 403 responses, with advice for legitimate users."""
 
     host: bytes
-    """With `%b` for the host that was asked for."""
+    """With `%b` for the requested host."""
     origin: bytes
 
 
@@ -100,7 +100,7 @@ class Guards:
     ) -> None:
         """`hosts`: names that pass beside addresses and localhost; None or `*`: any name.
 
-        `strict`: other names are refused to all clients, not to browsers only.
+        `strict`: other names are denied to all clients, not to browsers only.
         """
         self.strict = strict
         self._texts = texts
@@ -122,7 +122,7 @@ class Guards:
             if name not in self._hosts and not is_address(name):
                 return False
         if self.needs_origin:
-            return True  # not remembered: the short way for known hosts adds no headers
+            return True  # not cached: the fast path for known hosts adds no headers
         if len(host) <= MAX_KNOWN_HOST_BYTES:
             if len(self.known_hosts) >= MAX_KNOWN_HOSTS:
                 self.known_hosts.clear()
@@ -130,13 +130,13 @@ class Guards:
         return True
 
     def check_host(self, host: bytes, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
-        """The answer to a request that calls the server by a foreign name; empty if it may."""
+        """The rejection text for a request with a foreign host name; empty if it is allowed."""
         if self.accepts_host(host) or not (self.strict or from_browser(fields)):
             return b""
         return self._texts.host % host
 
     def check_origin(self, method: bytes, origin: bytes | None, host: bytes) -> bytes:
-        """The answer to a foreign page that would change something; empty if it may."""
+        """The rejection text for a cross-origin write; empty if it is allowed."""
         if origin is None or method not in UNSAFE_METHODS or self.accepts_origin(origin, host):
             return b""
         return self._texts.origin
@@ -148,14 +148,14 @@ class Guards:
         return origin.partition(b"://")[2] == host
 
     def accepts_referer(self, referer: bytes | None) -> bool:
-        """False for a change that the member's own web page sends while it may only read."""
+        """False for a write from the member's own web UI while that is read-only."""
         path = (referer or b"").partition(b"://")[2].partition(b"/")[2]
         return not (self.web_ui_read_only and path.startswith(WEB_UI_PATH[1:]))
 
     def cors_headers(self, origin: bytes | None) -> bytes:
-        """The headers of the answer to a request from this origin.
+        """The CORS headers of the response to this origin.
 
-        Where it depends on the origin, caches are told so, also by the answers to others.
+        If they depend on the origin, every response has `Vary: Origin`, for caches.
         """
         if b"*" in self._origins:
             return _GRANTED % b"*"

@@ -1,7 +1,7 @@
-"""Refuses all connections but those of one user of this machine, and of root: for `kvraft lab`.
+"""Rejects all connections except those of one local user and of root: for `kvraft lab`.
 
-Linux knows which user has opened the other end of a connection within the machine, and is asked by
-netlink. Connections from other machines are refused, and so are those by IPv6.
+Linux knows which user opened the other end of a local connection, and reports it over netlink.
+Connections from other machines are rejected, and so are IPv6 connections.
 """
 
 from __future__ import annotations
@@ -23,14 +23,12 @@ ONLY_USER: Final = "KVRAFT_ONLY_USER"
 
 _ROOT: Final = 0
 _SOCK_DIAG: Final = 4  # NETLINK_SOCK_DIAG, see sock_diag(7); `socket` has no name for it
-_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY: the type of both the question and its answer
+_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY: the type of both request and response
 _REQUEST: Final = 1  # NLM_F_REQUEST
-# Length, type, flags, number and sender; family, protocol, what else to tell, states. Then come the
-# ports and addresses as they stand in packets, the interface, and a cookie that fits any socket.
+# Length, type, flags, number and sender; family, protocol, extensions, states. Then come the
+# ports and addresses in network byte order, the interface, and a cookie that fits any socket.
 _DIAG_REQUEST: Final = struct.Struct("=IHHII BBBxI 2s2s 16s16s I8s")
-_DIAG_RESPONSE: Final = struct.Struct(
-    "=IHHII xBxx 48x 12x II"
-)  # what of it counts: state, user, inode
+_DIAG_RESPONSE: Final = struct.Struct("=IHHII xBxx 48x 12x II")  # ends in state, user, inode
 _ANY_COOKIE: Final = b"\xff" * 8
 # States of a socket, see tcp_states.h.
 _OPEN: Final = frozenset((1, 4, 5))  # the client's end: it may have shut down its sending
@@ -38,13 +36,13 @@ _STILL_HERE: Final = frozenset((1, 8))  # our end: the client may have done that
 
 
 class PeerUserUnavailable(CallerError):
-    """This system does not tell which user a connection belongs to."""
+    """This system does not report which user a connection belongs to."""
 
 
 def open_netlink() -> socket.socket:
-    """A socket on which the kernel tells whose the connections in this network namespace are.
+    """Open a socket for querying the owners of connections in this network namespace.
 
-    Raises NoUsersKnown.
+    Raises PeerUserUnavailable.
     """
     rejection = PeerUserUnavailable(
         "nobody knows whose a connection is here: it takes Linux with INET_DIAG"
@@ -63,7 +61,7 @@ def open_netlink() -> socket.socket:
 
 
 class UserGate:
-    """Knows whose connections are let in: those of one user, and of root."""
+    """Admits the connections of one user, and of root."""
 
     def __init__(self, user: int, netlink: socket.socket) -> None:
         """`netlink`: see `open_netlink`; user ids are those of the user namespace of that call."""
@@ -91,7 +89,7 @@ class UserGate:
         hosts = [socket.inet_aton(address[0]) for address in (peer, own)]
         query = (socket.AF_INET, socket.IPPROTO_TCP, 0, 0, *ports, *hosts, 0, _ANY_COOKIE)
         self._netlink.send(_DIAG_REQUEST.pack(*header, *query))
-        # That it knows no such connection is said by an answer of another kind, which is longer.
+        # An unknown connection gets a longer response of another type.
         _, kind, _, _, _, state, user, inode = _DIAG_RESPONSE.unpack_from(self._netlink.recv(4096))
         return user if kind == _BY_FAMILY and state in _OPEN and inode else None
 
@@ -108,7 +106,7 @@ def with_gate(gate: UserGate, factory: ProtocolFactory) -> ProtocolFactory:
 
 
 class _GateProtocol(asyncio.Protocol):
-    """Stands before a protocol, which sees no connection but those that are let in."""
+    """Hands admitted connections to the real protocol, and aborts the others."""
 
     def __init__(self, gate: UserGate, factory: ProtocolFactory) -> None:
         self._gate = gate

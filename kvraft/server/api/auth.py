@@ -202,7 +202,7 @@ class AuthRoutes:
     def _delete_role(self, exchange: MemberConnection, name: str) -> None:
         self._auth.delete_role(name, partial(self._changed, exchange), exchange)
 
-    # --- answers ------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------
 
     def _changed(self, exchange: MemberConnection, problem: Problem) -> None:
         if problem is None:

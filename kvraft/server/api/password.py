@@ -32,9 +32,8 @@ from kvraft.core.auth.limits import (
 
 COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
 MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest; it is cut off, as in Go
-_DUMMY_HASH: Final = (
-    b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"  # for unknown users
-)
+# Checked for unknown users.
+_DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
 
 Checked = Callable[["bool | None"], None]
 Hashed = Callable[["str | None"], None]

@@ -100,7 +100,7 @@ class Service(Protocol):
         """The version that the cluster has agreed on; None until its first leader has set it."""
 
     def now_ns(self) -> int:
-        """The log's time, carried forward by the local clock: the ttl of answers needs it."""
+        """The log's time, carried forward by the local clock: the TTLs in responses need it."""
 
     def propose(
         self, request: Request, done: WriteDone, authorizer: Authorizer | None = None

@@ -1,7 +1,7 @@
-"""The discovery service keeps its tokens in a backend: any v2 key space.
+"""The backend in which the discovery service keeps its tokens: any v2 key space.
 
-The service asks questions about keys and passes the answers on; it does not care whether they come
-from a cluster elsewhere (`HttpBackend`) or from a member in this process (`embedded.py`).
+The service sends requests on keys and forwards the responses, whether they come from a remote
+cluster (`HttpBackend`) or from a member in this process (`embedded.py`).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NOT_FORWARDED: Final = _HOP_BY_HOP | {"host", "content-length", "expect"}
 
 
 class BackendDown(Exception):
-    """The key space gives no answer; the text is for the log."""
+    """The backend does not respond; the text is for the log."""
 
 
 class BackendRequest(NamedTuple):
@@ -44,7 +44,7 @@ class BackendRequest(NamedTuple):
 
 
 class BackendResponse(NamedTuple):
-    """The answer; `length` is that of the whole body, None if it is not known yet."""
+    """A response; `length` is that of the whole body, or None if it is not known yet."""
 
     status: int
     headers: tuple[tuple[str, str], ...]
@@ -52,7 +52,7 @@ class BackendResponse(NamedTuple):
     chunks: AsyncIterator[bytes]
 
     async def read(self) -> bytes:
-        """The whole body. Raises BackendDown if it breaks off or is too long."""
+        """The whole body. Raises BackendDown if it is truncated or too long."""
         parts = bytearray()
         async for chunk in self.chunks:
             parts += chunk
@@ -65,15 +65,15 @@ class Backend(Protocol):
     """A key space of the v2 API."""
 
     async def start(self) -> None:
-        """Become ready for questions."""
+        """Become ready for requests."""
 
     async def stop(self) -> None:
-        """Let go of everything."""
+        """Release all resources."""
 
     def request(self, request: BackendRequest) -> AbstractAsyncContextManager[BackendResponse]:
-        """Ask; leaving the context ends the answer, also one that is not complete.
+        """Send a request; leaving the context closes the response, complete or not.
 
-        Raises BackendDown. So may the chunks of the answer.
+        Raises BackendDown, as may the chunks of the response.
         """
 
 
@@ -105,15 +105,15 @@ class HttpBackend:
                 stream.status, headers, int(length) if length else None, _chunks(stream)
             )
         finally:
-            # Closes the connection if the answer was not read to its end.
+            # Closes the connection if the response was not read to its end.
             stream.close()
 
     async def _send(self, request: BackendRequest) -> Stream:
-        """Ask, and follow redirects with method and body kept."""
+        """Send a request, and follow redirects with the same method and body."""
         assert self._pool is not None, "not started"
         query = f"?{request.query}" if request.query else ""
         url = f"{self._url}/v2/keys{escape_path(request.key)}{query}"
-        # The head of a wait need not come before its event: not all v2 servers send it early.
+        # Not all v2 servers send the headers of a watch before its event.
         waits = form_value(request.query, "wait") is not None
         limit_s = limits.SERVED_WAIT_S if waits else limits.BACKEND_RESPONSE_S
         try:
@@ -145,7 +145,7 @@ def _message(url: str, request: BackendRequest) -> tuple[str, bytes]:
 
 
 def end_to_end(headers: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
-    """The headers that a proxy passes on."""
+    """The headers that a proxy forwards."""
     items = list(headers)
     named = {
         word.strip().lower()

@@ -45,10 +45,10 @@ class MemberBackend:
         self._keys = Keys(service, StartupQueue(service, loop), LoopBudget(loop))
 
     async def start(self) -> None:
-        """See `Backend.start`."""
+        """Nothing to do: the caller starts the member."""
 
     async def stop(self) -> None:
-        """See `Backend.stop`."""
+        """Nothing to do: the caller stops the member."""
 
     @asynccontextmanager
     async def request(self, request: BackendRequest) -> AsyncIterator[BackendResponse]:
@@ -91,7 +91,7 @@ def _form(request: BackendRequest) -> bytes:
 class _ResultHandler:
     """Receives the result of one request; implements `api.keys.ResultHandler`."""
 
-    authorizer = None  # the service itself asks, and needs no permission
+    authorizer = None  # the service needs no permission
 
     def __init__(self, service: Service) -> None:
         self.response: asyncio.Future[BackendResponse] = asyncio.get_running_loop().create_future()
@@ -137,7 +137,7 @@ class _ResultHandler:
         self._ready.set()
 
     def abandon(self) -> None:
-        """The asker has gone: drop the answer, the watch and the listing."""
+        """The caller has gone: drop the response, the watch and the listing."""
         self.response.cancel()
         watcher, self._watcher = self._watcher, None
         if watcher is not None:
@@ -147,7 +147,7 @@ class _ResultHandler:
         if view is not None:
             view.close()
 
-    # --- answers -----------------------------------------------------------------------
+    # --- responses ---------------------------------------------------------------------
 
     def _changed(self, event: Event, body: bytes) -> None:
         status = HTTPStatus.CREATED if event.created else HTTPStatus.OK
@@ -182,7 +182,7 @@ class _ResultHandler:
             )
 
     def _begin(self, headers: tuple[tuple[str, str], ...], chunks: AsyncIterator[bytes]) -> None:
-        if self.response.done():  # given up while the member was still catching up
+        if self.response.done():  # cancelled while the member was still catching up
             self.abandon()
         else:
             self.response.set_result(BackendResponse(HTTPStatus.OK, headers, None, chunks))

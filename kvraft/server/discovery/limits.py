@@ -1,13 +1,13 @@
-"""Bounds of the discovery service, each with the reason for its number."""
+"""Limits of the discovery service, each with its reason."""
 
 from __future__ import annotations
 
 from typing import Final
 
 BACKEND_CONNECT_S: Final = 1  # to the store behind the service; what others wait
-BACKEND_RESPONSE_S: Final = 8  # an election may pass before a write is answered
-MAX_REDIRECTS: Final = 10  # of one question to that store
-SERVED_WAIT_S: Final = 300  # an answer that is a wait: then the member asks again
+BACKEND_RESPONSE_S: Final = 8  # an election may be needed before a write completes
+MAX_REDIRECTS: Final = 10  # of one request to the backend
+SERVED_WAIT_S: Final = 300  # of a watch; then the member sends it again
 BODY_S: Final = 10  # for a body to arrive
 MAX_LINE_BYTES: Final = 64 << 10  # kept until a request line is complete; aiohttp takes 8 KiB
 MAX_BODY_BYTES: Final = 64 << 10  # a registration has some hundred bytes

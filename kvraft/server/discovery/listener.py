@@ -1,4 +1,4 @@
-"""The discovery service's port: who may ask, and a line for each request."""
+"""The port of the discovery service: Host and Origin checks, and the access log."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ class TolerantConnection(Connection):
     _first: bytes | None = b""  # the beginning of the first request, as far as it is here
 
     def data_received(self, data: bytes) -> None:
-        """Bytes from the client.
+        """Normalize the first request of the connection.
 
-        Only the first request of a connection is translated. Where a later one begins is known to
-        the parser alone, and programs that keep connections write usual requests.
+        Only the parser knows where a later one begins, and clients that keep connections send
+        well-formed requests.
         """
         if self._first is not None:
             data = (self._first + data).lstrip(b"\r\n")
@@ -54,7 +54,7 @@ class TolerantConnection(Connection):
 class DiscoveryListener(GuardedServer):
     """Listens for the clients of a service.
 
-    `access_log` takes a line for each request; None means that nobody wants them.
+    `access_log`, if given, receives a line for each request.
     """
 
     connection = TolerantConnection

@@ -82,7 +82,7 @@ class DiscoveryServer(Server):
             _log.info("for a new token: curl -w '\\n' '%s/new?size=3'", prefix)
 
     def ready(self) -> bool:
-        """Clients are always answered, even while there is no store."""
+        """Always true: clients get a response even while the backend is down."""
         return True
 
     def status(self) -> str:

@@ -90,7 +90,7 @@ def escape_path(path: str) -> str:
 
 
 def form_value(form: str, name: str) -> str | None:
-    """The first value of a field in a query or a form; what cannot be read is passed over."""
+    """The first value of a field in a query or a form; malformed pairs are skipped."""
     for pair in form.split("&"):
         if ";" in pair or _CUT_ESCAPE(pair):
             continue

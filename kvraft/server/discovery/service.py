@@ -1,10 +1,8 @@
-"""The discovery service: hands out tokens, and lets members see their token's directory.
+"""The discovery service: creates tokens, and gives members access to their token's directory.
 
-It keeps nothing itself: tokens are keys in a backend. Members reach them through a proxy that never
-redirects (a redirected registration fails) and sends the head of a wait at once. What would let one
-client spoil another's token is refused: tokens and their settings are only made by `/new`.
-
-Must not know how the process starts.
+It is stateless: tokens are keys in a backend. Members reach them through a proxy that never
+redirects (a redirected registration fails) and sends the headers of a watch immediately. So that no
+client can spoil another's token, tokens and their settings are written only by `/new`.
 """
 
 from __future__ import annotations
@@ -53,7 +51,7 @@ _PREFIX_V6 = 64  # what one customer is given; all its addresses count as one
 
 
 class RateLimit:
-    """At most `per_minute` permits for an address at once, and so many more in each minute."""
+    """A token bucket per address: bursts of `per_minute` permits, refilled at that rate."""
 
     def __init__(self, per_minute: int, now_s: Callable[[], float]) -> None:
         self._per_minute = per_minute
@@ -70,7 +68,7 @@ class RateLimit:
         allowed = permits >= 1
         self._buckets[key] = (permits - allowed, now_s)
         if len(self._buckets) > MAX_ADDRESSES:
-            self._buckets.popitem(last=False)  # the one that has not asked for longest
+            self._buckets.popitem(last=False)  # the least recently seen
         return allowed
 
 
@@ -94,7 +92,7 @@ HTML: Final = "text/html; charset=utf-8"
 FORM: Final = "application/x-www-form-urlencoded"
 SERVER: Final = "kvraft-discovery"
 SENT_BYTES: Final = web.RequestKey("SENT_BYTES", int)
-"""Under this key a request keeps how much of an answer was passed on."""
+"""The key under which a request counts the bytes of its forwarded response."""
 # The names that dashboards know.
 _ENDPOINTS: Final = {
     Page.NEW: "new",
@@ -117,7 +115,7 @@ class RequestCounter(Collector):
         self._counts: Counter[tuple[str, str, str]] = Counter()
 
     def count(self, page: Page, method: str, status: int) -> None:
-        """Note an answer; what the router alone has answered is not counted."""
+        """Count a response, unless the router alone produced it."""
         endpoint = _ENDPOINTS.get(page)
         if endpoint is not None:
             # A client may invent methods without end; a label's values must not grow with them.
@@ -142,7 +140,7 @@ class DiscoveryService:
     """The pages of the service over a backend.
 
     `host` is the URL that new tokens are appended to. `token_ttl_s`: after so long a token is
-    forgotten; 0: never. `new_rate` bounds how often an address may ask for a token; None: no bound.
+    forgotten; 0: never. `new_rate` limits how often an address may request a token; None: no limit.
     """
 
     def __init__(
@@ -163,7 +161,7 @@ class DiscoveryService:
         self._registry.register(self._requests)
 
     def end_waits(self) -> None:
-        """The service stops: end the open waits, so that their members ask again at once."""
+        """End the open watches, so that members retry immediately; the service is stopping."""
         for limit in self._waits:
             limit.reschedule(asyncio.get_running_loop().time())
 
@@ -248,7 +246,7 @@ class DiscoveryService:
 
     @asynccontextmanager
     async def _request(self, backend_request: BackendRequest) -> AsyncIterator[BackendResponse]:
-        """Ask the backend within the time that an answer may take."""
+        """Send a request to the backend, with a timeout."""
         try:
             async with (
                 asyncio.timeout(limits.BACKEND_RESPONSE_S),
@@ -292,9 +290,9 @@ class DiscoveryService:
             return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR)
 
     async def _rejection(self, where: Route) -> web.Response | None:
-        """Why a key must not be changed: only `/new` makes tokens, and says how large they are.
+        """The response that denies a write, if any: only `/new` creates tokens and sets their size.
 
-        The question is asked linearizably, as a token may be used right after it was made.
+        The token is read linearizably, as it may be used right after it was created.
         """
         size = BackendRequest("GET", f"{REGISTRY}/{where.token}/_config/size", "quorum=true")
         async with self._request(size) as upstream:
@@ -314,7 +312,7 @@ class DiscoveryService:
     async def _forward(
         self, backend_request: BackendRequest, request: web.BaseRequest
     ) -> web.StreamResponse:
-        """Hand an answer on as it comes; the head at once."""
+        """Forward a response as it arrives, and its headers immediately."""
         async with self._backend.request(backend_request) as upstream:
             response = web.StreamResponse(
                 status=upstream.status, headers=_with_server(dict(end_to_end(upstream.headers)))
@@ -330,7 +328,7 @@ class DiscoveryService:
                         await response.write(chunk)
                         request[SENT_BYTES] = request.get(SENT_BYTES, 0) + len(chunk)
             except TimeoutError:
-                # An answer without an event: a member asks again, and who is gone is noticed.
+                # A watch without an event: a live member retries, and a dead one is dropped.
                 if upstream.length is not None:
                     _abort(request)
             except BackendDown as down:
@@ -341,7 +339,7 @@ class DiscoveryService:
 
     @asynccontextmanager
     async def _limited(self, upstream: BackendResponse) -> AsyncIterator[None]:
-        """The time that passing on may take. Raises TimeoutError."""
+        """Limit the time for forwarding a response. Raises TimeoutError."""
         async with asyncio.timeout(limits.SERVED_WAIT_S) as limit:
             if upstream.length is None:
                 self._waits.add(limit)
@@ -352,7 +350,7 @@ class DiscoveryService:
 
 
 def _abort(request: web.BaseRequest) -> None:
-    """Let the client see that its answer is not complete."""
+    """Show the client that its response is incomplete."""
     if request.transport is not None:
         request.transport.abort()
 
@@ -384,11 +382,11 @@ def _redirect(method: str, location: str) -> web.Response:
 
 
 class _TooLarge(Exception):
-    """The body of a request exceeds its bound."""
+    """The body of a request exceeds its limit."""
 
 
 async def _send_continue(request: web.BaseRequest) -> None:
-    """Tell a client that waits for a word before it sends the body; HTTP/1.0 does not know it."""
+    """Send `100 Continue` if the client waits for it; HTTP/1.0 does not have it."""
     if request.version >= (1, 1) and request.headers.get("Expect", "").lower() == "100-continue":
         await request.writer.write(CONTINUE)
 

@@ -1,11 +1,10 @@
-"""The list of members that a proxy may ask right now, in order.
+"""The endpoints that a proxy may currently use, in order of preference.
 
-Decides and remembers, does nothing: time comes from a clock that is handed in, and who asks, logs
-or reads member lists is the caller's business.
+Pure: the clock is passed in, and the caller sends requests, logs and reads member lists.
 
-Invariants: no endpoint is listed twice; none of them is an address of this proxy itself; one that
-failed is not offered for the failure wait, unless a refresh comes first; one that is silent comes
-after all that are not.
+Invariants: no endpoint is listed twice; none is an address of this proxy; a failed one is not
+offered during the failure wait, unless a refresh comes first; unresponsive ones come after all
+others.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class Director:
     def refresh(self, urls: Iterable[str]) -> None:
         """Take over a new list; all marks of failure are forgotten.
 
-        Endpoints that stay keep their order: a client's plain reads, which each member answers
+        Endpoints that stay keep their order: a client's local reads, which each member serves
         from its own copy, should not jump between members without need. New ones come after them
         in random order, so that several proxies do not all choose the same member.
         """
@@ -73,9 +72,9 @@ class Director:
         return [url for url in self._endpoints if self._unavailable_until_ns.get(url, 0) <= now_ns]
 
     def mark_failed(self, url: str) -> bool:
-        """Note that an endpoint gave no answer; False if that was known already.
+        """Note that a request to an endpoint failed; False if that was already known.
 
-        The wait is not prolonged by requests that were on their way when it began.
+        Requests that were in flight when the failure wait began do not prolong it.
         """
         now_ns = self._clock.monotonic_ns()
         if url not in self._endpoints or self._unavailable_until_ns.get(url, 0) > now_ns:
@@ -84,9 +83,9 @@ class Director:
         return True
 
     def mark_unresponsive(self, url: str) -> bool:
-        """Note that an endpoint lets requests wait: it becomes the last. False if that was known.
+        """Move an endpoint that keeps requests waiting to the end; False if it was marked already.
 
-        It stays on the list, since the others may be gone, or silent as well.
+        It stays on the list, since the others may be down or unresponsive too.
         """
         if url not in self._endpoints or url in self._unresponsive:
             return False
@@ -96,9 +95,9 @@ class Director:
         return True
 
     def mark_responsive(self, url: str) -> bool:
-        """Note that an endpoint answers; True if it has been silent.
+        """Note that an endpoint responds; True if it was unresponsive.
 
-        It keeps its place, as it may lag behind those that clients read from meanwhile.
+        It keeps its position, as it may lag behind those that clients have read from meanwhile.
         """
         if url not in self._unresponsive:
             return False
@@ -107,7 +106,7 @@ class Director:
         return True
 
     def released(self) -> list[str]:
-        """The endpoints whose wait has ended since this was last asked."""
+        """The endpoints whose failure wait has ended since the last call."""
         now_ns = self._clock.monotonic_ns()
         over = [url for url, until_ns in self._unavailable_until_ns.items() if until_ns <= now_ns]
         for url in over:

@@ -1,11 +1,9 @@
-"""One request on its way: from endpoint to endpoint until one answers, then piece by piece back.
+"""Forwards one request: rewrites its headers, tries the endpoints, and relays the response.
 
-A request is repeated at the next endpoint only if that cannot execute it twice: when nothing has
-been sent, or when it changes nothing. No request waits at a member that has fallen silent for
-longer than a member may take. An answer flows as it comes, and only as fast as the client takes it;
-one that breaks off ends the client's connection. A client that goes away takes its request along.
-
-Must not know where endpoints come from, or how answers are parsed.
+A request is retried at the next endpoint only if it cannot be executed twice: when nothing has been
+sent, or when it is safe. No request waits at an unresponsive member for longer than a member may
+take. A response is relayed as it arrives, and only as fast as the client reads; a truncated one
+closes the client's connection. A client that disconnects cancels its request.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMet
 
 MAX_HOSTS: Final = 64  # endpoints whose Host header is kept; a cluster has a few
 
-_OWN: Final = frozenset((b"host", b"content-length", b"expect"))  # what the proxy writes anew
+_OWN: Final = frozenset((b"host", b"content-length", b"expect"))  # the proxy writes these itself
 _REPLACED: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))
 _PASSED: Final = frozenset(
     spelling
@@ -47,11 +45,10 @@ _PASSED: Final = frozenset(
 def for_member(
     fields: Fields, *, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
-    """The headers of a request as it goes to a member, but for Host and the length.
+    """The headers of a request as it is sent to a member, except Host and Content-Length.
 
-    `client` is the address the request came from. `is_accepted` says of an Origin and a Host that
-    this proxy has accepted them. Such an Origin is left out: the member would compare it with its
-    own name.
+    `client` is the client's address. `is_accepted` reports whether this proxy accepts an Origin for
+    a Host. Such an Origin is left out: the member would compare it with its own name.
     """
     lines = []
     for name, value in fields:
@@ -86,7 +83,7 @@ def _unusual_request(
 
 
 def without(headers: bytes, replaced: bytes) -> bytes:
-    """These lines but for those whose names the others have."""
+    """The header lines, except those whose names occur in `replaced`."""
     names = {line.partition(b":")[0].lower() for line in replaced.splitlines()}
     lines = headers.splitlines(keepends=True)
     return b"".join(line for line in lines if line.partition(b":")[0].lower() not in names)
@@ -135,7 +132,7 @@ class ForwardedRequest:
     )
 
     def __init__(self, parts: ProxyContext, exchange: Exchange, endpoints: list[str]) -> None:
-        """`endpoints`: those that may be asked, at least one."""
+        """`endpoints`: those to try, at least one."""
         self.connection: Connection | None = None
         self._parts = parts
         self._exchange = exchange
@@ -147,7 +144,7 @@ class ForwardedRequest:
         self._wait: PendingResponse | None = None
 
     def start(self) -> None:
-        """Ask the first endpoint."""
+        """Send the request to the first endpoint."""
         self._exchange.defer_response(self)
         self._try_next_endpoint()
 
@@ -190,7 +187,7 @@ class ForwardedRequest:
             open_ended=target.find(b"wait=") >= 0 or target.startswith(b"/debug/"),
         )
 
-    # --- the answer --------------------------------------------------------------------
+    # --- the response -------------------------------------------------------------------
 
     def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
@@ -245,7 +242,7 @@ class ForwardedRequest:
         self.connection = None
         exchange = self._exchange
         if self._begun:
-            # Ending the answer in order would tell the client that it has got everything.
+            # A proper end would make the client take the response for complete.
             _log.info("the answer to %s was cut off: %s", join_host_port(*exchange.client), error)
             exchange.abort_response()
             return
@@ -271,7 +268,7 @@ class ForwardedRequest:
             _log.info("marked endpoint %s unavailable", endpoint)
 
     def _on_timeout(self) -> None:
-        """The member shows no sign of life."""
+        """The member has failed its health probes."""
         was_sent = self.connection is not None
         self._parts.upstream.cancel(self)
         reason = "the member does not answer"
@@ -289,13 +286,13 @@ class ForwardedRequest:
         return self._exchange.target.find(b"wait=") >= 0
 
     def resume(self) -> None:
-        """The client has taken what was written."""
+        """The client has read what was written."""
         if self._begun and self._wait is None and self.connection is not None:
             self.connection.resume()
             self._await_more()
 
     def shut_down(self) -> None:
-        """The proxy stops: the answer has a moment to come, then the connection is cut."""
+        """The proxy is stopping: the response has a moment to arrive, then it is cut off."""
 
     def abandon(self) -> None:
         self._end_wait()

@@ -1,7 +1,11 @@
-"""Asks endpoints for signs of life, so that no request waits at a dead one.
+"""Probes endpoints that keep requests waiting, so that no request waits at a dead one.
 
-`waits.py` decides when to ask and which requests give up; the director puts silent endpoints last.
-This module does their I/O.
+A member that is stopped, swaps or hangs on its disk still accepts connections and requests. A
+missing response proves nothing: a write may wait for a leader, a watch indefinitely. So the member
+gets a request that every live member serves immediately. Failed probes are counted, not timed, so
+that a pause of this process counts once.
+
+`PendingResponses` decides when to probe and which requests time out; `HealthChecker` does the I/O.
 """
 
 from __future__ import annotations
@@ -14,18 +18,16 @@ from kvraft.lib.clock import Clock
 from kvraft.lib.program import logs
 from kvraft.server.proxy.director import Director
 
-PROBE_AFTER_MS: Final = 500  # a request waits so long until its member is asked for signs
-PROBE_STREAM_AFTER_MS: Final = (
-    5000  # and a watch, whose silence is usual: a thousand proxies may ask
-)
-PROBE_TICK_S: Final = 0.25  # between looks for endpoints that have to be asked
-MAX_FAILED_PROBES: Final = 5  # unanswered in a row: 7 s, in which a member answers what it can
+PROBE_AFTER_MS: Final = 500  # a request waits this long before its member is probed
+PROBE_STREAM_AFTER_MS: Final = 5000  # watches are usually silent, and 1,000 proxies may probe
+PROBE_TICK_S: Final = 0.25  # between checks for endpoints that are due
+MAX_FAILED_PROBES: Final = 5  # in a row: 7 s, within which a member responds if it can
 
 _NS_PER_MS: Final = 1_000_000
 
 
 class PendingResponse:
-    """One answer, or the next piece of one, that a client waits for."""
+    """A response, or its next piece, that a client is waiting for."""
 
     __slots__ = ("begun", "endpoint", "max_failed_probes", "on_timeout", "timed_out", "since_ns")
 
@@ -46,7 +48,7 @@ class PendingResponse:
 
 
 class _Endpoint:
-    """The waits at one endpoint, for the head of an answer or for more of it, the oldest first."""
+    """The responses pending at one endpoint, before and after their headers; oldest first."""
 
     __slots__ = ("probed_ns", "begun", "heads", "failed_probes")
 
@@ -58,7 +60,7 @@ class _Endpoint:
 
 
 class PendingResponses:
-    """All waits of one proxy."""
+    """All pending responses of one proxy."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -72,11 +74,11 @@ class PendingResponses:
         retryable: bool,
         begun: bool = False,
     ) -> PendingResponse:
-        """Note a wait. `on_timeout` is called, once, if the endpoint is silent.
+        """Register a pending response. `on_timeout` is called, once, if the endpoint is dead.
 
-        A `retryable` request may go to another endpoint, so it gives up at the first check without an
-        answer. The others get the time that a member may take. `begun`: the head of the answer is
-        there, and what follows may take its time.
+        A `retryable` request may go to another endpoint, so it times out at the first failed probe.
+        The others get the time that a member may take. `begun`: the headers have arrived, and the
+        rest may take long.
         """
         checks = 1 if retryable else MAX_FAILED_PROBES
         wait = PendingResponse(endpoint, self._clock.monotonic_ns(), on_timeout, checks, begun)
@@ -87,7 +89,7 @@ class PendingResponses:
         return wait
 
     def leave(self, wait: PendingResponse) -> None:
-        """End a wait, unless it is over already."""
+        """Unregister a pending response, if it is still registered."""
         found = self._endpoints.get(wait.endpoint)
         if found is None:
             return
@@ -96,7 +98,7 @@ class PendingResponses:
             del self._endpoints[wait.endpoint]
 
     def due(self) -> list[str]:
-        """The endpoints to ask now."""
+        """The endpoints to probe now."""
         now_ns = self._clock.monotonic_ns()
         return [url for url, found in self._endpoints.items() if _is_due(found, now_ns)]
 
@@ -125,9 +127,10 @@ _log = logs.logger("proxy")
 
 
 class HealthChecker:
-    """The checks of one proxy.
+    """Sends the probes of one proxy.
 
-    `is_alive` asks an endpoint, and answers within a second; `on_fatal` hears of a defect.
+    `is_alive` probes an endpoint and returns within a second; `on_fatal` receives unexpected
+    errors.
     """
 
     def __init__(
@@ -145,7 +148,7 @@ class HealthChecker:
         self._running: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Look after those who wait, from now on."""
+        """Start probing the endpoints that keep requests waiting."""
         self._running = asyncio.create_task(self._probe_regularly())
         self._running.add_done_callback(self._ended)
 
@@ -160,7 +163,7 @@ class HealthChecker:
             await asyncio.wait(tasks)
 
     async def probe(self, endpoints: Iterable[str]) -> None:
-        """Ask these endpoints at once; then the director has them in order."""
+        """Probe these endpoints concurrently, so that the director can order them."""
         if tasks := [self._start_probe(endpoint) for endpoint in endpoints]:
             await asyncio.wait(tasks)
 
@@ -175,7 +178,7 @@ class HealthChecker:
             await self.probe(self.waits.due())
 
     def _start_probe(self, endpoint: str) -> asyncio.Task[None]:
-        """Ask an endpoint, unless that is under way."""
+        """Probe an endpoint, unless a probe is in flight."""
         task = self._probes.get(endpoint)
         if task is None:
             task = self._probes[endpoint] = asyncio.create_task(self._check(endpoint))

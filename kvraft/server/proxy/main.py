@@ -1,7 +1,7 @@
-"""A running proxy: it keeps finding the members, and passes requests of clients on to them.
+"""A running proxy: refreshes the member list, and forwards client requests to the members.
 
-Started by the server's process instead of a member. Nothing here is replicated or promised: a proxy
-can be thrown away at any time.
+The server's process starts it instead of a member. Nothing here is replicated or durable: a proxy
+can be discarded at any time.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ MAX_BODY_BYTES: Final = 16 << 20  # kept for a second try; members take forms of
 MAX_MEMBERS_BYTES: Final = 1 << 20  # a member list; a thousand members would fit
 MEMBERS_TIMEOUT_S: Final = 10  # for a member list; what etcd 2.3 allows a peer
 FIRST_REFRESH_S: Final = 2  # a start waits so long for endpoints, then it listens anyway
-PROBE_TIMEOUT_S: Final = 1  # for any answer to GET /version, which a living member gives in 1 ms
-RESPONSE_SLACK_MS: Final = 1000  # for the way, beyond the time that a member takes at most
+PROBE_TIMEOUT_S: Final = 1  # for GET /version, which a live member serves in 1 ms
+RESPONSE_SLACK_MS: Final = 1000  # for the network, on top of a member's own request timeout
 
 DRAIN_SECONDS: Final = 0.5
 """How long requests may take to finish when the proxy stops; watches are cut after it."""
@@ -83,7 +83,7 @@ class ProxyServer(Server):
         on_fatal: Callable[[BaseException], None],
         clock: Clock | None = None,
     ) -> None:
-        """`peer_urls`: where to look for members first; `on_fatal` hears of what ends the proxy.
+        """`peer_urls`: where to look for members first; `on_fatal` receives fatal errors.
 
         Reads the certificates; raises TlsError.
         """
@@ -144,7 +144,7 @@ class ProxyServer(Server):
             async with asyncio.timeout(FIRST_REFRESH_S):
                 await first_refresh.wait()
         except TimeoutError:
-            pass  # the members may come later; meanwhile clients are told that there are none
+            pass  # members may appear later; meanwhile clients get a 503
         await self._serve(self._upstream, self._checks)
         self.certificates.start()
 
@@ -254,9 +254,9 @@ class ProxyServer(Server):
             self._last_warning = warning
 
     async def _first_list(self, upstream: Pool) -> MemberUrls | None:
-        """Ask one peer after the other; the first answer counts.
+        """Request the member list from one peer after another; the first response wins.
 
-        One that takes long goes on being waited for while the next one is asked.
+        A slow peer is still waited for while the next one is tried.
         """
         left = list(self._peer_urls)
         pending: set[asyncio.Task[MemberUrls | None]] = set()
@@ -289,7 +289,7 @@ class ProxyServer(Server):
         try:
             await asyncio.to_thread(proxy_state.save, self._settings.data_dir, found.peer_urls)
         except StorageError as error:
-            # The file serves the next start only: this one goes on with what it knows.
+            # The file is only for the next start: this process continues with its list.
             _main_log.warning("proxy: %s", error)
             return
         self._saved = found.peer_urls
@@ -300,7 +300,7 @@ class ProxyServer(Server):
 
 
 async def _is_alive(upstream: Pool, endpoint: str) -> bool:
-    """Whether a member answers at all, to a request that costs it nothing."""
+    """Whether a member responds at all, to a request that costs it nothing."""
     try:
         await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
     except (ConnectError, ConnectionLost):
@@ -321,7 +321,7 @@ async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
 
 
 async def get(upstream: Pool, url: str, path: str, limit_s: float) -> Response:
-    """Ask a member on behalf of this proxy itself. Raises Unreachable or Broken."""
+    """Send a request of the proxy's own. Raises ConnectError or ConnectionLost."""
     peer = server_address(url)
     await DNS_CACHE.prepare(peer.host)
     request = f"GET {path} HTTP/1.1\r\nHost: {peer.header}\r\n\r\n".encode()
@@ -364,7 +364,10 @@ def urls_of(members: Collection[MemberInfo]) -> MemberUrls:
 async def start_proxy(
     settings: ServerSettings, shutdown: Shutdown, server_class: type[ProxyServer] = ProxyServer
 ) -> Server:
-    """Begin to serve as the settings say, or as the last run left it. Raises StartRefused."""
+    """Start a `server_class` with the peer URLs of the last run, or else those of the settings.
+
+    Raises StartRefused if a directory, certificate or address cannot be used.
+    """
     process_kind.make_data_dir(PosixFiles(), settings.data_dir)
     try:
         saved = proxy_state.load(settings.data_dir)

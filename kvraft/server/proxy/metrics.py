@@ -24,13 +24,13 @@ ZERO_ENDPOINTS: Final = "zero_endpoints"
 FAILED_SENDING: Final = "failed_sending_request"
 FAILED_GETTING: Final = "failed_getting_response"
 
-# A label is kept for ever: what clients make up must not become one.
+# Labels are kept indefinitely, so methods that clients invent must not become labels.
 _METHODS: Final = frozenset((b"GET", b"HEAD", b"PUT", b"POST", b"DELETE", b"OPTIONS", b"PATCH"))
 _OTHER: Final = b"OTHER"
 
 
 class _MethodStats:
-    """The answers of members to one method."""
+    """The responses of members to one method."""
 
     __slots__ = ("codes", "durations")
 
@@ -50,7 +50,7 @@ class ProxyMetrics(Collector):
         ProcessCollector(registry=self._registry)
 
     def handled(self, method: bytes, code: bytes, seconds: float) -> None:
-        """Count an answer of a member; `seconds` went by until its head was there."""
+        """Count a member's response; its headers arrived after `seconds`."""
         responses = self._responses.get(method)
         if responses is None:
             name = method if method in _METHODS else _OTHER

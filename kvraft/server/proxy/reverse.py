@@ -1,7 +1,7 @@
-"""The requests of clients: what a proxy answers itself, and what goes on to the members.
+"""Routes client requests: the proxy serves a few itself, and forwards the rest.
 
-Connections, and who may ask, are the business of the client port (`api/port.py`); the way to a
-member and back is that of `forwarder.py`. Must not know where endpoints come from.
+Connections and guards are handled by the port (`http/port.py`), and the way to a member and back by
+`forwarder.py`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _log = logs.logger("proxy")
 
 
 class ReverseProxy:
-    """Answers all requests of one proxy."""
+    """Serves all requests of one proxy."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class ReverseProxy:
             [ProxyContext, Exchange, list[str]], ForwardedRequest
         ] = ForwardedRequest,
     ) -> None:
-        """`forwarding` makes a request on its way to one of these endpoints."""
+        """`forwarding` creates the object that sends a request to one of the given endpoints."""
         self._parts = parts
         self._forwarding = forwarding
         self._readonly = readonly
@@ -86,6 +86,6 @@ class ReverseProxy:
 
 
 def _client(exchange: Exchange) -> tuple[str, int]:
-    """The other end of a connection; asked for once, as the system takes its time."""
+    """The client's address; the caller caches it, as the lookup is slow."""
     peer = exchange.transport.get_extra_info("peername")
     return (str(peer[0]), int(peer[1])) if peer else ("unknown", 0)

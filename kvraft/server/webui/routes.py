@@ -1,8 +1,7 @@
-"""Serves the page to browsers, and names to the page. `add_web_ui` enters it into a client port.
+"""Serves the web UI to browsers, and key names to the UI. `add_web_ui` adds the routes.
 
-Other clients than browsers get at `/` what was there before. If the page may only read, the guards
-of the port refuse the changes that it sends. They know it by its Referer: other clients are not
-bound.
+Clients other than browsers still get a 404 at `/`. If the UI is read-only, the guards of the port
+reject its writes. They recognize it by its Referer, so other clients are not restricted.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ _NOT_STORED: Final = b"Cache-Control: no-store\r\n"
 
 
 def add_web_ui(port: ClientPort, mode: str) -> None:
-    """Serve the page there, unless the mode is `off`."""
+    """Serve the web UI on this port, unless the mode is `off`."""
     if mode == OFF:
         return
     routes = WebUiRoutes(port, mode)
@@ -63,14 +62,14 @@ def add_web_ui(port: ClientPort, mode: str) -> None:
 
 
 class WebUiRoutes:
-    """Serves browsers, and the page itself."""
+    """The routes of the web UI."""
 
     def __init__(self, port: ClientPort, mode: str) -> None:
         self._port = port
         self._mode = mode.encode()
 
     def root(self, exchange: MemberConnection) -> None:
-        """Show browsers the page, and answer for all unknown paths."""
+        """Serve the UI to browsers, and a 404 for all unknown paths."""
         is_entrance = exchange.path in _ENTRANCES and exchange.method == b"GET"
         if is_entrance and b"text/html" in (exchange.field(b"accept") or b""):
             self._send(exchange, _INDEX)
@@ -90,7 +89,7 @@ class WebUiRoutes:
         exchange.respond(200, _HEADERS % _TYPES[name.rpartition(".")[2]], content)
 
     def login(self, exchange: MemberConnection) -> None:
-        """Tell whether name and password are those of a user: other refusals do not say."""
+        """Report whether the credentials are valid, which other rejections do not reveal."""
         access = self._port.access
 
         def callback(user: User | None) -> None:
@@ -121,7 +120,7 @@ class WebUiRoutes:
 
 
 def _wanted(query: bytes) -> NameQuery:
-    """The names that a query asks for. Raises ValueError."""
+    """Parse the query of a request for names. Raises ValueError."""
     from urllib.parse import parse_qs  # only where there is a page
 
     given = {name: values[0] for name, values in parse_qs(query, max_num_fields=MAX_FIELDS).items()}

@@ -2,8 +2,7 @@
 
 import pytest
 
-from kvraft.lib.http import limits
-from kvraft.lib.http.guards import Guards
+from kvraft.lib.http.guards import MAX_KNOWN_HOSTS, Guards
 
 
 @pytest.mark.parametrize(
@@ -32,9 +31,9 @@ def test_hosts(host, passes):
 
 def test_known_hosts_stay_bounded():
     guards = Guards()
-    for number in range(3 * limits.MAX_KNOWN_HOSTS):
+    for number in range(3 * MAX_KNOWN_HOSTS):
         guards.accepts_host(b"host%d" % number)
-    assert len(guards.known_hosts) <= limits.MAX_KNOWN_HOSTS
+    assert len(guards.known_hosts) <= MAX_KNOWN_HOSTS
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 import uvloop
 
-from kvraft.lib.http import user_gate as usergate
+from kvraft.lib.http import user_gate
 from kvraft.lib.http.user_gate import UserGate, open_netlink, with_gate
 
 OWNER = os.getuid() or 65534  # root would always be let in
@@ -49,8 +49,8 @@ def test_only_connections_of_the_user_are_admitted():
 def test_a_system_that_does_not_tell(monkeypatch):
     """All clients would be refused, with a wrong reason."""
     for number in (0, 99):  # another kind of netlink, which knows no connections, and none at all
-        monkeypatch.setattr(usergate, "_SOCK_DIAG", number)
-        with pytest.raises(usergate.NoUsersKnown):
+        monkeypatch.setattr(user_gate, "_SOCK_DIAG", number)
+        with pytest.raises(user_gate.NoUsersKnown):
             open_netlink()
 
 

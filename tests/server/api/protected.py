@@ -10,7 +10,6 @@ from kvraft.core.auth import model
 from kvraft.core.auth.model import Access, Role, User
 from kvraft.core.store.request import Op, Request
 from tests.server.api.fakes import FakeService
-from tests.server.api.wire import Answer, Client, Wire, answers, request
 
 PASSWORD = "p"
 HASH = bcrypt.hashpw(PASSWORD.encode(), bcrypt.gensalt(4, prefix=b"2a")).decode()
@@ -56,19 +55,3 @@ def protect(service: FakeService, on: bool = True) -> None:
         put_record(service, name, value)
     put_user(service, "root", "root")
     put_record(service, model.SWITCH, b"true" if on else b"false")
-
-
-def ask(
-    wire: Wire,
-    method: bytes,
-    target: bytes,
-    body: bytes | None = None,
-    *headers: bytes,
-    client: Client | None = None,
-) -> Answer:
-    """One request, and its answer once the threads have finished."""
-    client = client or wire.client()
-    client.send(request(method, target, body, *headers))
-    wire.loop.run()
-    (only,) = answers(client.take(), [0] if method == b"HEAD" else [])
-    return only

@@ -23,14 +23,14 @@ from tests.server.api.protected import (
     INSUFFICIENT,
     REFUSED,
     ROOT,
-    ask,
     basic,
     drop_role,
     protect,
     put_role,
     put_user,
 )
-from tests.server.api.wire import Wire, answer, answers, get, put, request
+from tests.server.api.wire import Wire
+from tests.support.raw_http import get, parse_responses, put, request
 
 CHEAP_NOBODY = bcrypt.hashpw(b"nobody", bcrypt.gensalt(4, prefix=b"2a"))
 
@@ -102,19 +102,19 @@ def test_refusals_on_keys(wire):
         basic("root"),
     ]
     for header in wrong:
-        refused = ask(wire, b"GET", b"/v2/keys/a", None, header)
+        refused = wire.request(b"GET", b"/v2/keys/a", None, header)
         assert (refused.status, refused.body) == (401, REFUSED), header
         assert refused.headers[b"X-Etcd-Index"] == b"0"
         assert refused.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
         assert refused.headers[b"Content-Type"] == b"application/json"
         assert b"WWW-Authenticate" not in refused.headers
-        head = ask(wire, b"HEAD", b"/v2/keys/a", None, header)
+        head = wire.request(b"HEAD", b"/v2/keys/a", None, header)
         assert (head.status, head.headers[b"X-Etcd-Index"]) == (401, b"0")
     for header in (ROOT, ROOT + b" ", ROOT.replace(b"Basic", b"bASIC")):
-        assert ask(wire, b"GET", b"/v2/keys/a", None, header).status == 404
+        assert wire.request(b"GET", b"/v2/keys/a", None, header).status == 404
     put_role(wire.service, "guest", ("/*",), ("/*",))
     for header in wrong:
-        status = ask(wire, b"GET", b"/v2/keys/a", None, header).status
+        status = wire.request(b"GET", b"/v2/keys/a", None, header).status
         no_credentials = header in wrong[:2]
         assert status == (404 if no_credentials else 401), "no fall-back to guest"
 
@@ -122,14 +122,14 @@ def test_refusals_on_keys(wire):
 def test_requests_are_parsed_before_credentials_are_looked_at(wire):
     protect(wire.service)
     for header in (b"X: y", basic("root:wrong"), b"Authorization: x"):
-        assert ask(wire, b"PATCH", b"/v2/keys/a", None, header).status == 405
-        assert ask(wire, b"OPTIONS", b"/v2/keys/a", None, header).status == 200
-        assert ask(wire, b"GET", b"/v2/keys//a", None, header).status == 301
-        assert b'"errorCode":209' in ask(wire, b"GET", b"/v2/keys/a?wait=x", None, header).body
-        bad = ask(wire, b"PUT", b"/v2/keys/a?prevIndex=x", b"value=1", header)
+        assert wire.request(b"PATCH", b"/v2/keys/a", None, header).status == 405
+        assert wire.request(b"OPTIONS", b"/v2/keys/a", None, header).status == 200
+        assert wire.request(b"GET", b"/v2/keys//a", None, header).status == 301
+        assert b'"errorCode":209' in wire.request(b"GET", b"/v2/keys/a?wait=x", None, header).body
+        bad = wire.request(b"PUT", b"/v2/keys/a?prevIndex=x", b"value=1", header)
         assert b'"errorCode":203' in bad.body
-        assert ask(wire, b"GET", b"/v2/keys/a", None, header).body == REFUSED
-        assert ask(wire, b"PUT", b"/v2/keys/a", b"value=1&ttl=5", header).body == REFUSED
+        assert wire.request(b"GET", b"/v2/keys/a", None, header).body == REFUSED
+        assert wire.request(b"PUT", b"/v2/keys/a", b"value=1&ttl=5", header).body == REFUSED
 
 
 def test_everything_else_is_open(wire):
@@ -142,8 +142,8 @@ def test_everything_else_is_open(wire):
         b"/v2/stats/store",
         b"/v2/stats/observers",
     ):
-        assert ask(wire, b"GET", path).status == 200
-        assert ask(wire, b"GET", path, None, basic("x:y")).status == 200
+        assert wire.request(b"GET", path).status == 200
+        assert wire.request(b"GET", path, None, basic("x:y")).status == 200
     for method, path in (
         (b"POST", b"/v2/members"),
         (b"PUT", b"/v2/members"),
@@ -152,12 +152,12 @@ def test_everything_else_is_open(wire):
         (b"DELETE", b"/v2/members/1"),
     ):
         for header in (b"X: y", basic("root:wrong"), basic("u:p"), b"Authorization: x"):
-            refused = ask(wire, method, path, b"x", header, b"Content-Type: text/plain")
+            refused = wire.request(method, path, b"x", header, b"Content-Type: text/plain")
             assert (refused.status, refused.body) == (401, INSUFFICIENT)
             assert b"X-Etcd-Cluster-Id" not in refused.headers
-        allowed = ask(wire, method, path, b"x", ROOT, b"Content-Type: text/plain")
+        allowed = wire.request(method, path, b"x", ROOT, b"Content-Type: text/plain")
         assert allowed.status in (204, 404, 405, 415)
-    assert ask(wire, b"PATCH", b"/v2/members").status == 405
+    assert wire.request(b"PATCH", b"/v2/members").status == 405
 
 
 # --- the whole table ---------------------------------------------------------------------------
@@ -229,7 +229,7 @@ def test_every_combination(wire, client, roles, caplog):
         headers = () if header is None else (header,)
         decoded = path.replace("%2F", "/").replace("%61", "a")
         was_file = is_file(wire.service, decoded)
-        status = ask(wire, method, target, body, *headers, client=client).status
+        status = wire.request(method, target, body, *headers, client=client).status
         write = method not in (b"GET", b"HEAD")
         removes_tree = method == b"DELETE" and recursive
         if method != b"POST" and (was_file or (write and not removes_tree)):
@@ -257,7 +257,7 @@ def asked_by_both(wire, read, write, *words):
         wire.service.store.apply(Request(Op.SET, b"/plain", b"secret"))
         wire.service.store.apply(Request(Op.SET, b"/tree/a", b"secret"))
         method, target, *body = words
-        statuses.add(ask(wire, method, target, *(body or (None,)), *headers).status)
+        statuses.add(wire.request(method, target, *(body or (None,)), *headers).status)
     return statuses
 
 
@@ -297,10 +297,10 @@ def test_a_slash_still_means_a_directory(wire):
     wire.service.store.apply(Request(Op.DELETE, b"/tree", recursive=True))
     wire.service.store.apply(Request(Op.SET, b"/tree", directory=True))
     put_role(wire.service, "guest", below, below)
-    assert ask(wire, b"DELETE", TREE + b"?dir=true").status == 401
-    assert ask(wire, b"DELETE", TREE + b"/?dir=true").status == 200
-    assert ask(wire, b"DELETE", TREE + b"/?recursive=true").status == 404
-    assert ask(wire, b"PUT", TREE + b"/", b"value=a+file").status == 401
+    assert wire.request(b"DELETE", TREE + b"?dir=true").status == 401
+    assert wire.request(b"DELETE", TREE + b"/?dir=true").status == 200
+    assert wire.request(b"DELETE", TREE + b"/?recursive=true").status == 404
+    assert wire.request(b"PUT", TREE + b"/", b"value=a+file").status == 401
 
 
 @pytest.mark.parametrize(
@@ -336,7 +336,7 @@ def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):
     missing = asked_by_both(wire, (), exact, b"PUT", b"/v2/keys/empty", b"prevExist=true&ttl=5")
     assert missing == {404}
     wire.service.store.apply(Request(Op.SET, b"/empty", directory=True))
-    assert ask(wire, b"DELETE", b"/v2/keys/empty?dir=true").status == 200
+    assert wire.request(b"DELETE", b"/v2/keys/empty?dir=true").status == 200
 
 
 # --- what it costs -----------------------------------------------------------------------------
@@ -358,17 +358,17 @@ def paths_on_the_long_way(wire, monkeypatch):
 def test_guests_with_permission_stay_on_the_quick_path(wire, client, monkeypatch):
     protect(wire.service)
     put_role(wire.service, "guest", ("/open/*",), ("/open/w*",))
-    client.ask(get(b"/v2/keys/open/a?quorum=true"))
+    client.round_trip(get(b"/v2/keys/open/a?quorum=true"))
     long_way = paths_on_the_long_way(wire, monkeypatch)
-    assert answer(client.ask(put(b"/v2/keys/open/w", b"value=1"))).status == 201
-    assert answer(client.ask(put(b"/v2/keys/open/w", b"value=1&prevExist=true"))).status == 200
-    assert answer(client.ask(get(b"/v2/keys/open/w"))).status == 200
-    assert answer(client.ask(get(b"/v2/keys/open/a?quorum=true"))).status == 404
+    assert client.request(put(b"/v2/keys/open/w", b"value=1")).status == 201
+    assert client.request(put(b"/v2/keys/open/w", b"value=1&prevExist=true")).status == 200
+    assert client.request(get(b"/v2/keys/open/w")).status == 200
+    assert client.request(get(b"/v2/keys/open/a?quorum=true")).status == 404
     assert long_way == []
-    assert answer(client.ask(put(b"/v2/keys/open/r", b"value=1"))).status == 401
-    assert answer(client.ask(put(b"/v2/keys/open/r", b"value=1&ttl=5"))).status == 401
-    assert answer(client.ask(get(b"/v2/keys/other"))).status == 401
-    assert answer(client.ask(get(b"/v2/keys/other?quorum=true"))).status == 401
+    assert client.request(put(b"/v2/keys/open/r", b"value=1")).status == 401
+    assert client.request(put(b"/v2/keys/open/r", b"value=1&ttl=5")).status == 401
+    assert client.request(get(b"/v2/keys/other")).status == 401
+    assert client.request(get(b"/v2/keys/other?quorum=true")).status == 401
     assert len(long_way) == 4
 
 
@@ -377,10 +377,10 @@ def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
     put_user(wire.service, "u", "r")
     put_role(wire.service, "r", ("/r/*",), ("/r/*", "/w"))
     user = basic("u:p")
-    assert ask(wire, b"PUT", b"/v2/keys/r/a", b"value=1", user, client=client).status == 201
+    assert wire.request(b"PUT", b"/v2/keys/r/a", b"value=1", user, client=client).status == 201
     for query in (b"quorum=true", b"recursive=true"):  # a process parses each once
         path = b"/v2/keys/r/a?" + query
-        assert ask(wire, b"GET", path, None, user, client=client).status == 200
+        assert wire.request(b"GET", path, None, user, client=client).status == 200
     long_way = paths_on_the_long_way(wire, monkeypatch)
     for method, path, body, status in (
         (b"GET", b"/v2/keys/r/a", None, 200),
@@ -389,27 +389,27 @@ def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
         (b"PUT", b"/v2/keys/r/a", b"value=2", 200),
         (b"PUT", b"/v2/keys/w", b"value=2&prevExist=false", 201),
     ):
-        assert answer(client.ask(request(method, path, body, user))).status == status, path
+        assert client.request(request(method, path, body, user)).status == status, path
     assert long_way == []
     for path, others in ((b"/v2/keys/w", user), (b"/v2/keys/r/a", basic("u:x"))):
-        assert ask(wire, b"GET", path, None, others, client=client).status == 401
+        assert wire.request(b"GET", path, None, others, client=client).status == 401
     put_user(wire.service, "u", "s")
-    assert ask(wire, b"GET", b"/v2/keys/r/a", None, user, client=client).status == 401
-    assert answer(client.ask(get(b"/v2/keys/r/a"))).status == 401, "no credentials are kept"
+    assert wire.request(b"GET", b"/v2/keys/r/a", None, user, client=client).status == 401
+    assert client.request(get(b"/v2/keys/r/a")).status == 401, "no credentials are kept"
     assert len(long_way) == 4
 
 
 def test_without_auth_no_permission_is_checked(wire, client, monkeypatch):
     protect(wire.service, on=False)
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
+    assert client.request(get(b"/v2/keys/a")).status == 404
     assert not wire.port.auth.guarded
-    for name in ("admit", "passes_guest", "_require_root"):
+    for name in ("admit", "allows_guest", "_require_root"):
         monkeypatch.delattr(type(wire.port.access), name)
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
-    assert answer(client.ask(put(b"/v2/keys/a", b"value=1"))).status == 201
-    assert ask(wire, b"GET", b"/v2/keys/a", None, basic("x:y"), client=client).status == 200
-    assert ask(wire, b"DELETE", b"/v2/keys/a", client=client).status == 200
-    assert ask(wire, b"DELETE", b"/v2/members/zz", client=client).status == 404
+    assert client.request(get(b"/v2/keys/a")).status == 404
+    assert client.request(put(b"/v2/keys/a", b"value=1")).status == 201
+    assert wire.request(b"GET", b"/v2/keys/a", None, basic("x:y"), client=client).status == 200
+    assert wire.request(b"DELETE", b"/v2/keys/a", client=client).status == 200
+    assert wire.request(b"DELETE", b"/v2/members/zz", client=client).status == 404
 
 
 def test_a_password_is_checked_once(wire, client, monkeypatch):
@@ -422,11 +422,11 @@ def test_a_password_is_checked_once(wire, client, monkeypatch):
 
     monkeypatch.setattr(passwords_module, "_matches", noted)
     for _ in range(5):
-        assert ask(wire, b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
+        assert wire.request(b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
     assert checks == [b"p"]
-    assert answer(client.ask(request(b"GET", b"/v2/keys/a", None, ROOT))).status == 404, "at once"
+    assert client.request(request(b"GET", b"/v2/keys/a", None, ROOT)).status == 404, "at once"
     put_user(wire.service, "root", "other")
-    assert ask(wire, b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
+    assert wire.request(b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
     assert checks == [b"p"], "the hash is the same"
 
 
@@ -439,7 +439,7 @@ def test_statistics_count_lookups_of_users_and_roles(wire, client):
 
     def counted(path, *headers):
         before = stats.gets_success, stats.gets_fail
-        ask(wire, b"PUT", path, b"value=1", *headers, client=client)
+        wire.request(b"PUT", path, b"value=1", *headers, client=client)
         return stats.gets_success - before[0], stats.gets_fail - before[1]
 
     assert counted(b"/v2/keys/r", basic("u:p")) == (3, 1)  # user, two roles; one is missing
@@ -464,9 +464,9 @@ def test_refusals_are_logged(wire, caplog):
         basic("u:p"),
         b"Authorization: Basic " + base64.b64encode(b"\xff\n:p"),
     ):
-        ask(wire, b"GET", b"/v2/keys/k", None, header)
-    ask(wire, b"DELETE", b"/v2/auth/enable", None, basic("u:p"))
-    ask(wire, b"DELETE", b"/v2/members/1", None, b"Authorization: x")
+        wire.request(b"GET", b"/v2/keys/k", None, header)
+    wire.request(b"DELETE", b"/v2/auth/enable", None, basic("u:p"))
+    wire.request(b"DELETE", b"/v2/members/1", None, b"Authorization: x")
     assert [(record.levelno, record.getMessage()) for record in caplog.records] == [
         (30, "auth: no authorization provided, checking guest access"),
         (30, "auth: invalid access for unauthenticated user on resource /k."),
@@ -484,12 +484,12 @@ def test_refusals_are_logged(wire, caplog):
 def test_lines_about_long_names_and_keys_are_short(wire, caplog):
     protect(wire.service)
     name, path = "n" * 10_000, b"/v2/keys/" + b"k" * 10_000
-    ask(wire, b"GET", b"/v2/keys/k", None, basic(f"{name}:p"))
-    ask(wire, b"GET", path)
+    wire.request(b"GET", b"/v2/keys/k", None, basic(f"{name}:p"))
+    wire.request(b"GET", path)
     put_user(wire.service, name, "r")
-    ask(wire, b"GET", path, None, basic(f"{name}:wrong"))
-    ask(wire, b"GET", path, None, basic(f"{name}:p"))
-    ask(wire, b"DELETE", b"/v2/auth/enable", None, basic(f"{name}:p"))
+    wire.request(b"GET", path, None, basic(f"{name}:wrong"))
+    wire.request(b"GET", path, None, basic(f"{name}:p"))
+    wire.request(b"DELETE", b"/v2/auth/enable", None, basic(f"{name}:p"))
     lines = [record.getMessage() for record in caplog.records]
     named, key = "n" * SHOWN_TEXT_BYTES + "...", "/" + "k" * (SHOWN_TEXT_BYTES - 1) + "..."
     assert lines == [
@@ -506,10 +506,10 @@ def test_guests_are_mentioned_once_a_second(wire, client, caplog):
     protect(wire.service)
     put_role(wire.service, "guest", ("/*",))
     for _ in range(10):
-        client.ask(get(b"/v2/keys/a"))
+        client.round_trip(get(b"/v2/keys/a"))
     assert len(caplog.records) == 1
     wire.loop.now += 1
-    client.ask(get(b"/v2/keys/a"))
+    client.round_trip(get(b"/v2/keys/a"))
     assert len(caplog.records) == 2
 
 
@@ -534,17 +534,17 @@ def test_requests_wait_until_the_member_knows_whether_auth_is_on(wire):
         request(b"POST", b"/v2/members", b"{}", b"Content-Type: application/json"),
     ]
     for client, data in zip(clients, requests, strict=True):
-        assert client.ask(data) == b""
+        assert client.round_trip(data) == b""
     switch = wire.client()
-    assert switch.ask(get(b"/v2/auth/enable")) == b""
+    assert switch.round_trip(get(b"/v2/auth/enable")) == b""
     wire.loop.advance(0.5)
     protect(wire.service)  # the rest of the log is applied
     wire.service.cluster_version = version
     index = wire.service.store.index
     wire.service.ready = True
     wire.loop.advance(0.1)
-    assert [answer(client.take()).status for client in clients] == [401] * 8
-    assert answer(switch.take()).body == b'{"enabled":true}\n'
+    assert [client.response().status for client in clients] == [401] * 8
+    assert switch.response().body == b'{"enabled":true}\n'
     assert wire.service.store.index == index
 
 
@@ -555,12 +555,12 @@ def test_members_that_never_get_to_know_refuse(wire):
     members.send(request(b"DELETE", b"/v2/members/1"))
     switch.send(get(b"/v2/auth/enable"))
     wire.loop.advance(START_WAIT_S + 1)
-    late = answer(key.take())
+    late = key.response()
     assert late.status == 500
     assert b'"errorCode":300' in late.body
     assert b"etcdserver: request timed out" in late.body
     for client in (members, switch):
-        refused = answer(client.take())
+        refused = client.response()
         assert (refused.status, refused.body) == (500, b'{"message":"Internal Server Error"}')
 
 
@@ -568,30 +568,30 @@ def test_auth_that_is_switched_on_counts_from_the_next_request(wire, client):
     protect(wire.service, on=False)
     watcher = wire.client()
     watcher.send(get(b"/v2/keys/?recursive=true&wait=true&stream=true"))
-    assert answer(client.ask(put(b"/v2/keys/a", b"value=1"))).status == 201
+    assert client.request(put(b"/v2/keys/a", b"value=1")).status == 201
     protect(wire.service)
-    assert answer(client.ask(put(b"/v2/keys/a", b"value=2"))).status == 401
-    assert ask(wire, b"PUT", b"/v2/keys/a", b"value=3", ROOT).status == 200
+    assert client.request(put(b"/v2/keys/a", b"value=2")).status == 401
+    assert wire.request(b"PUT", b"/v2/keys/a", b"value=3", ROOT).status == 200
     assert watcher.take().count(b'"action":"set"') == 2, "a watch is checked when it starts"
-    assert answer(wire.client().ask(get(b"/v2/keys/?wait=true"))).status == 401
+    assert wire.client().request(get(b"/v2/keys/?wait=true")).status == 401
     put_role(wire.service, "guest", ("/*",))
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 200
-    assert answer(client.ask(put(b"/v2/keys/a", b"value=2"))).status == 401
+    assert client.request(get(b"/v2/keys/a")).status == 200
+    assert client.request(put(b"/v2/keys/a", b"value=2")).status == 401
     drop_role(wire.service, "guest")
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 401
+    assert client.request(get(b"/v2/keys/a")).status == 401
     protect(wire.service, on=False)
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 200
-    assert ask(wire, b"GET", b"/v2/keys/a", None, basic("root:wrong")).status == 200
+    assert client.request(get(b"/v2/keys/a")).status == 200
+    assert wire.request(b"GET", b"/v2/keys/a", None, basic("root:wrong")).status == 200
 
 
 def test_a_received_snapshot_may_switch_it_on(wire, client):
     protect(wire.service, on=False)
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 404
+    assert client.request(get(b"/v2/keys/a")).status == 404
     other = FakeService()
     protect(other)
     old, wire.service.store = wire.service.store, Store.restore(other.store.snapshot().chunks(100))
     wire.service.store.take_over(old)
-    assert answer(client.ask(get(b"/v2/keys/a"))).status == 401
+    assert client.request(get(b"/v2/keys/a")).status == 401
 
 
 @pytest.mark.parametrize(
@@ -609,7 +609,7 @@ def test_users_and_roles_may_change_while_a_password_is_checked(wire, client, ch
     client.send(request(b"GET", b"/v2/keys/a", None, basic("u:p")))
     change(wire.service)
     wire.loop.run()
-    assert answer(client.take()).status == status
+    assert client.response().status == status
 
 
 def test_a_client_that_leaves_while_its_password_is_checked(wire, client):
@@ -632,7 +632,7 @@ def test_pipelined_requests_are_answered_in_order(wire, client):
         + get(b"/v2/keys/a")
     )
     wire.loop.run()
-    assert [only.status for only in answers(client.take())] == [201, 200, 401, 401, 200]
+    assert [only.status for only in parse_responses(client.take())] == [201, 200, 401, 401, 200]
 
 
 def test_a_flood_of_guesses_delays_no_other_client(wire, client):
@@ -641,14 +641,14 @@ def test_a_flood_of_guesses_delays_no_other_client(wire, client):
     put_role(wire.service, "guest", ("/open",))
     for number in range(0, 100, 2):
         put_user(wire.service, f"u{number}", "root")
-    assert ask(wire, b"GET", b"/v2/keys/a", None, ROOT).status == 404
+    assert wire.request(b"GET", b"/v2/keys/a", None, ROOT).status == 404
     guessing = [wire.client() for _ in range(100)]
     for number, each in enumerate(guessing):
         each.send(request(b"GET", b"/v2/keys/a", None, basic(f"u{number}:guess")))
     assert wire.port.access.passwords.jobs == MAX_PASSWORD_JOBS_PER_OWNER
-    assert answer(client.ask(request(b"PUT", b"/v2/keys/a", b"value=1", ROOT))).status == 201
-    assert answer(client.ask(get(b"/v2/keys/open"))).status == 404
+    assert client.request(request(b"PUT", b"/v2/keys/a", b"value=1", ROOT)).status == 201
+    assert client.request(get(b"/v2/keys/open")).status == 404
     wire.loop.run()
-    checked = [answer(each.take()).status for each in guessing]
+    checked = [each.response().status for each in guessing]
     refused = len(guessing) - MAX_PASSWORD_JOBS_PER_OWNER
     assert checked == [401] * MAX_PASSWORD_JOBS_PER_OWNER + [503] * refused

@@ -8,14 +8,15 @@ import pytest
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api import password as passwords_module
 from kvraft.server.api.auth import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
-from tests.server.api.protected import INSUFFICIENT, ROOT, ask, basic, protect, put_role, put_user
-from tests.server.api.wire import Answer, Wire
+from tests.server.api.protected import INSUFFICIENT, ROOT, basic, protect, put_role, put_user
+from tests.server.api.wire import Wire
+from tests.support.raw_http import Response
 
 JSON_TYPE = b"Content-Type: application/json"
 ROOT_ROLE = b'{"role":"root","permissions":{"kv":{"read":["/*"],"write":["/*"]}}}'
 GUEST_ROLE = ROOT_ROLE.replace(b"root", b"guest")
 
-Send = Callable[..., Answer]
+Send = Callable[..., Response]
 
 
 @pytest.fixture
@@ -31,7 +32,9 @@ def send(wire):
     def asked(method, path, body=None, *headers):
         data = None if body is None else body.encode()
         given = (JSON_TYPE, *headers) if body is not None else headers
-        return ask(wire, method.encode(), b"/v2/auth" + path.encode(), data, *given, client=client)
+        return wire.request(
+            method.encode(), b"/v2/auth" + path.encode(), data, *given, client=client
+        )
 
     return asked
 
@@ -208,7 +211,7 @@ def test_names_that_are_no_text(send):
 
 @pytest.mark.parametrize("content_type", [b"Content-Type: text/plain", b"Content-Type: x; ="])
 def test_the_content_type_is_not_looked_at(wire, content_type):
-    made = ask(wire, b"PUT", b"/v2/auth/roles/r", b'{"role":"r"}', content_type)
+    made = wire.request(b"PUT", b"/v2/auth/roles/r", b'{"role":"r"}', content_type)
     assert made.status == 201
 
 
@@ -235,15 +238,15 @@ def test_changes_that_the_cluster_does_not_make(wire, send, caplog):
 def test_too_many_at_once(wire, monkeypatch):
     monkeypatch.setattr(passwords_module, "MAX_PASSWORD_JOBS", 0)
     document = b'{"user":"u","password":"p"}'
-    busy = ask(wire, b"PUT", b"/v2/auth/users/u", document, JSON_TYPE)
+    busy = wire.request(b"PUT", b"/v2/auth/users/u", document, JSON_TYPE)
     assert busy.status == 503
     assert b"try again" in busy.body
     protect(wire.service)
-    assert ask(wire, b"GET", b"/v2/auth/users", None, ROOT).status == 503
-    key = ask(wire, b"GET", b"/v2/keys/a", None, ROOT)
+    assert wire.request(b"GET", b"/v2/auth/users", None, ROOT).status == 503
+    key = wire.request(b"GET", b"/v2/keys/a", None, ROOT)
     assert key.status == 503
     assert json.loads(key.body)["errorCode"] == 300
-    assert ask(wire, b"GET", b"/v2/auth/users").status == 401
+    assert wire.request(b"GET", b"/v2/auth/users").status == 401
 
 
 def test_long_lists_are_made_in_a_thread(wire, send):

@@ -5,7 +5,7 @@ import pytest
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.backup import MAX_BACKUPS
-from tests.server.api.wire import answer, answers, get, request
+from tests.support.raw_http import get, parse_response, parse_responses, request
 
 PATH = b"/v2/admin/backup"
 WHOLE = b"head" + b"x" * 100_000 + b"end"
@@ -19,7 +19,7 @@ def ask(wire, client, data):
 
 @pytest.mark.parametrize("query", [b"", b"?quorum=true", b"?quorum=false"])
 def test_a_backup_is_streamed(wire, client, query):
-    found = answer(ask(wire, client, get(PATH + query)))
+    found = parse_response(ask(wire, client, get(PATH + query)))
     assert (found.status, found.body) == (200, WHOLE)
     assert found.headers[b"Content-Type"] == b"application/octet-stream"
     assert found.headers[b"Content-Disposition"] == b'attachment; filename="x.backup"'
@@ -27,7 +27,7 @@ def test_a_backup_is_streamed(wire, client, query):
     assert found.headers[b"X-Etcd-Index"] == b"%d" % wire.service.store.index
     assert (found.headers[b"X-Raft-Index"], found.headers[b"X-Raft-Term"]) == (b"17", b"3")
     assert [backup.closed for backup in wire.service.backups] == [1]
-    assert answer(ask(wire, client, get(b"/version"))).status == 200
+    assert parse_response(ask(wire, client, get(b"/version"))).status == 200
 
 
 def test_an_old_client_gets_bare_bytes_and_an_end(wire, client):
@@ -45,7 +45,7 @@ def test_a_backup_pauses_while_the_client_does_not_read(wire, client):
     assert backup.taken == 1
     client.connection.resume_writing()
     wire.loop.run()
-    assert answer(client.take()).body == WHOLE
+    assert client.response().body == WHOLE
 
 
 def test_hanging_up_lets_go_of_the_view(wire, client):
@@ -62,19 +62,19 @@ def test_the_number_at_a_time_is_bounded(wire):
     for client in clients:
         client.send(get(PATH))
         client.connection.pause_writing()
-    refused = answer(clients[-1].take())
+    refused = clients[-1].response()
     assert refused.status == 503
     assert b"2 backups are being sent already" in refused.body
     assert refused.headers[b"Retry-After"] == b"5"
     clients[0].hang_up()
-    assert answer(ask(wire, wire.client(), get(PATH))).body == WHOLE
+    assert parse_response(ask(wire, wire.client(), get(PATH))).body == WHOLE
 
 
 def test_head_and_methods(wire, client):
-    (head,) = answers(ask(wire, client, request(b"HEAD", PATH)), [0])
+    (head,) = parse_responses(ask(wire, client, request(b"HEAD", PATH)), [0])
     assert head.headers[b"X-Raft-Index"] == b"17"
     assert [backup.closed for backup in wire.service.backups] == [1]
-    refused = answer(ask(wire, client, request(b"PUT", PATH)))
+    refused = parse_response(ask(wire, client, request(b"PUT", PATH)))
     assert (refused.status, refused.headers[b"Allow"]) == (405, b"GET,HEAD")
 
 
@@ -84,10 +84,10 @@ def test_a_quorum_backup_waits_for_the_cluster(wire, client):
     assert wire.service.backups == []
     wire.service.held_barriers[0](None)
     wire.loop.run()
-    assert answer(client.take()).body == WHOLE
+    assert client.response().body == WHOLE
     wire.service.held_barriers = None
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
-    refused = answer(ask(wire, client, get(PATH + b"?quorum=true")))
+    refused = parse_response(ask(wire, client, get(PATH + b"?quorum=true")))
     assert (refused.status, refused.body) == (503, b'{"message":"etcdserver: request timed out"}')
 
 
@@ -96,14 +96,14 @@ def test_a_member_that_has_not_caught_up_sends_it_later(wire, client):
     assert ask(wire, client, get(PATH)) == b""
     wire.service.ready = True
     wire.loop.advance(0.2)
-    assert answer(client.take()).body == WHOLE
+    assert client.response().body == WHOLE
 
 
 def test_with_auth_a_backup_is_for_root(wire, client):
     wire.service.store.apply(Request(Op.PUT_RECORD, b"/2/enabled", b"true"))
-    assert answer(ask(wire, client, get(PATH))).status == 401
+    assert parse_response(ask(wire, client, get(PATH))).status == 401
     assert wire.service.backups == []
 
 
 def test_parameters_are_those_of_the_keys(wire, client):
-    assert answer(ask(wire, client, get(PATH + b"?quorum=x"))).status == 400
+    assert parse_response(ask(wire, client, get(PATH + b"?quorum=x"))).status == 400

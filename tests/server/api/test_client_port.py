@@ -5,12 +5,12 @@ from asyncio import selector_events
 
 from kvraft.core.store.request import Op, Request
 from kvraft.lib import limits as shared_limits
-from kvraft.lib.http import limits as http_limits
+from kvraft.lib.http import slots
 from kvraft.lib.http.slots import connection_cap
 from kvraft.server.http.connection import MAX_HEAD_BYTES
-from tests.server.api.serving import closed, serving
-from tests.server.api.wire import answer, answers, get, put
+from tests.server.api.serving import serving
 from tests.support.loops import each_loop, until
+from tests.support.raw_http import get, parse_response, parse_responses, put
 
 KEY = b"/v2/keys/a"
 
@@ -18,31 +18,31 @@ KEY = b"/v2/keys/a"
 @each_loop
 async def test_requests_and_drain():
     async with serving() as it:
-        reader, writer = await it.connect()
-        writer.write(put(KEY, b"value=1") + get(KEY) * 100 + get(KEY, b"Connection: close"))
-        data = await reader.read(-1)
-        assert [each.status for each in answers(data)] == [201] + [200] * 101
-        reader, writer = await it.connect()
-        writer.write(get(KEY + b"?wait=true"))
-        head = await reader.readuntil(b"\r\n\r\n")
+        client = await it.connect()
+        client.writer.write(put(KEY, b"value=1") + get(KEY) * 100 + get(KEY, b"Connection: close"))
+        data = await client.reader.read(-1)
+        assert [each.status for each in parse_responses(data)] == [201] + [200] * 101
+        client = await it.connect()
+        client.writer.write(get(KEY + b"?wait=true"))
+        head = await client.reader.readuntil(b"\r\n\r\n")
         await it.port.drain(5)
         assert not it.port.connections
         assert b"Transfer-Encoding: chunked" in head
-        assert await reader.read(-1) == b""  # not even the end of the answer
+        assert await client.reader.read(-1) == b""  # not even the end of the answer
 
 
 @each_loop
 async def test_a_draining_port_answers_a_last_request():
     """Else a planned restart leaves every busy client in doubt about a write."""
     async with serving() as it:
-        reader, writer = await it.connect()
+        client = await it.connect()
         for _ in range(3):  # what comes again takes a shorter way
-            writer.write(put(KEY, b"value=1"))
-            assert b"Connection" not in await reader.read(1 << 16)
+            client.writer.write(put(KEY, b"value=1"))
+            assert b"Connection" not in await client.reader.read(1 << 16)
         draining = asyncio.ensure_future(it.port.drain(5))
         await asyncio.sleep(0)
-        writer.write(put(KEY, b"value=2"))
-        last = answer(await reader.read(-1))
+        client.writer.write(put(KEY, b"value=2"))
+        last = parse_response(await client.reader.read(-1))
         assert (last.status, last.headers[b"Connection"]) == (200, b"close")
         await draining
 
@@ -62,33 +62,33 @@ async def test_a_listing_waits_for_its_reader(monkeypatch):
         for name in range(3000):
             key = b"/a/%d" % name
             it.service.commit(Request(Op.SET, key, b"x" * 10_000), lambda _: None)
-        reader, writer = await it.connect()
-        writer.write(get(b"/v2/keys/?recursive=true", b"Connection: close"))
+        client = await it.connect()
+        client.writer.write(get(b"/v2/keys/?recursive=true", b"Connection: close"))
         await until(lambda: any(each.paused for each in it.port.connections))
         (connection,) = it.port.connections
         for _ in range(1000):
             await asyncio.sleep(0)
         assert connection.transport.get_write_buffer_size() < 15_000_000
-        assert len(answer(await reader.read(-1)).body) > 30_000_000
+        assert len(parse_response(await client.reader.read(-1)).body) > 30_000_000
 
 
 @each_loop
 async def test_refusals_reach_clients_that_are_still_sending():
     async with serving() as it:
-        reader, writer = await it.connect()
-        writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * (MAX_HEAD_BYTES + 300_000))
-        assert (await reader.read(-1)).startswith(b"HTTP/1.1 431 ")
+        client = await it.connect()
+        client.writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * (MAX_HEAD_BYTES + 300_000))
+        assert (await client.reader.read(-1)).startswith(b"HTTP/1.1 431 ")
 
 
 @each_loop
 async def test_hanging_up_is_noticed_at_once():
     async with serving() as it:
         for stream in (b"", b"&stream=true"):
-            reader, writer = await it.connect()
-            writer.write(get(KEY + b"?wait=true" + stream))
-            await reader.readuntil(b"\r\n\r\n")
+            client = await it.connect()
+            client.writer.write(get(KEY + b"?wait=true" + stream))
+            await client.reader.readuntil(b"\r\n\r\n")
             assert it.service.store.hub.count == 1
-            await closed(writer)
+            await client.close()
             await until(lambda: not it.port.connections)
             assert it.service.store.hub.count == 0
 
@@ -96,7 +96,7 @@ async def test_hanging_up_is_noticed_at_once():
 def test_the_sweep_takes_turns(wire, monkeypatch):
     monkeypatch.setattr("kvraft.lib.http.slots.SWEEP_SLICE", 10)
     clients = [wire.client() for _ in range(35)]
-    wire.loop.now += http_limits.IDLE_TIMEOUT_S + 1
+    wire.loop.now += slots.IDLE_TIMEOUT_S + 1
     wire.port.start()
     assert sum(client.over for client in clients) == 10
     assert wire.loop.run() == 3
@@ -105,12 +105,12 @@ def test_the_sweep_takes_turns(wire, monkeypatch):
 
 def test_the_date_is_refreshed(wire, monkeypatch):
     wire.port.start()
-    monkeypatch.setattr("kvraft.server.api.client_port.http_date", lambda: "later")
+    monkeypatch.setattr("kvraft.server.http.port.http_date", lambda: "later")
     client = wire.client()
-    assert answer(client.ask(get(b"/version"))).headers[b"Date"] != b"later"
+    assert client.request(get(b"/version")).headers[b"Date"] != b"later"
     wire.loop.advance(1.1)
     for target in (b"/version", KEY, b"/v2/keys/"):
-        assert answer(client.ask(get(target))).headers[b"Date"] == b"later"
+        assert client.request(get(target)).headers[b"Date"] == b"later"
 
 
 def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):

@@ -4,7 +4,8 @@ import pytest
 
 from kvraft.core.store.request import Op, Request
 from kvraft.lib.http.guards import Guards
-from tests.server.api.wire import Wire, answer, get, request
+from tests.server.api.wire import Wire
+from tests.support.raw_http import get, parse_response, request
 
 KEY = b"/v2/keys/a"
 PAGE = b"http://a.example"
@@ -20,7 +21,7 @@ def wire_for(*origins):
 
 def granted(data):
     """The origin that an answer lets in; all three headers come together, before all others."""
-    headers = answer(data).headers
+    headers = parse_response(data).headers
     if not any(name.startswith(b"Access-Control-") for name in headers):
         return None
     assert list(headers)[:3] == [
@@ -51,9 +52,11 @@ ANSWERS = {
 
 @pytest.mark.parametrize("data", ANSWERS.values(), ids=ANSWERS)
 def test_every_answer_carries_the_headers(data):
-    assert granted(wire_for("http://a.example").client().ask(data)) == PAGE
-    assert granted(wire_for("*").client().ask(data)) == b"*"
-    assert granted(wire_for("http://b.example", "http://a.example").client().ask(data)) == PAGE
+    assert granted(wire_for("http://a.example").client().round_trip(data)) == PAGE
+    assert granted(wire_for("*").client().round_trip(data)) == b"*"
+    assert (
+        granted(wire_for("http://b.example", "http://a.example").client().round_trip(data)) == PAGE
+    )
 
 
 @pytest.mark.parametrize(
@@ -62,25 +65,25 @@ def test_every_answer_carries_the_headers(data):
     ids=["wait", "stream", "head"],
 )
 def test_heads_of_unfinished_answers_carry_the_headers(data):
-    head = wire_for("*").client().ask(data).partition(b"\r\n\r\n")[0]
+    head = wire_for("*").client().round_trip(data).partition(b"\r\n\r\n")[0]
     assert b"Access-Control-Allow-Origin: *" in head.split(b"\r\n")
 
 
 def test_with_a_star_they_do_not_depend_on_the_origin():
     client = wire_for("*").client()
     for asked in (get(KEY), get(KEY), request(b"PUT", KEY, b"value=1"), get(KEY + b"?quorum=true")):
-        assert granted(client.ask(asked)) == b"*"
+        assert granted(client.round_trip(asked)) == b"*"
 
 
 def test_caches_are_told_where_the_origin_decides():
     listed = wire_for("http://a.example").client()
     for origin in ((), (b"Origin: " + PAGE,), (b"Origin: http://b.example",)):
         for ask in (get(KEY, *origin), get(b"/version", *origin), get(KEY, *origin)):
-            assert answer(listed.ask(ask)).headers[b"Vary"] == b"Origin"
+            assert listed.request(ask).headers[b"Vary"] == b"Origin"
     for same_for_all in (wire_for("*").client(), wire_for().client()):
         for _ in range(2):
-            assert b"Vary" not in answer(same_for_all.ask(get(KEY, b"Origin: " + PAGE))).headers
-            assert b"Vary" not in answer(same_for_all.ask(get(KEY))).headers
+            assert b"Vary" not in same_for_all.request(get(KEY, b"Origin: " + PAGE)).headers
+            assert b"Vary" not in same_for_all.request(get(KEY)).headers
 
 
 def test_pages_that_are_not_listed_change_nothing():
@@ -91,9 +94,9 @@ def test_pages_that_are_not_listed_change_nothing():
         request(b"DELETE", KEY, None, b"Origin: http://evil.example"),
         request(b"POST", KEY, b"value=9", b"Origin: null"),
     ):
-        got = client.ask(data)
-        assert answer(got).status == 403
+        got = client.round_trip(data)
+        assert parse_response(got).status == 403
         assert granted(got) is None
-    assert b'"value":"1"' in client.ask(get(KEY, b"Origin: http://evil.example"))
+    assert b'"value":"1"' in client.round_trip(get(KEY, b"Origin: http://evil.example"))
     own = request(b"PUT", KEY, b"value=2", b"Origin: http://localhost")
-    assert answer(client.ask(own)).status == 200
+    assert client.request(own).status == 200

@@ -7,7 +7,7 @@ from kvraft.core.store import limits
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.keys import put_request
 from kvraft.server.api.params import Params
-from tests.server.api.wire import answer, answers, get, put, request
+from tests.support.raw_http import get, parse_responses, put, request
 
 KEY = b"/v2/keys/a"
 
@@ -73,14 +73,14 @@ def test_operations_that_requests_propose(wire, client, data, expected):
 
 
 def test_answers_to_writes(client):
-    created = answer(client.ask(put(KEY, b"value=1")))
+    created = client.request(put(KEY, b"value=1"))
     assert (created.status, created.headers[b"X-Etcd-Index"]) == (201, b"4")
-    again = answer(client.ask(put(KEY, b"value=2")))
+    again = client.request(put(KEY, b"value=2"))
     assert (again.status, again.headers[b"X-Etcd-Index"]) == (200, b"5")
     assert b'"prevNode":{"key":"/a","value":"1"' in again.body
-    silent = answer(client.ask(put(KEY, b"value=3&noValueOnSuccess=true")))
+    silent = client.request(put(KEY, b"value=3&noValueOnSuccess=true"))
     assert (silent.status, silent.body) == (200, b'{"action":"set"}\n')
-    gone = answer(client.ask(request(b"DELETE", KEY + b"?noValueOnSuccess=true")))
+    gone = client.request(request(b"DELETE", KEY + b"?noValueOnSuccess=true"))
     assert b'"prevNode":{"key":"/a","value":"3"' in gone.body
 
 
@@ -100,10 +100,10 @@ def test_answers_to_writes(client):
     ],
 )
 def test_errors(client, data, status, code, index):
-    client.ask(put(b"/v2/keys/file", b"value=1"))
-    client.ask(put(b"/v2/keys/dir/x", b"value=1"))
-    client.ask(put(b"/v2/keys/dir/y", b"value=1"))
-    refused = answer(client.ask(data))
+    client.round_trip(put(b"/v2/keys/file", b"value=1"))
+    client.round_trip(put(b"/v2/keys/dir/x", b"value=1"))
+    client.round_trip(put(b"/v2/keys/dir/y", b"value=1"))
+    refused = client.request(data)
     assert refused.status == status
     assert refused.body.startswith(b'{"errorCode":%d,"message":"' % code)
     assert refused.body.endswith(b',"index":%b}\n' % index)
@@ -115,13 +115,13 @@ def test_errors(client, data, status, code, index):
 def test_errors_of_the_cluster(wire, client):
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
     for data in (put(KEY, b"value=1"), get(KEY + b"?quorum=true")):
-        refused = answer(client.ask(data))
+        refused = client.request(data)
         assert refused.status == 500
         assert refused.body == (
             b'{"errorCode":300,"message":"Raft Internal Error",'
             b'"cause":"etcdserver: request timed out","index":0}\n'
         )
-    assert answer(client.ask(get(KEY))).status == 404, "a plain read needs nobody"
+    assert client.request(get(KEY)).status == 404, "a plain read needs nobody"
 
 
 def test_quorum_reads_wait_for_the_barrier(wire, client):
@@ -131,21 +131,23 @@ def test_quorum_reads_wait_for_the_barrier(wire, client):
     wire.service.commit(Request(Op.SET, b"/a", b"1"), lambda _: None)
     (done,) = wire.service.held_barriers
     done(None)
-    assert b'"value":"1"' in answer(client.take()).body
+    assert b'"value":"1"' in client.response().body
     client.send(request(b"HEAD", KEY + b"?quorum=true"))
-    (head,) = answers(client.take(), heads=[0])
+    (head,) = parse_responses(client.take(), heads=[0])
     assert head.status == 200, "HEAD reads locally all the same"
 
 
 def test_every_valid_request_looks_at_the_auth_switch(wire, client):
     stats = wire.service.store.stats
     before = stats.gets_fail
-    client.ask(put(KEY, b"value=1") + put(KEY + b"?dir=0", b"value=1") + get(KEY))
-    client.ask(get(KEY + b"?sorted=1") + request(b"DELETE", KEY) + request(b"POST", KEY, b""))
-    client.ask(get(KEY + b"?wait=true"))
+    client.round_trip(put(KEY, b"value=1") + put(KEY + b"?dir=0", b"value=1") + get(KEY))
+    client.round_trip(
+        get(KEY + b"?sorted=1") + request(b"DELETE", KEY) + request(b"POST", KEY, b"")
+    )
+    client.round_trip(get(KEY + b"?wait=true"))
     assert stats.gets_fail == before + 7
     other = wire.client()
-    other.ask(put(KEY, b"ttl=x") + get(KEY + b"?dir") + request(b"PATCH", KEY))
+    other.round_trip(put(KEY, b"ttl=x") + get(KEY + b"?dir") + request(b"PATCH", KEY))
     assert stats.gets_fail == before + 7
 
 
@@ -161,9 +163,9 @@ def test_nothing_is_served_before_the_member_has_caught_up(wire, client):
         get(KEY + b"?wait=true&waitIndex=4"),
     ]
     for each, data in zip(series, kinds, strict=True):
-        assert each.ask(data) == b""
-    assert answer(wire.client().ask(get(b"/version"))).status == 200
-    assert answer(wire.client().ask(get(KEY + b"?dir=x"))).status == 400
+        assert each.round_trip(data) == b""
+    assert wire.client().request(get(b"/version")).status == 200
+    assert wire.client().request(get(KEY + b"?dir=x")).status == 400
     wire.loop.advance(1)
     assert [each.take() for each in series] == [b""] * 6
     wire.service.ready = True
@@ -177,7 +179,7 @@ def test_waiting_for_the_start_is_bounded(wire, client, monkeypatch):
     monkeypatch.setattr("kvraft.server.api.keys.MAX_WAITING_FOR_START", 1)
     wire.service.ready = False
     client.send(get(KEY))
-    assert answer(wire.client().ask(get(KEY))).status == 500
+    assert wire.client().request(get(KEY)).status == 500
 
 
 def _large_directory(wire):
@@ -196,7 +198,7 @@ def test_long_listings_are_streamed(wire, client):
     wire.service.store.apply(Request(Op.SET, b"/d/new", b"v"))
     client.connection.resume_writing()
     assert wire.loop.run() > 1
-    listing, version = answers(client.take())
+    listing, version = parse_responses(client.take())
     assert listing.headers[b"X-Etcd-Index"] == b"%d" % (3 + count)
     assert listing.body.count(b'"value"') == count
     assert b"/d/new" not in listing.body
@@ -205,7 +207,7 @@ def test_long_listings_are_streamed(wire, client):
 
 def test_long_listings_to_clients_of_other_kinds(wire, client):
     count = _large_directory(wire)
-    (head,) = answers(client.ask(request(b"HEAD", b"/v2/keys/d")), heads=[0])
+    head = client.request(request(b"HEAD", b"/v2/keys/d"))
     assert not {b"Content-Length", b"Transfer-Encoding"} & head.headers.keys()
     old = wire.client()
     old.send(b"GET /v2/keys/d HTTP/1.0\r\n\r\n")
@@ -223,7 +225,7 @@ def test_reads_keep_the_remaining_ttl(wire, client):
     def ttl(read):
         return read.body.partition(b'"ttl":')[2].partition(b",")[0]
 
-    client.ask(put(KEY, b"value=1&ttl=100"))
+    client.round_trip(put(KEY, b"value=1&ttl=100"))
     wire.loop.advance(30)
-    assert ttl(answer(client.ask(get(KEY)))) == b"70"
-    assert ttl(answer(client.ask(get(KEY + b"?recursive=true")))) == b"70"
+    assert ttl(client.request(get(KEY))) == b"70"
+    assert ttl(client.request(get(KEY + b"?recursive=true"))) == b"70"

@@ -14,7 +14,7 @@ from kvraft.server.api.params import (
 )
 from kvraft.server.http.limits import PARSE_SLICE_BYTES
 from kvraft.server.http.target import MAX_PATH_SEGMENTS, MAX_REDIRECT_BYTES
-from tests.server.api.wire import answer, get, put, request
+from tests.support.raw_http import get, put, request
 
 MEGABYTE = 1 << 20
 
@@ -25,7 +25,7 @@ def escaped(data):
 
 def finish(wire, client):
     wire.loop.run()
-    whole = answer(client.take())
+    whole = client.response()
     return whole.status, json.loads(whole.body)
 
 
@@ -64,10 +64,10 @@ def test_others_are_served_while_a_long_form_is_read(wire, client):
         turns = 0
         while wire.loop.run(1):
             if b'"modifiedIndex"' not in client.transport.sent:
-                assert answer(other.ask(get(b"/version"))).status == 200
+                assert other.request(get(b"/version")).status == 200
                 turns += 1
         assert turns > 10
-        assert answer(client.take()).status in (200, 201)
+        assert client.response().status in (200, 201)
 
 
 def test_as_many_parameters_as_anybody_needs(wire, client):
@@ -84,12 +84,12 @@ def test_as_many_parameters_as_anybody_needs(wire, client):
 def test_excessive_headers_paths_and_documents_are_refused(wire, client):
     kind = b"Content-Type: application/x-www-form-urlencoded"
     parameters = b";a=b" * (MAX_CONTENT_TYPE_BYTES // 4)
-    assert answer(client.ask(request(b"PUT", b"/v2/keys/a", b"", kind + parameters))).status == 400
-    assert answer(client.ask(request(b"PUT", b"/v2/keys/a", b"", kind + b"; a=b;"))).status == 201
+    assert client.request(request(b"PUT", b"/v2/keys/a", b"", kind + parameters)).status == 400
+    assert client.request(request(b"PUT", b"/v2/keys/a", b"", kind + b"; a=b;")).status == 201
     document = b'{"x":"%b","Level":"INFO"}' % (b"x" * MAX_CHANGE_BYTES)
     level = request(b"PUT", b"/config/local/log", document)
-    assert answer(client.ask(level)).status == 400
-    wanders = answer(client.ask(get(b"/v2/keys/../" + b"{" * MAX_REDIRECT_BYTES)))
+    assert client.request(level).status == 400
+    wanders = client.request(get(b"/v2/keys/../" + b"{" * MAX_REDIRECT_BYTES))
     assert wanders.status == 414
     client.send(get(b"/v2/keys" + b"/a" * MAX_PATH_SEGMENTS))
     assert client.take().startswith(b"HTTP/1.1 400 Bad Request\r\n")

@@ -14,7 +14,7 @@ from kvraft.core.replica.outcomes import (
 )
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.members import BadBody, parse_member_id, peer_urls_of
-from tests.server.api.wire import answer, request
+from tests.support.raw_http import request
 
 JSON_TYPE = b"Content-Type: application/json"
 ADDED = MemberInfo(0xB0B, "", ("http://a:1", "http://b:2"), ())
@@ -22,7 +22,7 @@ URLS = b'{"peerURLs":["http://b:2","http://a:1"]}'
 
 
 def ask(client, method, rest=b"", body=URLS):
-    return answer(client.ask(request(method, b"/v2/members" + rest, body, JSON_TYPE)))
+    return client.request(request(method, b"/v2/members" + rest, body, JSON_TYPE))
 
 
 def told(found):
@@ -92,7 +92,7 @@ def test_content_types(wire, client, given):
     raw = request(b"POST", b"/v2/members", URLS, head)
     if given is None:
         raw = raw.replace(b"Content-Type: application/x-www-form-urlencoded\r\n", b"")
-    refused = answer(client.ask(raw))
+    refused = client.request(raw)
     shown = (given or b"").decode()
     assert (refused.status, told(refused)) == (
         415,
@@ -104,7 +104,7 @@ def test_content_types(wire, client, given):
 def test_blanks_behind_a_content_type_do_not_count(wire, client):
     wire.service.change_outcome = ADDED
     raw = request(b"POST", b"/v2/members", URLS, JSON_TYPE + b" \t ")
-    assert answer(client.ask(raw)).status == 201
+    assert client.request(raw).status == 201
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,9 @@
 """Bounds that hold for all clients together, and less patience when they are near."""
 
-from kvraft.lib.http import limits as http_limits
+from kvraft.lib.http import slots
 from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS
 from kvraft.server.http.limits import LINGER_TIMEOUT_S
-from tests.server.api.wire import FORM_TYPE, answer, answers, get, put, request
+from tests.support.raw_http import FORM_TYPE, get, parse_responses, put, request
 
 KEY = b"/v2/keys/a"
 
@@ -57,7 +57,7 @@ def test_idle_and_slow_clients_go_sooner_when_there_is_hardly_room(wire):
     slow, watching = wire.client(), wire.client()
     slow.send(b"GET / HT")
     watching.send(get(KEY + b"?wait=true"))
-    wire.loop.advance(http_limits.PRESSURE_IDLE_TIMEOUT_S + 3)
+    wire.loop.advance(slots.PRESSURE_IDLE_TIMEOUT_S + 3)
     assert not any(client.over for client in (*idle, slow)), "8 of 10: there is room"
     more = wire.client()
     wire.loop.advance(1.5)
@@ -86,7 +86,7 @@ def test_newcomers_take_the_places_of_the_silent(wire):
     assert slow.transport.aborted
     assert not watching.over
     assert not busy.over, "it has asked since it was seen at rest"
-    assert [answer(client.ask(get(KEY))).status for client in newcomers[:2]] == [404, 404]
+    assert [client.request(get(KEY)).status for client in newcomers[:2]] == [404, 404]
     assert newcomers[2].take().startswith(b"HTTP/1.1 503 ")
     wire.service.release()
 
@@ -95,7 +95,7 @@ def test_far_beyond_the_cap_there_is_not_even_an_answer(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_REJECTED_CONNECTIONS", 2)
     wire.port.max_connections = 1
     clients = [wire.client() for _ in range(4)]
-    assert answer(clients[0].ask(get(KEY))).status == 404
+    assert clients[0].request(get(KEY)).status == 404
     assert all(client.take().startswith(b"HTTP/1.1 503 ") for client in clients[1:3])
     assert clients[3].transport.aborted
     assert clients[3].take() == b""
@@ -127,7 +127,7 @@ def test_waiting_requests_are_bounded_in_bytes(wire, monkeypatch):
     while client.connection._waiting or wire.service.held:
         wire.service.release()
     wire.loop.run()
-    assert len(answers(client.take())) == 4
+    assert len(parse_responses(client.take())) == 4
     assert client.transport.reading
     assert wire.port.buffered_bytes == 0
 
@@ -158,7 +158,7 @@ def test_unsent_answers_are_bounded(wire, monkeypatch):
     assert clients[2].transport.aborted
     clients[2].hang_up()
     assert wire.port.unsent_bytes == 80_000
-    assert answer(wire.client().ask(get(KEY))).status == 404
+    assert wire.client().request(get(KEY)).status == 404
     wire.port.start()
     clients[0].transport.unsent = 10_000
     wire.loop.advance(1.1)

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from kvraft.core.store.limits import GET_INLINE_NODES
-from kvraft.server.api import streams as longanswers
+from kvraft.server.api import member_connection, streams
 from kvraft.server.api.request_metrics import (
     BOUNDS_S,
     DELETE,
@@ -19,8 +19,7 @@ from kvraft.server.api.request_metrics import (
     SLOW_LINES_PER_SECOND,
     WATCH,
 )
-from kvraft.server.http import connection, exchange
-from tests.server.api.wire import get, put, request
+from tests.support.raw_http import get, put, request
 
 BASE = b"/v2/keys"
 
@@ -38,7 +37,7 @@ class Time:
 @pytest.fixture
 def time(monkeypatch):
     clock = Time()
-    for module in (connection, exchange, longanswers):
+    for module in (member_connection, streams):
         monkeypatch.setattr(module, "now", clock)
     return clock
 
@@ -50,17 +49,17 @@ def done(wire, kind):
 
 
 def test_each_kind_of_request_is_counted(wire, client):
-    client.ask(put(BASE + b"/a", b"value=1"))
-    client.ask(put(BASE + b"/a?prevExist=true", b"value=2&ttl=9"))
-    client.ask(request(b"PUT", BASE + b"//a?value=3"))
-    client.ask(request(b"PUT", BASE + b"/a?value=3", None, b"X-Any: thing"))
-    client.ask(request(b"POST", BASE + b"/q", b"value=1"))
+    client.round_trip(put(BASE + b"/a", b"value=1"))
+    client.round_trip(put(BASE + b"/a?prevExist=true", b"value=2&ttl=9"))
+    client.round_trip(request(b"PUT", BASE + b"//a?value=3"))
+    client.round_trip(request(b"PUT", BASE + b"/a?value=3", None, b"X-Any: thing"))
+    client.round_trip(request(b"POST", BASE + b"/q", b"value=1"))
     for target in (b"/a", b"/a?sorted=true", b"/?recursive=true", b"/%61", b"/a?recursive=true"):
-        client.ask(get(BASE + target))
+        client.round_trip(get(BASE + target))
     for target in (b"/a?quorum=true", b"/a?quorum=true", b"/a?quorum=true&wait=true"):
-        client.ask(get(BASE + target))
-    client.ask(request(b"HEAD", BASE + b"/a"))
-    client.ask(request(b"DELETE", BASE + b"/a"))
+        client.round_trip(get(BASE + target))
+    client.round_trip(request(b"HEAD", BASE + b"/a"))
+    client.round_trip(request(b"DELETE", BASE + b"/a"))
     assert done(wire, PUT) == (3, 3)
     assert done(wire, POST) == (1, 1)
     assert done(wire, GET) == (5, 5)
@@ -73,10 +72,10 @@ def test_each_kind_of_request_is_counted(wire, client):
 
 def test_failures_are_counted_by_status(wire, client):
     for _ in range(2):
-        client.ask(get(BASE + b"/none"))
-    client.ask(request(b"DELETE", BASE + b"/none"))
-    client.ask(put(BASE + b"/none?prevValue=x", b"value=1"))
-    client.ask(get(BASE + b"/none?quorum=true"))
+        client.round_trip(get(BASE + b"/none"))
+    client.round_trip(request(b"DELETE", BASE + b"/none"))
+    client.round_trip(put(BASE + b"/none?prevValue=x", b"value=1"))
+    client.round_trip(get(BASE + b"/none?quorum=true"))
     assert wire.port.metrics.failed == {
         (GET, 404): 2,
         (DELETE, 404): 1,
@@ -87,10 +86,10 @@ def test_failures_are_counted_by_status(wire, client):
 
 
 def test_requests_refused_before_the_keys_do_not_count(wire, client):
-    client.ask(get(BASE + b"/a?wait=maybe"))
-    client.ask(put(BASE + b"/a?ttl=x", b"value=1"))
-    client.ask(request(b"PATCH", BASE + b"/a"))
-    client.ask(get(b"/version"))
+    client.round_trip(get(BASE + b"/a?wait=maybe"))
+    client.round_trip(put(BASE + b"/a?ttl=x", b"value=1"))
+    client.round_trip(request(b"PATCH", BASE + b"/a"))
+    client.round_trip(get(b"/version"))
     assert sum(wire.port.metrics.received) == 0
     assert wire.port.metrics.failed == {}
 
@@ -98,9 +97,9 @@ def test_requests_refused_before_the_keys_do_not_count(wire, client):
 def test_watches_are_counted_apart_and_never_timed(wire, time):
     wire.port.slow.limit_s = 0.5
     watch, writer = wire.client(), wire.client()
-    watch.ask(get(BASE + b"/a?wait=true"))
+    watch.round_trip(get(BASE + b"/a?wait=true"))
     time.now_s += 60
-    writer.ask(put(BASE + b"/a", b"value=1"))
+    writer.round_trip(put(BASE + b"/a", b"value=1"))
     assert watch.take().endswith(b"0\r\n\r\n")
     assert wire.port.metrics.watch_requests == 1
     assert wire.port.metrics.durations[WATCH].total == pytest.approx(60), "kept, but never shown"

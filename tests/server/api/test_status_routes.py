@@ -6,7 +6,7 @@ import json
 import pytest
 
 from kvraft.server.api.profiling import add_profiling_routes
-from tests.server.api.wire import answer, answers, get, request
+from tests.support.raw_http import get, request
 
 PLAIN = b"text/plain; charset=utf-8"
 LOG = b"/config/local/log"
@@ -15,19 +15,19 @@ LOG = b"/config/local/log"
 @pytest.mark.parametrize("method", [b"GET", b"POST", b"PUT", b"DELETE", b"PATCH"])
 def test_metrics_for_any_method(wire, client, method):
     wire.client()
-    metrics = answer(client.ask(request(method, b"/metrics")))
+    metrics = client.request(request(method, b"/metrics"))
     assert metrics.status == 200
     assert metrics.headers[b"Content-Type"] == b"text/plain; version=0.0.4"
     assert metrics.body == b"connections 2\n"
 
 
 def test_metrics_head(client):
-    (head,) = answers(client.ask(request(b"HEAD", b"/metrics")), [0])
+    head = client.request(request(b"HEAD", b"/metrics"))
     assert (head.status, head.headers[b"Content-Length"]) == (200, b"14")
 
 
 def test_debug_variables_are_in_order_and_one_to_a_line(client):
-    variables = answer(client.ask(get(b"/debug/vars")))
+    variables = client.request(get(b"/debug/vars"))
     assert variables.status == 200
     assert variables.headers[b"Content-Type"] == b"application/json; charset=utf-8"
     assert variables.body == (
@@ -45,7 +45,7 @@ def test_debug_variables_are_in_order_and_one_to_a_line(client):
     ],
 )
 def test_log_level(wire, client, body, level):
-    changed = answer(client.ask(request(b"PUT", LOG, body, b"Content-Type: application/json")))
+    changed = client.request(request(b"PUT", LOG, body, b"Content-Type: application/json"))
     assert (changed.status, changed.body) == (204, b"")
     assert b"Content-Type" not in changed.headers
     assert wire.service.diagnostics.levels == [level]
@@ -70,23 +70,23 @@ def test_log_level(wire, client, body, level):
     ],
 )
 def test_log_level_refusals(client, body, told):
-    refused = answer(client.ask(request(b"PUT", LOG, body)))
+    refused = client.request(request(b"PUT", LOG, body))
     assert (refused.status, json.loads(refused.body)) == (400, {"message": told})
     assert refused.headers[b"Content-Type"] == b"application/json"
 
 
 def test_profiles_do_not_exist_unless_enabled(client):
     for path in (b"/debug/pprof", b"/debug/pprof/", b"/debug/pprof/heap", b"/debug"):
-        assert answer(client.ask(get(path))).status == 404
+        assert client.request(get(path)).status == 404
 
 
 def test_profiles(wire, client):
     add_profiling_routes(wire.port.router)
-    index = answer(client.ask(get(b"/debug/pprof")))
+    index = client.request(get(b"/debug/pprof"))
     assert (index.status, index.headers[b"Content-Type"]) == (200, PLAIN)
     pages = [line.split()[0].encode() for line in index.body.decode().splitlines()]
     assert b"/debug/pprof/goroutine" in pages
-    assert answer(client.ask(get(b"/debug/pprof/"))).status == 404
+    assert client.request(get(b"/debug/pprof/")).status == 404
 
     async def ask():
         asyncio.current_task().set_name("the only task")
@@ -94,7 +94,7 @@ def test_profiles(wire, client):
         for page in pages:
             client.send(get(page))
             wire.loop.run()
-            told[page] = answer(client.take()).body
+            told[page] = client.response().body
         return told
 
     told = asyncio.run(ask())

@@ -6,8 +6,8 @@ import json
 from kvraft.core.store import limits
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from tests.server.api.wire import answer, get, put, unchunk
 from tests.support.loops import until
+from tests.support.raw_http import get, parse_response, put, unchunk
 
 KEY = b"/v2/keys/a"
 STREAM = KEY + b"?wait=true&stream=true"
@@ -25,25 +25,25 @@ def lines(chunks):
 
 
 def test_head_comes_at_once_and_the_event_ends_the_answer(wire, client):
-    head = client.ask(get(KEY + b"?wait=true"))
+    head = client.round_trip(get(KEY + b"?wait=true"))
     assert head.endswith(b"Transfer-Encoding: chunked\r\n\r\n")
     assert b"X-Etcd-Index: 3\r\n" in head
     assert wire.service.store.hub.count == 1
     write(wire, b"other", b"/b")
     assert client.take() == b""
     write(wire, b"1")
-    whole = answer(head + client.take())
+    whole = parse_response(head + client.take())
     assert json.loads(whole.body)["node"]["value"] == "1"
     assert wire.service.store.hub.count == 0
-    assert answer(client.ask(get(KEY))).status == 200, "the connection is kept"
+    assert client.request(get(KEY)).status == 200, "the connection is kept"
 
 
 def test_events_of_the_history_are_answered_at_once(wire, client):
     write(wire, b"1")
     write(wire, b"2")
-    found = answer(client.ask(get(KEY + b"?wait=true&waitIndex=4")))
+    found = client.request(get(KEY + b"?wait=true&waitIndex=4"))
     assert json.loads(found.body)["node"]["value"] == "1"
-    head, _, rest = client.ask(get(STREAM + b"&waitIndex=4")).partition(b"\r\n\r\n")
+    head, _, rest = client.round_trip(get(STREAM + b"&waitIndex=4")).partition(b"\r\n\r\n")
     assert lines(rest) == ["1", "2"]
     write(wire, b"3")
     assert lines(client.take()) == ["3"]
@@ -59,7 +59,7 @@ def test_clients_may_ask_whether_a_stream_is_complete(wire):
         (STREAM, (asking, proxied), False),
         (KEY + b"?wait=true", (asking,), False),
     ):
-        head = wire.client().ask(get(path, *headers))
+        head = wire.client().round_trip(get(path, *headers))
         assert head.startswith(b"HTTP/1.1 200 OK")
         assert (b"\r\nX-Kvraft-Stream: complete\r\n" in head) is told
 
@@ -67,7 +67,7 @@ def test_clients_may_ask_whether_a_stream_is_complete(wire):
 def test_errors_are_ordinary_answers(wire, client):
     for number in range(limits.HISTORY_EVENTS + 10):
         write(wire, b"%d" % number)
-    refused = answer(client.ask(get(KEY + b"?wait=true&waitIndex=5")))
+    refused = client.request(get(KEY + b"?wait=true&waitIndex=5"))
     assert refused.status == 400
     assert json.loads(refused.body)["errorCode"] == 401
     assert refused.headers[b"Content-Length"] == b"%d" % len(refused.body)
@@ -75,7 +75,7 @@ def test_errors_are_ordinary_answers(wire, client):
 
 
 def test_slow_readers_get_the_kept_events_and_an_end(wire, client):
-    head = client.ask(get(STREAM))
+    head = client.round_trip(get(STREAM))
     write(wire, b"first")
     client.connection.pause_writing()
     for number in range(limits.WATCH_QUEUE + 50):
@@ -83,14 +83,14 @@ def test_slow_readers_get_the_kept_events_and_an_end(wire, client):
     first = client.take()
     assert lines(first) == ["first"]
     client.connection.resume_writing()
-    whole = answer(head + first + client.take())
+    whole = parse_response(head + first + client.take())
     values = [json.loads(line)["node"]["value"] for line in whole.body.splitlines()]
     assert values == ["first", *(str(number) for number in range(limits.WATCH_QUEUE))]
-    assert answer(client.ask(get(KEY))).status == 200, "a proper end keeps the connection"
+    assert client.request(get(KEY)).status == 200, "a proper end keeps the connection"
 
 
 def test_streams_pause_with_the_client(wire, client):
-    client.ask(get(STREAM))
+    client.round_trip(get(STREAM))
     transport_write = client.transport.write
 
     def write_and_pause(data):
@@ -109,7 +109,7 @@ def test_streams_pause_with_the_client(wire, client):
 
 
 def test_events_that_come_together_leave_together(wire, client):
-    client.ask(get(STREAM))
+    client.round_trip(get(STREAM))
     for number in range(3):
         wire.service.store.apply(Request(Op.SET, b"/a", b"%d" % number))
     writes = client.transport.writes
@@ -119,9 +119,9 @@ def test_events_that_come_together_leave_together(wire, client):
 
 
 def test_hanging_up_takes_the_watcher_off_the_list(wire, client):
-    client.ask(get(STREAM))
+    client.round_trip(get(STREAM))
     closing = wire.client()
-    closing.ask(get(KEY + b"?wait=true"))
+    closing.round_trip(get(KEY + b"?wait=true"))
     assert wire.service.store.hub.count == 2
     client.hang_up()
     assert wire.service.store.hub.count == 1
@@ -132,16 +132,16 @@ def test_hanging_up_takes_the_watcher_off_the_list(wire, client):
 
 
 def test_requests_behind_a_watch_wait_for_its_end(wire, client):
-    head = client.ask(get(KEY + b"?wait=true") + get(b"/version"))
+    head = client.round_trip(get(KEY + b"?wait=true") + get(b"/version"))
     write(wire, b"1")
     body, rest = unchunk(client.take())
     assert head.endswith(b"\r\n\r\n")
     assert json.loads(body)["action"] == "set"
-    assert answer(rest).status == 200
+    assert parse_response(rest).status == 200
 
 
 def test_old_clients_get_bare_documents(wire, client):
-    head = client.ask(b"GET %b HTTP/1.0\r\n\r\n" % STREAM)
+    head = client.round_trip(b"GET %b HTTP/1.0\r\n\r\n" % STREAM)
     assert b"Transfer-Encoding" not in head
     write(wire, b"1")
     assert client.take().startswith(b'{"action":"set"')
@@ -151,9 +151,9 @@ def test_old_clients_get_bare_documents(wire, client):
 
 
 def test_watchers_survive_the_replacement_of_the_store(wire, client):
-    client.ask(get(STREAM))
+    client.round_trip(get(STREAM))
     gone = wire.client()
-    gone.ask(get(STREAM))
+    gone.round_trip(get(STREAM))
     old = wire.service.store
     wire.service.store = Store()
     wire.service.store.index = old.index
@@ -166,7 +166,7 @@ def test_watchers_survive_the_replacement_of_the_store(wire, client):
 
 def test_draining(wire, client):
     idle = wire.client()
-    head = client.ask(get(KEY + b"?wait=true"))
+    head = client.round_trip(get(KEY + b"?wait=true"))
     writing = wire.client()
     wire.service.held = []
     writing.send(put(KEY, b"value=1"))
@@ -175,7 +175,7 @@ def test_draining(wire, client):
     assert b"Transfer-Encoding: chunked" in head
     assert client.take() == b"", "not even the end of the answer: nobody takes it for a document"
     assert wire.service.store.hub.count == 0
-    written = answer(writing.take())
+    written = writing.response()
     assert (written.status, written.headers[b"Connection"]) == (201, b"close")
     assert wire.client().take().startswith(b"HTTP/1.1 503 ")
 
@@ -193,7 +193,7 @@ def test_a_watch_that_begins_while_the_port_drains(wire, client):
 
 
 def test_a_poll_that_the_member_gives_up_is_no_document(wire, client):
-    client.ask(get(KEY + b"?wait=true"))
+    client.round_trip(get(KEY + b"?wait=true"))
     (watcher,) = wire.service.store.hub.watchers()
     watcher.overflowed = True
     watcher.owner.watch_ready(watcher)

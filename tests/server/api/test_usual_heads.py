@@ -6,7 +6,8 @@ import re
 
 import pytest
 
-from tests.server.api.wire import FORM_TYPE, HOST, Wire, get, put, request
+from tests.server.api.wire import Wire
+from tests.support.raw_http import FORM_TYPE, HOST, get, put, request
 
 KEY = b"/v2/keys/a"
 DATE = re.compile(rb"Date: .*")
@@ -26,13 +27,16 @@ SEEN_BEFORE = [
 def said(pieces, *, remembers):
     """The answers to these pieces from a port that has served other clients."""
     wire = Wire()
-    if not remembers:
-        wire.port.cache_headers = lambda fields, body_bytes: None
     for data in [put(KEY, b"value=0"), *SEEN_BEFORE]:
-        wire.client().ask(data)
-    assert bool(wire.port.header_cache) == remembers
+        wire.client().round_trip(data)
+    assert wire.port.header_cache
     client = wire.client()
-    return [(DATE.sub(b"", client.ask(piece)), client.over) for piece in pieces]
+    received = []
+    for piece in pieces:
+        if not remembers:
+            wire.port.header_cache.clear()
+        received.append((DATE.sub(b"", client.round_trip(piece)), client.over))
+    return received
 
 
 @pytest.mark.parametrize(
@@ -77,7 +81,7 @@ def test_random_requests_get_the_same_answers_with_remembered_heads(seed):
 
 def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatch, caplog):
     fresh, usual = wire.client(), wire.client()
-    usual.ask(put(KEY, b"value=1") + get(KEY))
+    usual.round_trip(put(KEY, b"value=1") + get(KEY))
     assert wire.port.header_cache
 
     def broken():
@@ -85,7 +89,7 @@ def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatc
 
     monkeypatch.setattr(wire.service, "accepting", broken)
     for client, head in ((fresh, get(KEY, b"X-New: 1")), (usual, get(KEY))):
-        assert client.ask(head) == b""
+        assert client.round_trip(head) == b""
         assert client.transport.aborted
     logged = [(record.levelno, record.getMessage()) for record in caplog.records]
     assert logged == [(logging.ERROR, "a request could not be served")] * 2
@@ -94,9 +98,9 @@ def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatc
 
 def test_only_so_many_heads_are_remembered(wire, client):
     for number in range(1000):
-        client.ask(get(KEY, b"X-Number: %d" % number))
+        client.round_trip(get(KEY, b"X-Number: %d" % number))
     assert 0 < len(wire.port.header_cache) <= 256
     before = dict(wire.port.header_cache)
-    client.ask(get(KEY, b"X-Long: " + b"x" * 2000))
+    client.round_trip(get(KEY, b"X-Long: " + b"x" * 2000))
     assert wire.port.header_cache == before
     assert b" HTTP/1.1\r\n%bX-Number: 999\r\n\r\n" % HOST in before

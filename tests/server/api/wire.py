@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, cast
 
 from kvraft.lib.http.guards import Guards
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.http.connection import HttpConnection
 from tests.server.api.fakes import FakeService
-
-HOST = b"Host: localhost\r\n"
-FORM_TYPE = b"Content-Type: application/x-www-form-urlencoded\r\n"
+from tests.support.raw_http import Response, parse_response, request
 
 
 class FakeLoop:
@@ -149,10 +147,17 @@ class Client:
         self.transport.sent.clear()
         return sent
 
-    def ask(self, data: bytes) -> bytes:
-        """Send a request and take what comes at once."""
+    def round_trip(self, data: bytes) -> bytes:
+        """Send bytes, and take what comes back immediately."""
         self.send(data)
         return self.take()
+
+    def response(self) -> Response:
+        return parse_response(self.take())
+
+    def request(self, data: bytes) -> Response:
+        """Send one request, whose response must come immediately."""
+        return parse_response(self.round_trip(data), head=data.startswith(b"HEAD "))
 
     def hang_up(self) -> None:
         self.connection.connection_lost(None)
@@ -176,73 +181,16 @@ class Wire:
         assert isinstance(connection, HttpConnection)
         return Client(connection)
 
-
-def request(
-    method: bytes, target: bytes, body: bytes | None = None, *headers: bytes, host: bytes = HOST
-) -> bytes:
-    """The bytes of a request; a body is a form unless the headers say something else."""
-    lines = [b"%b %b HTTP/1.1\r\n" % (method, target), host]
-    lines += [header + b"\r\n" for header in headers]
-    if body is not None:
-        if not any(header.lower().startswith(b"content-type") for header in headers):
-            lines.append(FORM_TYPE)
-        lines.append(b"Content-Length: %d\r\n" % len(body))
-    return b"".join(lines) + b"\r\n" + (body or b"")
-
-
-def get(target: bytes, *headers: bytes) -> bytes:
-    return request(b"GET", target, None, *headers)
-
-
-def put(target: bytes, form: bytes) -> bytes:
-    return request(b"PUT", target, form)
-
-
-class Answer:
-    """One answer, taken apart."""
-
-    def __init__(self, status: int, headers: dict[bytes, bytes], body: bytes) -> None:
-        self.status = status
-        self.headers = headers
-        self.body = body
-
-
-def answers(data: bytes, heads: Iterable[int] = ()) -> list[Answer]:
-    """Take a series of complete answers apart; `heads` are the places of those to HEAD."""
-    found: list[Answer] = []
-    while data:
-        head, separator, data = data.partition(b"\r\n\r\n")
-        assert separator, head
-        first, *lines = head.split(b"\r\n")
-        headers = {name: value for name, _, value in (line.partition(b": ") for line in lines)}
-        body = b""
-        if len(found) in heads:
-            pass
-        elif b"Content-Length" in headers:
-            length = int(headers[b"Content-Length"])
-            body, data = data[:length], data[length:]
-            assert len(body) == length
-        elif headers.get(b"Transfer-Encoding") == b"chunked":
-            body, data = unchunk(data)
-        found.append(Answer(int(first.split()[1]), headers, body))
-    return found
-
-
-def unchunk(data: bytes) -> tuple[bytes, bytes]:
-    """Decode a chunked body that is complete; returns it and what follows."""
-    pieces: list[bytes] = []
-    while True:
-        size, _, data = data.partition(b"\r\n")
-        length = int(size, 16)
-        piece, data = data[:length], data[length:]
-        assert data[:2] == b"\r\n"
-        data = data[2:]
-        if not length:
-            return b"".join(pieces), data
-        pieces.append(piece)
-
-
-def answer(data: bytes) -> Answer:
-    """Take the only answer apart."""
-    (only,) = answers(data)
-    return only
+    def request(
+        self,
+        method: bytes,
+        target: bytes,
+        body: bytes | None = None,
+        *headers: bytes,
+        client: Client | None = None,
+    ) -> Response:
+        """One request, and its response once the loop and the threads have finished."""
+        client = client or self.client()
+        client.send(request(method, target, body, *headers))
+        self.loop.run()
+        return parse_response(client.take(), head=method == b"HEAD")

@@ -2,12 +2,10 @@
 
 import asyncio
 import re
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 
-import aiohttp
 import pytest
 import pytest_asyncio
-from yarl import URL
 
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.store import Store
@@ -15,8 +13,9 @@ from kvraft.server.discovery import limits as discovery_limits
 from kvraft.server.discovery.backend import BackendDown, BackendRequest, HttpBackend
 from kvraft.server.discovery.embedded import MemberBackend
 from kvraft.server.discovery.service import DOCUMENTATION_URL, RateLimit
-from tests.server.discovery.world import TOKEN, Recording, World
+from tests.server.discovery.world import TOKEN, World
 from tests.support.loops import until
+from tests.support.raw_http import request
 from tests.support.scripted import Scripted, answer, breaks, head, sends
 
 pytestmark = pytest.mark.asyncio
@@ -38,11 +37,11 @@ async def token(world):
 
 @pytest.mark.parametrize(("query", "stored"), [("", "3"), ("?size=5", "5"), ("?size=%2B5", "5")])
 async def test_new_tokens(world, query, stored):
-    reply = await world.ask("GET", f"/new{query}")
-    assert reply.status == 200
-    assert reply.headers["Content-Type"] == "text/plain; charset=utf-8"
-    found = re.fullmatch(re.escape(world.url) + r"/([0-9a-f]{32})", reply.text)
-    assert found, reply.text
+    response = await world.ask("GET", f"/new{query}")
+    assert response.status == 200
+    assert response.header("Content-Type") == "text/plain; charset=utf-8"
+    found = re.fullmatch(re.escape(world.url) + r"/([0-9a-f]{32})", response.text)
+    assert found, response.text
     assert world.value(f"/{found[1]}/_config/size") == stored
 
 
@@ -55,9 +54,9 @@ async def test_new_tokens(world, query, stored):
 )
 async def test_sizes_that_are_none(world, query, problem):
     before = world.store.store.index
-    reply = await world.ask("GET", f"/new?{query}")
-    assert (reply.status, reply.text) == (400, problem)
-    assert reply.headers["X-Content-Type-Options"] == "nosniff"
+    response = await world.ask("GET", f"/new?{query}")
+    assert (response.status, response.text) == (400, problem)
+    assert response.header("X-Content-Type-Options") == "nosniff"
     assert world.store.store.index == before
 
 
@@ -66,24 +65,24 @@ async def test_sizes_that_are_none(world, query, problem):
     [("PUT", "9"), ("POST", "9"), ("PATCH", "9"), ("GET", "4"), ("DELETE", "4"), ("QUERY", "4")],
 )
 async def test_any_method_will_do_and_some_have_forms(world, method, stored):
-    reply = await world.ask(method, "/new?size=4", "size=9")
-    assert world.value(f"/{reply.text[-32:]}/_config/size") == stored
+    response = await world.ask(method, "/new?size=4", "size=9")
+    assert world.value(f"/{response.text[-32:]}/_config/size") == stored
 
 
 async def test_multipart_and_other_bodies(world):
     multipart = {"Content-Type": "multipart/form-data; boundary=x"}
     form = '--x\r\nContent-Disposition: form-data; name="size"\r\n\r\n9\r\n--x--\r\n'
     for query, stored in (("", "9"), ("?size=4", "4")):
-        reply = await world.ask("POST", f"/new{query}", form, **multipart)
-        assert world.value(f"/{reply.text[-32:]}/_config/size") == stored
+        response = await world.ask("POST", f"/new{query}", form, **multipart)
+        assert world.value(f"/{response.text[-32:]}/_config/size") == stored
     json_type = {"Content-Type": "application/json"}
-    reply = await world.ask("POST", "/new", '{"size": 9}', **json_type)
-    assert world.value(f"/{reply.text[-32:]}/_config/size") == "3"
-    reply = await world.ask("POST", "/new", "no boundary", **multipart)
-    assert world.value(f"/{reply.text[-32:]}/_config/size") == "3"
+    response = await world.ask("POST", "/new", '{"size": 9}', **json_type)
+    assert world.value(f"/{response.text[-32:]}/_config/size") == "3"
+    response = await world.ask("POST", "/new", "no boundary", **multipart)
+    assert world.value(f"/{response.text[-32:]}/_config/size") == "3"
     head = await world.ask("HEAD", "/new")
     assert (head.status, head.body) == (200, b"")
-    assert head.headers["Content-Length"] == str(len(world.url) + 33)
+    assert head.header("Content-Length") == str(len(world.url) + 33)
 
 
 async def test_tokens_that_are_forgotten():
@@ -111,29 +110,29 @@ async def test_an_address_may_not_ask_without_end():
 async def test_pages_for_any_method(world, method):
     head = method == "HEAD"
     robots = await world.ask(method, "/robots.txt")
-    assert robots.headers["Content-Type"] == "text/plain; charset=utf-8"
-    assert robots.headers["Content-Length"] == "25"
+    assert robots.header("Content-Type") == "text/plain; charset=utf-8"
+    assert robots.header("Content-Length") == "25"
     assert robots.text == ("" if head else "User-agent: *\nDisallow: /")
     health = await world.ask(method, "/health")
     assert (health.status, health.text) == (200, "" if head else "OK")
     root = await world.ask(method, "/")
-    assert (root.status, root.headers["Location"]) == (301, DOCUMENTATION_URL)
+    assert (root.status, root.header("Location")) == (301, DOCUMENTATION_URL)
     page = f'<a href="{DOCUMENTATION_URL}">Moved Permanently</a>.\n\n'
     assert root.text == (page if method == "GET" else "")
     assert (await world.ask(method, "/metrics")).status == 200
 
 
 async def test_unknown_pages(world):
-    reply = await world.ask("GET", "/v2/keys")
-    assert (reply.status, reply.text) == (404, "404 page not found\n")
-    assert reply.headers["X-Content-Type-Options"] == "nosniff"
-    assert reply.headers["Content-Type"] == "text/plain; charset=utf-8"
+    response = await world.ask("GET", "/v2/keys")
+    assert (response.status, response.text) == (404, "404 page not found\n")
+    assert response.header("X-Content-Type-Options") == "nosniff"
+    assert response.header("Content-Type") == "text/plain; charset=utf-8"
 
 
 async def test_paths_are_cleaned(world):
-    reply = await world.ask("GET", f"//{TOKEN}/../new?size=4")
-    assert (reply.status, reply.headers["Location"]) == (301, "/new?size=4")
-    assert reply.text == '<a href="/new?size=4">Moved Permanently</a>.\n\n'
+    response = await world.ask("GET", f"//{TOKEN}/../new?size=4")
+    assert (response.status, response.header("Location")) == (301, "/new?size=4")
+    assert response.text == '<a href="/new?size=4">Moved Permanently</a>.\n\n'
     assert (await world.ask("GET", "/%zz")).status == 400
 
 
@@ -151,8 +150,8 @@ async def test_methods_that_are_not_allowed(world, token, path, methods):
     before = world.store.store.index
     for method in methods.split():
         for query in ("", "?recursive=true"):
-            reply = await world.ask(method, f"{token}{path}{query}")
-            assert (reply.status, reply.body) == (405, b"")
+            response = await world.ask(method, f"{token}{path}{query}")
+            assert (response.status, response.body) == (405, b"")
     assert world.store.store.index == before
     assert world.value(f"{token}/_config/size") == "3"
 
@@ -166,8 +165,8 @@ async def test_metrics_count_what_the_pages_answer(world, token):
     for path in ("/x", "/robots.txt"):
         await world.ask("GET", path)
     await world.ask("DELETE", token)
-    reply = await world.ask("GET", "/metrics")
-    assert reply.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
+    response = await world.ask("GET", "/metrics")
+    assert response.header("Content-Type") == "text/plain; version=0.0.4; charset=utf-8"
     text = "How many /{0} requests processed, partitioned by status code and HTTP method."
     counts = {
         "health": ['code="200",method="GET"'],
@@ -183,7 +182,7 @@ async def test_metrics_count_what_the_pages_answer(world, token):
         family = f"endpoint_{name}_requests_total"
         lines += [f"# HELP {family} {text.format(name)}", f"# TYPE {family} counter"]
         lines += [f"{family}{{{label}}} 1.0" for label in labels]
-    assert reply.text.splitlines() == lines
+    assert response.text.splitlines() == lines
 
 
 async def test_the_access_log_is_in_the_common_format(world, token):
@@ -218,8 +217,8 @@ async def test_a_member_sees_the_store(world, token):
         },
     }
     for name in ("X-Etcd-Cluster-Id", "X-Etcd-Index", "X-Raft-Index", "X-Raft-Term"):
-        assert name in listing.headers
-    assert listing.headers["Content-Type"] == "application/json"
+        assert listing.header(name)
+    assert listing.header("Content-Type") == "application/json"
     assert (await world.ask("PUT", f"{token}/m?prevExist=false", "value=a%3Db")).status == 201
     again = await world.ask("PUT", f"{token}/m?prevExist=false", "value=a%3Db")
     assert (again.status, again.document["errorCode"]) == (412, 105)
@@ -232,57 +231,56 @@ async def test_a_member_sees_the_store(world, token):
     assert (bad.status, bad.document["errorCode"]) == (400, 210)
 
 
+async def watch(world, target):
+    """A connection whose watch has begun, and the headers of its response."""
+    client = await world.connect()
+    client.send("GET", target)
+    response = await client.head()
+    assert response.status == 200
+    return client, response
+
+
 async def test_the_head_of_a_wait_comes_at_once(world, token):
     index = world.store.store.index
-    async with (
-        aiohttp.ClientSession() as session,
-        session.get(
-            f"{world.url}{token}?recursive=true&wait=true&waitIndex={index + 1}"
-        ) as waiting,
-    ):
-        assert waiting.status == 200
-        assert waiting.headers["X-Etcd-Index"] == str(index)
-        assert waiting.headers["Transfer-Encoding"] == "chunked"
-        world.put(f"{token}/_hidden", "not for those who watch from above")
-        world.put(f"{token}/m", "a=b")
-        document = await waiting.json()
-        assert document["node"]["value"] == "a=b"
+    client, response = await watch(world, f"{token}?recursive=true&wait=true&waitIndex={index + 1}")
+    assert response.header("X-Etcd-Index") == str(index)
+    assert response.header("Transfer-Encoding") == "chunked"
+    world.put(f"{token}/_hidden", "not for those who watch from above")
+    world.put(f"{token}/m", "a=b")
+    assert b'"value":"a=b"' in await client.chunk()
+    assert await client.chunk() == b""
 
 
 async def test_a_stream_is_passed_on_event_by_event(world, token):
-    url = f"{world.url}{token}?recursive=true&wait=true&stream=true"
-    async with aiohttp.ClientSession() as session, session.get(url) as waiting:
-        for number in range(3):
-            world.put(f"{token}/m", str(number))
-            line = await waiting.content.readline()
-            assert f'"value":"{number}"'.encode() in line
-        for _ in range(store_limits.WATCH_QUEUE + 1):  # more than may wait for a slow client
-            world.put(f"{token}/m", "x")
-        assert (await waiting.read()).count(b"\n") == store_limits.WATCH_QUEUE
+    client, _ = await watch(world, f"{token}?recursive=true&wait=true&stream=true")
+    for number in range(3):
+        world.put(f"{token}/m", str(number))
+        assert b'"value":"%d"' % number in await client.chunk()
+    for _ in range(store_limits.WATCH_QUEUE + 1):  # more than may wait for a slow client
+        world.put(f"{token}/m", "x")
+    events = 0
+    while chunk := await client.chunk():
+        events += chunk.count(b"\n")
+    assert events == store_limits.WATCH_QUEUE
 
 
 async def test_a_client_that_leaves_takes_its_wait_along(world, token):
-    url = f"{world.url}{token}?wait=true"
-    async with aiohttp.ClientSession() as session, session.get(url) as waiting:
-        assert waiting.status == 200
-        assert len(list(world.store.store.hub.watchers())) == 1
+    client, _ = await watch(world, f"{token}?wait=true")
+    assert len(list(world.store.store.hub.watchers())) == 1
+    await client.close()
     await until(lambda: not list(world.store.store.hub.watchers()))
 
 
 async def test_a_wait_ends_some_time(world, token, monkeypatch):
     monkeypatch.setattr(discovery_limits, "SERVED_WAIT_S", 0.05)
-    reply = await world.ask("GET", f"{token}?wait=true")
-    assert (reply.status, reply.body) == (200, b"")
+    response = await world.ask("GET", f"{token}?wait=true")
+    assert (response.status, response.body) == (200, b"")
 
 
-async def test_a_stop_ends_waits_properly():
-    async with World() as world:
-        token = await world.new()
-        url = f"{world.url}{token}?wait=true"
-        async with aiohttp.ClientSession() as session, session.get(url) as waiting:
-            assert waiting.status == 200
-            await world.front.stop()
-            assert await waiting.read() == b""
+async def test_a_stop_ends_waits_properly(world, token):
+    client, _ = await watch(world, f"{token}?wait=true")
+    await world.front.stop()
+    assert await client.chunk() == b""
 
 
 async def test_long_listings(world, token):
@@ -296,9 +294,9 @@ async def test_only_new_makes_tokens(world):
     before = world.store.store.index
     cause = f'"cause":"/_etcd/registry/{TOKEN}"'
     for path in (f"/{TOKEN}", f"/{TOKEN}/m"):
-        reply = await world.ask("PUT", path, "value=x")
-        assert (reply.status, reply.document["errorCode"]) == (404, 100)
-        assert cause in reply.text or '"cause":"/_etcd"' in reply.text
+        response = await world.ask("PUT", path, "value=x")
+        assert (response.status, response.document["errorCode"]) == (404, 100)
+        assert cause in response.text or '"cause":"/_etcd"' in response.text
     assert world.store.store.index == before
 
 
@@ -316,14 +314,14 @@ async def test_only_new_makes_tokens(world):
 )
 async def test_a_token_cannot_be_changed_itself(world, token, method, path):
     before = world.store.store.index
-    reply = await world.ask(method, f"{token}{path}", "value=x" if method == "PUT" else None)
-    assert reply.status == 403
+    response = await world.ask(method, f"{token}{path}", "value=x" if method == "PUT" else None)
+    assert response.status == 403
     key = f"/_etcd/registry{token}" + ("/_config" if "onfig" in path else "")
-    assert reply.text == (
+    assert response.text == (
         f'{{"errorCode":102,"message":"Not a file","cause":"{key}","index":{before}}}\n'
     )
-    assert reply.headers["X-Etcd-Index"] == str(before)
-    assert "X-Raft-Index" not in reply.headers
+    assert response.header("X-Etcd-Index") == str(before)
+    assert response.header("X-Raft-Index") is None
     assert world.store.store.index == before
 
 
@@ -337,15 +335,6 @@ async def test_a_health_check_leaves_no_token(world):
 
 
 @asynccontextmanager
-async def connection(world):
-    """For requests that no client library sends."""
-    url = URL(world.url)
-    reader, writer = await asyncio.open_connection(url.host, url.port)
-    with closing(writer):
-        yield reader, writer
-
-
-@asynccontextmanager
 async def backend_at(server):
     backend = HttpBackend(server.url)
     await backend.start()
@@ -354,88 +343,77 @@ async def backend_at(server):
 
 
 async def test_bodies_have_a_bound(world, token):
-    reply = await world.ask("PUT", f"{token}/m", "value=" + "x" * discovery_limits.MAX_BODY_BYTES)
-    assert reply.status == 413
-    reply = await world.ask("POST", "/new", "size=" + "0" * discovery_limits.MAX_BODY_BYTES)
-    assert reply.status == 413
+    response = await world.ask(
+        "PUT", f"{token}/m", "value=" + "x" * discovery_limits.MAX_BODY_BYTES
+    )
+    assert response.status == 413
+    response = await world.ask("POST", "/new", "size=" + "0" * discovery_limits.MAX_BODY_BYTES)
+    assert response.status == 413
 
 
 async def test_a_body_has_to_come(world, token, monkeypatch):
     monkeypatch.setattr(discovery_limits, "BODY_S", 0.05)
-    async with connection(world) as (reader, writer):
-        head = f"PUT {token}/m HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"
-        writer.write(head.encode() + b"value")
-        assert (await reader.readline()).startswith(b"HTTP/1.1 408 ")
+    client = await world.connect()
+    client.send("PUT", f"{token}/m", "Content-Length: 9")
+    client.writer.write(b"value")
+    assert (await client.head()).status == 408
 
 
 async def test_clients_that_wait_before_they_send_their_body(world, token):
     """As curl does with a longer one; who speaks HTTP/1.0 does not know the answer."""
-    form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
-    for version in ("1.1", "1.0"):
-        async with connection(world) as (reader, writer):
-            head = f"PUT {token}/m{version} HTTP/{version}\r\nHost: x\r\n{form}"
-            writer.write(f"{head}Expect: 100-continue\r\n\r\n".encode())
-            if version == "1.1":
-                assert await reader.readexactly(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
-            writer.write(b"value=1")
-            assert (await reader.readline()).split()[1] == b"201"
+    data = request(b"PUT", f"{token}/m".encode(), b"value=1", b"Expect: 100-continue")
+    for version, status in ((b"HTTP/1.1", 201), (b"HTTP/1.0", 200)):
+        client = await world.connect()
+        client.writer.write(data[:-7].replace(b"HTTP/1.1", version))
+        if version == b"HTTP/1.1":
+            assert await client.head() == (100, [], b"")
+        client.writer.write(data[-7:])
+        assert (await client.head()).status == status
 
 
 async def test_a_request_typed_by_hand(world):
-    async with connection(world) as (reader, writer):
-        writer.write(b"GET /health HTTP/1.1\nHost: x\n\n")
-        assert (await reader.readline()).startswith(b"HTTP/1.1 200 ")
+    client = await world.connect()
+    client.writer.write(b"GET /health HTTP/1.1\nHost: x\n\n")
+    assert (await client.head()).status == 200
 
 
 async def test_pages_of_others_spoil_no_token(world, token):
     browser = {"User-Agent": "Mozilla/5.0"}
-    reply = await world.ask("GET", "/new", **browser, Host="evil.example")
-    assert (reply.status, "--host http://NAME:PORT" in reply.text) == (403, True)
-    reply = await world.ask("PUT", f"{token}/m", "value=x", **browser, Origin="http://evil.example")
-    assert (reply.status, "use curl" in reply.text) == (403, True)
+    response = await world.ask("GET", "/new", **browser, Host="evil.example")
+    assert (response.status, "--host http://NAME:PORT" in response.text) == (403, True)
+    response = await world.ask(
+        "PUT", f"{token}/m", "value=x", **browser, Origin="http://evil.example"
+    )
+    assert (response.status, "use curl" in response.text) == (403, True)
     assert " 403 " in world.access_log.getvalue()
     assert (await world.ask("GET", "/health", **browser, Host="HOST:80")).status == 200
 
 
 async def test_too_many_connections_are_turned_away():
     async with World(max_connections=1) as world:
-        token = await world.new()
-        url = f"{world.url}{token}"
-        async with aiohttp.ClientSession() as session, session.get(url) as other:
-            assert other.status == 503
-            assert await other.text() == "too many connections\n"
+        await world.new()  # its connection stays open
+        other = await (await world.connect()).response()
+        assert (other.status, other.text) == (503, "too many connections\n")
 
 
 class Down:
-    """A store that is not there."""
+    """A backend that does not respond."""
 
-    def __init__(self, service):
-        self.asked = []
+    def __init__(self, _service): ...
 
-    async def start(self): ...
-
-    async def stop(self): ...
-
-    def ask(self, question):
-        return _Never()
-
-
-class _Never:
-    async def __aenter__(self):
+    def request(self, _request):
         raise BackendDown("connection refused")
-
-    async def __aexit__(self, *_): ...
 
 
 async def test_without_a_store():
     async with World(Down) as world:
-        reply = await world.ask("GET", "/new")
-        assert (reply.status, reply.text) == (400, "Unable to generate token\n")
-        reply = await world.ask("GET", "/health")
-        assert (reply.status, reply.text) == (400, "health failed to setupToken\n")
+        response = await world.ask("GET", "/new")
+        assert (response.status, response.text) == (400, "Unable to generate token\n")
+        response = await world.ask("GET", "/health")
+        assert (response.status, response.text) == (400, "health failed to setupToken\n")
         for method in ("GET", "PUT", "DELETE"):
-            reply = await world.ask(method, f"/{TOKEN}/m")
-            assert (reply.status, reply.body) == (500, b"")
+            response = await world.ask(method, f"/{TOKEN}/m")
+            assert (response.status, response.body) == (500, b"")
 
 
 async def test_a_store_that_forgets_how_to_delete():
@@ -445,8 +423,8 @@ async def test_a_store_that_forgets_how_to_delete():
         backend_at(server) as backend,
         World(lambda _: backend) as world,
     ):
-        reply = await world.ask("GET", "/health")
-        assert (reply.status, reply.text) == (400, "health failed to deleteToken\n")
+        response = await world.ask("GET", "/health")
+        assert (response.status, response.text) == (400, "health failed to deleteToken\n")
 
 
 async def test_a_defect_is_a_clean_error(world, monkeypatch):
@@ -466,8 +444,8 @@ async def test_a_store_that_redirects_is_followed():
         return answer(201, {"action": "create"})
 
     async with Scripted(sends(script)) as server, backend_at(server) as backend:
-        question = BackendRequest("PUT", "/a b", "x=1", b"value=y", (("Content-Type", "a/b"),))
-        async with backend.ask(question) as found:
+        sent = BackendRequest("PUT", "/a b", "x=1", b"value=y", (("Content-Type", "a/b"),))
+        async with backend.request(sent) as found:
             assert found.status == 201
             assert await found.read() == b'{"action": "create"}'
     assert [*map(str, server.seen)] == ["PUT /v2/keys/a%20b?x=1", "PUT /moved"]
@@ -486,7 +464,7 @@ async def test_only_end_to_end_headers_are_passed_on():
             ("Transfer-Encoding", "chunked"),
             ("Authorization", "Basic x"),
         )
-        async with backend.ask(BackendRequest("GET", "/a", headers=headers)) as found:
+        async with backend.request(BackendRequest("GET", "/a", headers=headers)) as found:
             assert ("X-A", "1") in found.headers
             assert not any(name == "Connection" for name, _ in found.headers)
             assert found.length == 1
@@ -500,23 +478,23 @@ async def test_a_store_that_breaks_off():
         backend_at(server) as backend,
         World(lambda _: backend) as world,
     ):
-        with pytest.raises(aiohttp.ClientError):
+        with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
             await world.ask("GET", f"/{TOKEN}")
 
 
 async def test_a_write_asks_the_store_whether_there_is_such_a_token():
-    recordings = []
+    sent = []
 
-    def recorded(service):
-        recordings.append(Recording(MemberBackend(service)))
-        return recordings[0]
+    class Recording(MemberBackend):
+        def request(self, request):
+            sent.append(f"{request.method} {request.key}?{request.query}")
+            return super().request(request)
 
-    async with World(recorded) as world:
+    async with World(Recording) as world:
         token = await world.new()
         await world.ask("PUT", f"{token}/m?prevExist=false", "value=a")
         await world.ask("GET", f"{token}/m")
-    questions = [f"{q.method} {q.key}?{q.query}" for q in recordings[0].questions]
-    assert questions == [
+    assert sent == [
         f"PUT /_etcd/registry{token}/_config/size?prevExist=false",
         f"GET /_etcd/registry{token}/_config/size?quorum=true",
         f"PUT /_etcd/registry{token}/m?prevExist=false",

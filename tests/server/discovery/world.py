@@ -4,38 +4,20 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, Self
-
-import aiohttp
-from yarl import URL
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from typing import Self
 
 from kvraft.core.store.request import Op, Request
-from kvraft.server.discovery.backend import Backend, BackendRequest, BackendResponse
+from kvraft.server.discovery.backend import Backend
 from kvraft.server.discovery.embedded import MemberBackend
 from kvraft.server.discovery.listener import DiscoveryListener
 from kvraft.server.discovery.routes import REGISTRY
 from kvraft.server.discovery.service import DiscoveryService, RateLimit
 from tests.server.api.fakes import FakeService
+from tests.support.raw_http import Response, connecting
 
 TOKEN = "0123456789abcdef0123456789abcdef"
-
-
-class Reply(NamedTuple):
-    """One answer as a client sees it."""
-
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-    @property
-    def text(self) -> str:
-        return self.body.decode()
-
-    @property
-    def document(self) -> Any:
-        return json.loads(self.body)
 
 
 class World:
@@ -56,35 +38,27 @@ class World:
         )
         self.front = DiscoveryListener(self.service, max_connections, self.access_log)
         self.url = ""
-        self._session: aiohttp.ClientSession | None = None
+        self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         port = await self.front.start("http://127.0.0.1:0")
         self.url = self.service.host = f"http://127.0.0.1:{port}"
-        self._session = aiohttp.ClientSession(
-            skip_auto_headers=("Content-Type",), timeout=aiohttp.ClientTimeout(total=10)
-        )
+        self.connect = await self._running.enter_async_context(connecting("127.0.0.1", port))
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        assert self._session is not None
-        await self._session.close()
+        await self._running.aclose()
         await self.front.stop()
 
-    async def ask(self, method: str, target: str, body: str | None = None, **headers: str) -> Reply:
-        """One request; redirects are not followed, and paths are sent as they are."""
-        assert self._session is not None
-        if isinstance(body, str):
+    async def ask(
+        self, method: str, target: str, body: str | None = None, **headers: str
+    ) -> Response:
+        """One request on a new connection; a body is a form unless the headers say otherwise."""
+        if body is not None:
             headers.setdefault("Content-Type", "application/x-www-form-urlencoded")
-        async with self._session.request(
-            method,
-            URL(self.url + target, encoded=True),
-            data=body,
-            headers=headers,
-            allow_redirects=False,
-        ) as response:
-            raw = await response.read()
-            return Reply(response.status, dict(response.headers), raw)
+        lines = (f"{name}: {value}" for name, value in headers.items())
+        client = await self.connect()
+        return await client.request(method, target, *lines, body=(body or "").encode())
 
     async def new(self, size: int = 3) -> str:
         """A new token; its path on the service."""
@@ -109,23 +83,3 @@ class World:
         assert isinstance(body, bytes)
         value: str = json.loads(body)["node"]["value"]
         return value
-
-
-class Recording:
-    """A backend that notes the questions it passes on."""
-
-    def __init__(self, inner: Backend) -> None:
-        self._inner = inner
-        self.questions: list[BackendRequest] = []
-
-    async def start(self) -> None:
-        await self._inner.start()
-
-    async def stop(self) -> None:
-        await self._inner.stop()
-
-    @asynccontextmanager
-    async def ask(self, question: BackendRequest) -> AsyncIterator[BackendResponse]:
-        self.questions.append(question)
-        async with self._inner.ask(question) as answer:
-            yield answer

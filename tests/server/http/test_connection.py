@@ -8,7 +8,7 @@ import tracemalloc
 import pytest
 
 from kvraft.core.store.request import Op, Request
-from kvraft.lib.http import limits as http_limits
+from kvraft.lib.http import slots
 from kvraft.lib.http.guards import Guards
 from kvraft.server.api.client_port import MAX_FORM_BYTES
 from kvraft.server.http.connection import (
@@ -18,13 +18,13 @@ from kvraft.server.http.connection import (
     MAX_SILENT_FRAMING_BYTES,
 )
 from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES, SMALL_RESPONSE_BYTES
-from tests.server.api.wire import (
+from tests.server.api.wire import Wire
+from tests.support.raw_http import (
     FORM_TYPE,
     HOST,
-    Wire,
-    answer,
-    answers,
     get,
+    parse_response,
+    parse_responses,
     put,
     request,
 )
@@ -42,8 +42,8 @@ def values(series):
 
 
 def test_head_of_an_answer_is_gos(wire, client):
-    client.ask(put(KEY, b"value=1"))
-    head, _, body = client.ask(get(KEY)).partition(b"\r\n\r\n")
+    client.round_trip(put(KEY, b"value=1"))
+    head, _, body = client.round_trip(get(KEY)).partition(b"\r\n\r\n")
     names = [line.partition(b":")[0] for line in head.split(b"\r\n")[1:]]
     assert names == [
         b"Content-Type",
@@ -65,7 +65,7 @@ def test_requests_may_come_in_pieces(client, piece):
     data = put(KEY, b"value=abc&ttl=5") + get(KEY) + get(KEY + b"?recursive=true")
     for start in range(0, len(data), piece):
         client.send(data[start : start + piece])
-    series = answers(client.take())
+    series = parse_responses(client.take())
     assert [each.status for each in series] == [201, 200, 200]
     assert values(series) == [b"abc"] * 3
 
@@ -79,7 +79,7 @@ def test_pipelined_requests_are_answered_in_order(wire, client):
         held, wire.service.held = wire.service.held, []
         for proposal, done in held:
             wire.service.commit(proposal, done)
-    assert values(answers(client.take())) == [b"1", b"1", b"2", b"2"]
+    assert values(parse_responses(client.take())) == [b"1", b"1", b"2", b"2"]
 
 
 def test_reading_stops_when_too_many_requests_wait(wire, client):
@@ -95,80 +95,80 @@ def test_reading_stops_when_too_many_requests_wait(wire, client):
     wire.service.release()
     assert wire.loop.run() > 5, "a flood takes many turns of the loop, so that others have theirs"
     assert client.transport.reading
-    assert len(answers(client.take())) == 1 + flood
+    assert len(parse_responses(client.take())) == 1 + flood
 
 
 def test_a_client_that_does_not_read_is_not_served_further(wire, client):
-    client.ask(put(KEY, b"value=1"))
+    client.round_trip(put(KEY, b"value=1"))
     client.connection.pause_writing()
     client.send(get(KEY) * 1000)
     assert client.take() == b""
     assert not client.transport.reading
     client.connection.resume_writing()
     wire.loop.run()
-    assert len(answers(client.take())) == 1000
+    assert len(parse_responses(client.take())) == 1000
     assert client.transport.reading
 
 
 def test_chunked_bodies(client):
     head = request(b"PUT", KEY, None, b"Transfer-Encoding: chunked", FORM_TYPE[:-2])
     body = b"5\r\nvalue\r\n4;x=y\r\n=chu\r\n4\r\nnked\r\n0\r\nTrailer: x\r\n\r\n"
-    assert values(answers(client.ask(head + body + get(KEY)))) == [b"chunked"] * 2
+    assert values(parse_responses(client.round_trip(head + body + get(KEY)))) == [b"chunked"] * 2
 
 
 def test_expect_continue(wire, client):
     head = request(b"PUT", KEY, None, b"Expect: 100-continue", b"Content-Length: 7", FORM_TYPE[:-2])
-    assert client.ask(head) == b"HTTP/1.1 100 Continue\r\n\r\n"
-    assert answer(client.ask(b"value=1")).status == 201
-    assert answer(client.ask(head + b"value=2")).status == 200, "the body was there already"
+    assert client.round_trip(head) == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert client.request(b"value=1").status == 201
+    assert client.request(head + b"value=2").status == 200, "the body was there already"
 
     wire.service.held = []
     client.send(put(KEY, b"value=3") + head)
     assert client.take() == b"", "the answer to the first request comes before"
     wire.service.release()
     first, _, rest = client.take().partition(b"HTTP/1.1 100 Continue\r\n\r\n")
-    assert answer(first).status == 200
+    assert parse_response(first).status == 200
     assert rest == b""
-    assert values([answer(client.ask(b"value=4"))]) == [b"4"]
+    assert values([client.request(b"value=4")]) == [b"4"]
 
 
 def test_other_expectations(client):
-    sent = client.ask(request(b"PUT", KEY, None, b"Expect: gold", b"Content-Length: 7"))
+    sent = client.round_trip(request(b"PUT", KEY, None, b"Expect: gold", b"Content-Length: 7"))
     assert sent.startswith(b"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\nDate: ")
     assert client.over
 
 
 def test_head_and_methods(client):
-    client.ask(put(KEY, b"value=1"))
-    (head,) = answers(client.ask(request(b"HEAD", KEY)), heads=[0])
+    client.round_trip(put(KEY, b"value=1"))
+    head = client.request(request(b"HEAD", KEY))
     assert head.status == 200
-    assert int(head.headers[b"Content-Length"]) == len(answer(client.ask(get(KEY))).body)
+    assert int(head.headers[b"Content-Length"]) == len(client.request(get(KEY)).body)
     for method in (b"PATCH", b"get", b"TRACE", b"BREW"):
-        refused = answer(client.ask(request(method, KEY)))
+        refused = client.request(request(method, KEY))
         assert refused.status == 405
         assert refused.headers[b"Allow"] == b"HEAD,GET,PUT,POST,DELETE"
 
 
 def test_versions_and_keeping_alive(wire):
     one = wire.client()
-    sent = one.ask(b"GET /version HTTP/1.0\r\n\r\n")
+    sent = one.round_trip(b"GET /version HTTP/1.0\r\n\r\n")
     assert sent.startswith(b"HTTP/1.0 200 OK\r\n")
     assert b"Connection" not in sent
     assert one.transport.closed
     two = wire.client()
-    sent = two.ask(b"GET /version HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
+    sent = two.round_trip(b"GET /version HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     assert b"Connection: keep-alive\r\n" in sent
     assert not two.over
     three = wire.client()
-    sent = three.ask(get(b"/version", b"Connection: close") + get(b"/version"))
-    assert answer(sent).headers[b"Connection"] == b"close"
+    sent = three.round_trip(get(b"/version", b"Connection: close") + get(b"/version"))
+    assert parse_response(sent).headers[b"Connection"] == b"close"
     assert three.transport.closed
-    assert wire.client().ask(b"GET / HTTP/2.0\r\n\r\n").startswith(b"HTTP/1.1 505 ")
+    assert wire.client().round_trip(b"GET / HTTP/2.0\r\n\r\n").startswith(b"HTTP/1.1 505 ")
 
 
 def test_no_request_shows_in_the_answer_to_the_next(wire):
-    wire.client().ask(put(b"/v2/keys/large", b"value=" + b"v" * 2 * SMALL_RESPONSE_BYTES))
-    wire.client().ask(put(KEY, b"value=1"))
+    wire.client().round_trip(put(b"/v2/keys/large", b"value=" + b"v" * 2 * SMALL_RESPONSE_BYTES))
+    wire.client().round_trip(put(KEY, b"value=1"))
     requests = [
         request(b"HEAD", KEY),
         request(b"HEAD", b"/v2/keys/large"),
@@ -188,24 +188,24 @@ def test_no_request_shows_in_the_answer_to_the_next(wire):
     ]
     for guards in (Guards(), Guards(cors_origins=["http://a.example"])):
         wire.port.guards = guards
-        alone = {asked: wire.client().ask(asked) for asked in requests}
+        alone = {asked: wire.client().round_trip(asked) for asked in requests}
         for first in requests:
             for second in requests:
                 client = wire.client()
-                assert client.ask(first) == alone[first]
-                assert client.ask(second) == alone[second], (first, second)
+                assert client.round_trip(first) == alone[first]
+                assert client.round_trip(second) == alone[second], (first, second)
 
 
 def test_large_answers_are_chunked_for_http_1_1(wire, client):
     for size in (SMALL_RESPONSE_BYTES, 200_000):
-        client.ask(put(KEY, b"value=" + b"v" * size))
-        chunked = answer(client.ask(get(KEY)))
+        client.round_trip(put(KEY, b"value=" + b"v" * size))
+        chunked = client.request(get(KEY))
         assert chunked.headers[b"Transfer-Encoding"] == b"chunked"
         assert len(chunked.body) > size
-        (head,) = answers(client.ask(request(b"HEAD", KEY)), heads=[0])
+        head = client.request(request(b"HEAD", KEY))
         assert not {b"Content-Length", b"Transfer-Encoding"} & head.headers.keys()
         old = wire.client()
-        plain = old.ask(b"GET %b HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" % KEY)
+        plain = old.round_trip(b"GET %b HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" % KEY)
         head_lines, _, body = plain.partition(b"\r\n\r\n")
         assert body == chunked.body
         assert b"Connection" not in head_lines
@@ -213,14 +213,14 @@ def test_large_answers_are_chunked_for_http_1_1(wire, client):
 
 
 def test_absolute_targets_and_other_spellings(client):
-    client.ask(put(b"/v2/keys/caf%C3%A9", b"value=1"))
+    client.round_trip(put(b"/v2/keys/caf%C3%A9", b"value=1"))
     for target in (
         b"http://elsewhere/v2/keys/caf%C3%A9",
         b"/v2/keys/caf\xc3\xa9",
         b"/v2%2Fkeys/caf%c3%a9/",
     ):
-        assert values([answer(client.ask(get(target)))]) == [b"1"]
-    moved = answer(client.ask(get(b"http://elsewhere?x=1")))
+        assert values([client.request(get(target))]) == [b"1"]
+    moved = client.request(get(b"http://elsewhere?x=1"))
     assert (moved.status, moved.headers[b"Location"]) == (301, b"/?x=1")
 
 
@@ -254,9 +254,9 @@ def test_absolute_targets_and_other_spellings(client):
     ],
 )
 def test_malformed_requests(wire, client, data):
-    assert client.ask(data) == BAD_REQUEST
+    assert client.round_trip(data) == BAD_REQUEST
     assert client.over
-    assert client.ask(get(KEY)) == b"", "nothing that follows is looked at"
+    assert client.round_trip(get(KEY)) == b"", "nothing that follows is looked at"
 
 
 def test_requests_typed_by_hand(wire, client):
@@ -270,11 +270,11 @@ def test_requests_typed_by_hand(wire, client):
         b"BREW /v2/keys/a HTTP/1.1\nHost: x\n\n",
         b"GET /v2/keys/a HTTP/1.0\n\n",
     ):
-        whole = answer(client.ask(typed))
+        whole = client.request(typed)
         slow = wire.client()
         for byte in typed:
             slow.send(bytes((byte,)))
-        piecewise = answer(slow.take())
+        piecewise = slow.response()
         assert piecewise.status in (200, 405)
         assert whole.status in (piecewise.status, 201)
     assert client.over, "as HTTP/1.0 has it"
@@ -284,10 +284,10 @@ def test_old_clients_are_not_told_to_go_on(client):
     head = (
         b"PUT /v2/keys/a HTTP/1.%d\r\nHost: x\r\nContent-Length: 7\r\nExpect: 100-continue\r\n\r\n"
     )
-    assert client.ask(head % 1) == b"HTTP/1.1 100 Continue\r\n\r\n"
-    assert answer(client.ask(b"value=1")).status == 201
-    assert client.ask(head % 0) == b""
-    assert client.ask(b"value=1").startswith(b"HTTP/1.0 200 ")
+    assert client.round_trip(head % 1) == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert client.request(b"value=1").status == 201
+    assert client.round_trip(head % 0) == b""
+    assert client.round_trip(b"value=1").startswith(b"HTTP/1.0 200 ")
 
 
 def test_a_malformed_request_waits_for_those_before_it(wire, client):
@@ -297,39 +297,41 @@ def test_a_malformed_request_waits_for_those_before_it(wire, client):
     wire.service.release()
     sent = client.take()
     assert sent.endswith(BAD_REQUEST)
-    assert answer(sent[: -len(BAD_REQUEST)]).status == 201
+    assert parse_response(sent[: -len(BAD_REQUEST)]).status == 201
 
 
 def test_hosts(wire):
-    missing = wire.client().ask(b"GET /version HTTP/1.1\r\n\r\n")
+    missing = wire.client().round_trip(b"GET /version HTTP/1.1\r\n\r\n")
     assert missing.startswith(b"HTTP/1.1 400 Bad Request: missing required Host header\r\n")
-    malformed = wire.client().ask(request(b"GET", KEY, host=b"Host: a b\r\n"))
+    malformed = wire.client().round_trip(request(b"GET", KEY, host=b"Host: a b\r\n"))
     assert malformed.startswith(b"HTTP/1.1 400 Bad Request: malformed Host header\r\n")
-    empty = wire.client().ask(request(b"GET", b"/version", host=b"Host:\r\n"))
-    assert answer(empty).status == 200
+    empty = wire.client().round_trip(request(b"GET", b"/version", host=b"Host:\r\n"))
+    assert parse_response(empty).status == 200
 
 
 @pytest.mark.parametrize("encoding", [b"gzip", b"gzip, chunked", b"identity"])
 def test_transfer_encodings(client, encoding):
-    sent = client.ask(request(b"PUT", KEY, None, b"Transfer-Encoding: " + encoding))
+    sent = client.round_trip(request(b"PUT", KEY, None, b"Transfer-Encoding: " + encoding))
     assert sent.startswith(b"HTTP/1.1 501 Not Implemented\r\n")
     assert sent.endswith(b"\r\n\r\nUnsupported transfer encoding")
 
 
 def test_offers_of_other_protocols_are_not_taken_up(client):
     offer = (b"Upgrade: h2c", b"Connection: Upgrade, HTTP2-Settings")
-    series = answers(
-        client.ask(get(b"/version", *offer) + request(b"PUT", KEY, b"value=1", *offer) + get(KEY))
+    series = parse_responses(
+        client.round_trip(
+            get(b"/version", *offer) + request(b"PUT", KEY, b"value=1", *offer) + get(KEY)
+        )
     )
     assert [each.status for each in series] == [200, 201, 200]
     assert values(series)[1:] == [b"1", b"1"]
     many = get(b"/version", *offer) * (PARSE_SLICE_BYTES // 50)
-    assert len(answers(client.ask(many))) == PARSE_SLICE_BYTES // 50
+    assert len(parse_responses(client.round_trip(many))) == PARSE_SLICE_BYTES // 50
 
 
 @pytest.mark.parametrize("target", [b"/version", KEY + b"?wait=true"])
 def test_a_connection_at_rest_keeps_no_old_head(client, target):
-    client.ask(get(b"/version"))
+    client.round_trip(get(b"/version"))
     large = get(target, b"X: " + b"x" * 500_000)
     tracemalloc.start()
     try:
@@ -354,7 +356,7 @@ def test_too_large_a_head(wire, client, line):
     refused = head(MAX_HEAD_BYTES + 200)
     for start in range(0, len(accepted), 100_000):
         client.send(accepted[start : start + 100_000])
-    assert answer(client.take()).status == 200
+    assert client.response().status == 200
     for start in range(0, len(refused), 100_000):
         client.send(refused[start : start + 100_000])
     assert client.take().startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
@@ -370,7 +372,7 @@ def test_the_largest_form(client):
         data = put(KEY, b"value=" + b"v" * (size - 6))
         for start in range(0, len(data), 1 << 20):
             client.send(data[start : start + (1 << 20)])
-        return answer(client.take())
+        return client.response()
 
     assert send(MAX_FORM_BYTES).status == 201
     for excess in (1, 100):
@@ -384,9 +386,9 @@ def test_the_largest_form(client):
 
 def test_bodies_without_a_meaning_are_ignored(client):
     for method in (b"GET", b"DELETE"):
-        assert answer(client.ask(request(method, KEY, b"value=1&dir=x"))).status == 404
+        assert client.request(request(method, KEY, b"value=1&dir=x")).status == 404
     other = request(b"PUT", KEY, b"value=1", b"Content-Type: application/json")
-    assert values([answer(client.ask(other))]) == [b""]
+    assert values([client.request(other)]) == [b""]
 
 
 def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
@@ -398,7 +400,7 @@ def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
     second.send(b"v" * 60_000)
     assert second.take().startswith(b"HTTP/1.1 503 ")
     first.send(b"v" * 30_000)
-    assert answer(first.take()).status == 201
+    assert first.response().status == 201
     assert wire.port.buffered_bytes == 0
     third = wire.client()
     third.send(head + b"v" * 60_000)
@@ -420,7 +422,7 @@ def test_slow_senders_are_cut_off(wire, client):
     other.send(b"GET / HTTP/1.1\r\nX: ")
     body = wire.client()
     body.send(request(b"PUT", KEY, None, b"Content-Length: 100"))
-    for _ in range(int(http_limits.HEAD_TIMEOUT_S) - 1):
+    for _ in range(int(slots.HEAD_TIMEOUT_S) - 1):
         wire.loop.advance(1.0)
         other.send(b"x")
         body.send(b"x")
@@ -430,7 +432,7 @@ def test_slow_senders_are_cut_off(wire, client):
     assert client.transport.aborted
     assert other.transport.aborted
     assert not body.over
-    wire.loop.advance(http_limits.REQUEST_TIMEOUT_S)
+    wire.loop.advance(slots.REQUEST_TIMEOUT_S)
     assert body.transport.aborted
 
 
@@ -438,11 +440,11 @@ def test_idle_connections_are_closed(wire, client):
     wire.port.start()
     waiting = wire.client()
     waiting.send(get(KEY + b"?wait=true"))
-    wire.loop.advance(http_limits.IDLE_TIMEOUT_S - 2)
-    client.ask(get(KEY))
+    wire.loop.advance(slots.IDLE_TIMEOUT_S - 2)
+    client.round_trip(get(KEY))
     wire.loop.advance(10)
     assert not client.over
-    wire.loop.advance(http_limits.IDLE_TIMEOUT_S)
+    wire.loop.advance(slots.IDLE_TIMEOUT_S)
     assert client.transport.aborted
     assert not waiting.over, "a watch may take as long as it takes"
 
@@ -451,7 +453,7 @@ def test_a_client_that_never_reads_is_cut_off(wire, client):
     wire.port.start()
     client.send(get(KEY + b"?wait=true&stream=true"))
     client.connection.pause_writing()
-    wire.loop.advance(http_limits.STALL_TIMEOUT_S - 2)
+    wire.loop.advance(slots.STALL_TIMEOUT_S - 2)
     assert not client.over
     wire.loop.advance(4)
     assert client.transport.aborted
@@ -473,7 +475,7 @@ def test_an_answer_on_its_way_is_not_cut(wire, client):
     client.send(get(KEY, b"Connection: close"))
     wire.loop.advance(60)
     assert not client.transport.aborted
-    wire.loop.advance(http_limits.STALL_TIMEOUT_S)
+    wire.loop.advance(slots.STALL_TIMEOUT_S)
     assert client.transport.aborted
 
 
@@ -484,7 +486,7 @@ def test_the_half_closed_are_answered(wire, client):
     other.send(put(KEY, b"value=1") + get(KEY))
     assert other.connection.eof_received() is True
     wire.service.release()
-    assert [each.status for each in answers(other.take())] == [201, 200]
+    assert [each.status for each in parse_responses(other.take())] == [201, 200]
     assert other.transport.closed
 
 
@@ -519,7 +521,7 @@ def test_answers_for_the_departed_are_dropped(wire, client):
     assert not wire.port.connections
     wire.service.release()
     assert client.take() == b""
-    assert answer(wire.client().ask(get(KEY))).status == 200
+    assert wire.client().request(get(KEY)).status == 200
 
 
 def test_a_broken_route_is_logged_and_ends_the_connection(wire, client, caplog):
@@ -535,15 +537,15 @@ def test_a_broken_route_is_logged_and_ends_the_connection(wire, client, caplog):
         wire.service.release()
     assert client.transport.aborted
     assert waiting.transport.aborted
-    assert answer(waiting.take()).status == 201
+    assert waiting.response().status == 201
     assert caplog.text.count("on purpose") >= 2
 
 
 def test_guarded_ports():
     wire = Wire(Guards(["kv.example"], strict=True))
-    known = wire.client().ask(request(b"GET", KEY, host=b"Host: kv.example:1\r\n"))
-    assert answer(known).status == 404
-    foreign = answer(wire.client().ask(request(b"GET", KEY, host=b"Host: evil.example\r\n")))
+    known = wire.client().round_trip(request(b"GET", KEY, host=b"Host: kv.example:1\r\n"))
+    assert parse_response(known).status == 404
+    foreign = wire.client().request(request(b"GET", KEY, host=b"Host: evil.example\r\n"))
     assert foreign.status == 403
     assert b"--host-whitelist" in foreign.body
 
@@ -560,11 +562,11 @@ def test_guarded_ports():
 def test_a_foreign_name_is_refused_to_browsers_only(mark):
     wire = Wire(Guards(["kv.example"]))
     foreign = b"Host: evil.example\r\n"
-    browser = answer(wire.client().ask(request(b"GET", KEY, b"", mark, host=foreign)))
+    browser = wire.client().request(request(b"GET", KEY, b"", mark, host=foreign))
     assert browser.status == 403
     assert b"--host-whitelist" in browser.body
     tool = request(b"GET", KEY, b"", b"User-Agent: curl/8.0", host=foreign)
-    assert answer(wire.client().ask(tool)).status == 404
+    assert wire.client().request(tool).status == 404
 
 
 def test_random_bytes_never_break_the_server(wire, caplog, seed):
@@ -605,12 +607,12 @@ def test_usual_requests_make_no_reference_cycles(client):
         request(b"DELETE", b"/v2/keys/none"),
     ]
     for data in requests:
-        client.ask(data)
+        client.round_trip(data)
     gc.collect()
     gc.disable()
     try:
         for data in requests * 20:
-            client.ask(data)
+            client.round_trip(data)
         assert gc.collect() == 0
     finally:
         gc.enable()

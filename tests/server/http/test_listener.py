@@ -181,13 +181,13 @@ async def test_plain_http_is_told_to_use_tls(authority):
 
 async def test_a_hello_in_pieces(authority, monkeypatch):
     looks = []
-    look = TlsListener._look
+    look = TlsListener._peek
 
     def counted(listener, arrival):
         looks.append(arrival)
         look(listener, arrival)
 
-    monkeypatch.setattr(TlsListener, "_look", counted)
+    monkeypatch.setattr(TlsListener, "_peek", counted)
     async with port(tls(authority)) as open_port:
         data = hello(authority)
         caller = await open_port.silent(data[:3])

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from tests.server.api.serving import closed, serving
-from tests.server.api.wire import answers, get, put
+from tests.server.api.serving import serving
 from tests.support.loops import each_loop, until
+from tests.support.raw_http import get, put
 
 pytestmark = each_loop
 
@@ -14,52 +14,48 @@ KEY = b"/v2/keys/a"
 WHILE_NOTHING_COMES_S = 0.05
 
 
-async def statuses(reader, count):
-    """The statuses of so many answers; 404s and writes fit into a read each."""
-    data = b""
-    while len(answers(data)) < count:
-        data += await reader.read(65536)
-    return [each.status for each in answers(data)]
+async def statuses(client, count):
+    return [(await client.response()).status for _ in range(count)]
 
 
-async def silent(reader):
+async def silent(client):
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(reader.read(1), WHILE_NOTHING_COMES_S)
+        await asyncio.wait_for(client.reader.read(1), WHILE_NOTHING_COMES_S)
     return True
 
 
 async def test_an_open_connection_waits():
     async with serving() as it:
-        reader, writer = await it.connect()
-        writer.write(put(KEY, b"value=1"))
-        assert await statuses(reader, 1) == [201]
+        client = await it.connect()
+        client.writer.write(put(KEY, b"value=1"))
+        assert await statuses(client, 1) == [201]
         await it.pause()
-        writer.write(put(KEY, b"value=2") + get(KEY))
-        assert await silent(reader)
+        client.writer.write(put(KEY, b"value=2") + get(KEY))
+        assert await silent(client)
         await it.resume()
-        assert await statuses(reader, 2) == [200, 200]
+        assert await statuses(client, 2) == [200, 200]
 
 
 async def test_new_connections_wait_in_the_kernel():
     async with serving() as it:
         await it.pause()
         several = [await it.connect() for _ in range(5)]
-        for reader, writer in several:
-            writer.write(get(b"/version"))
-            assert await silent(reader)
+        for client in several:
+            client.writer.write(get(b"/version"))
+            assert await silent(client)
         assert not it.port.connections
         await it.resume()
-        for reader, _ in several:
-            assert await statuses(reader, 1) == [200]
+        for client in several:
+            assert await statuses(client, 1) == [200]
 
 
 async def test_a_client_that_leaves_meanwhile_is_forgotten_afterwards():
     async with serving() as it:
-        reader, writer = await it.connect()
-        writer.write(get(b"/version"))
-        assert await statuses(reader, 1) == [200]
+        client = await it.connect()
+        client.writer.write(get(b"/version"))
+        assert await statuses(client, 1) == [200]
         await it.pause()
-        await closed(writer)
+        await client.close()
         await asyncio.sleep(0.01)
         assert len(it.port.connections) == 1
         await it.resume()
@@ -69,25 +65,25 @@ async def test_a_client_that_leaves_meanwhile_is_forgotten_afterwards():
 async def test_a_connection_accepted_at_the_last_moment_waits_too():
     async with serving() as it:
         it.port.pause()  # the listener goes on for another moment
-        reader, writer = await it.connect()
-        writer.write(get(b"/version"))
-        assert await silent(reader)
+        client = await it.connect()
+        client.writer.write(get(b"/version"))
+        assert await silent(client)
         it.listener.pause()
         await it.resume()
-        assert await statuses(reader, 1) == [200]
+        assert await statuses(client, 1) == [200]
 
 
 async def test_pausing_twice_and_ending_while_paused():
     async with serving() as it:
-        reader, writer = await it.connect()
-        writer.write(get(b"/version"))
-        assert await statuses(reader, 1) == [200]
+        client = await it.connect()
+        client.writer.write(get(b"/version"))
+        assert await statuses(client, 1) == [200]
         for _ in range(2):
             await it.pause()
             await it.pause()
-            writer.write(get(b"/version"))
+            client.writer.write(get(b"/version"))
             await it.resume()
-            assert await statuses(reader, 1) == [200]
+            assert await statuses(client, 1) == [200]
         await it.pause()
         await it.port.drain(1)
-        assert await reader.read() == b""
+        assert await client.reader.read() == b""

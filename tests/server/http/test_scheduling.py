@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.core.store.request import Op, Request
 from kvraft.server.http.scheduling import TURN_BYTES
-from tests.server.api.wire import answers, get
+from tests.support.raw_http import get, parse_responses
 
 KEY = b"/v2/keys/large"
 
@@ -59,7 +59,7 @@ def test_large_answers_are_spread_over_turns(wire):
     wire.loop.run(1)
     assert sum(bool(client.transport.sent) for client in clients) == 5
     wire.loop.run()
-    assert all(len(answers(client.take())) == 1 for client in clients)
+    assert all(len(parse_responses(client.take())) == 1 for client in clients)
     assert all(client.transport.reading for client in clients)
 
 
@@ -75,7 +75,7 @@ def test_a_client_may_hang_up_while_its_request_is_put_off(wire):
 def test_a_watcher_that_is_put_off_gets_its_event_later(wire):
     client, gone = wire.client(), wire.client()
     for each in (client, gone):
-        each.ask(get(KEY + b"?wait=true"))
+        each.round_trip(get(KEY + b"?wait=true"))
     wire.port.budget.spend(TURN_BYTES + 1)
     wire.service.store.apply(Request(Op.SET, b"/large", b"x"))
     for watcher in wire.service.store.take_woken():

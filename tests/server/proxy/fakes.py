@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from kvraft.lib.clock import Clock
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.proxy.main import ProxyServer
-from tests.support.scripted import Act, Scripted, Seen, answer, read_head, sends
+from tests.support.raw_http import Connect, connecting
+from tests.support.scripted import Act, Scripted, Seen, answer, sends
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 TIMEOUT_S = 10.0
@@ -54,68 +55,6 @@ class FakeMember(Scripted):
         return answer(200, [{"id": 1, "peerURLs": [self.url], "name": "m", "clientURLs": urls}])
 
 
-class Reply(NamedTuple):
-    """An answer to a client."""
-
-    status: int
-    headers: list[tuple[str, str]]
-    body: bytes
-
-    def header(self, name: str) -> str | None:
-        return next((value for key, value in self.headers if key.lower() == name.lower()), None)
-
-
-class Client:
-    """One connection to a proxy; sees every byte."""
-
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader = reader
-        self.writer = writer
-
-    def send(self, method: str, target: str, *headers: str, body: bytes = b"") -> None:
-        lines = [f"{method} {target} HTTP/1.1"]
-        if not any(header.startswith("Host:") for header in headers):
-            lines.append("Host: 127.0.0.1")
-        lines += headers
-        if body:
-            lines.append(f"Content-Length: {len(body)}")
-        self.writer.write("\r\n".join(lines).encode("utf-8") + b"\r\n\r\n" + body)
-
-    async def head(self) -> tuple[int, list[tuple[str, str]]]:
-        async with asyncio.timeout(TIMEOUT_S):
-            line, headers = await read_head(self.reader)
-        return int(line.split()[1]), headers
-
-    async def chunk(self) -> bytes:
-        """The next chunk of a chunked body; raises IncompleteReadError if it is cut off."""
-        async with asyncio.timeout(TIMEOUT_S):
-            size = int(await self.reader.readuntil(b"\r\n"), 16)
-            data = await self.reader.readexactly(size)
-            await self.reader.readexactly(2)
-            return data
-
-    async def reply(self, *, has_body: bool = True) -> Reply:
-        status, headers = await self.head()
-        fields = {name.lower(): value for name, value in headers}
-        body = b""
-        if not has_body:
-            return Reply(status, headers, body)
-        if fields.get("transfer-encoding") == "chunked":
-            while piece := await self.chunk():
-                body += piece
-        else:
-            async with asyncio.timeout(TIMEOUT_S):
-                body = await self.reader.readexactly(int(fields.get("content-length", "0")))
-        return Reply(status, headers, body)
-
-    async def ask(self, method: str, target: str, *headers: str, body: bytes = b"") -> Reply:
-        self.send(method, target, *headers, body=body)
-        return await self.reply(has_body=method != "HEAD")
-
-
-Connect = Callable[[], Awaitable[Client]]
-
-
 def settings(data_dir: Path, *flags: str) -> ServerSettings:
     words = ["--proxy", "on", "--data-dir", str(data_dir)]
     config = parse([*words, "--listen-client-urls", "http://127.0.0.1:0", *flags], {})
@@ -135,17 +74,9 @@ async def proxying(
     config = settings(data_dir, *flags)
     urls = [member.url for member in members]
     proxy = ProxyServer(config, urls, no_fatal, clock)
-    writers: list[asyncio.StreamWriter] = []
-
-    async def connect() -> Client:
-        reader, writer = await asyncio.open_connection(*proxy.addresses[0], limit=1 << 22)
-        writers.append(writer)
-        return Client(reader, writer)
-
     await proxy.start()
     try:
-        yield proxy, connect
+        async with connecting(*proxy.addresses[0]) as connect:
+            yield proxy, connect
     finally:
-        for writer in writers:
-            writer.close()
         await proxy.stop()

@@ -18,7 +18,7 @@ class Fixture:
         self.gave_up = []
 
     def enter(self, name, endpoint=A, **how):
-        how = {"movable": False, **how}
+        how = {"retryable": False, **how}
         return self.waits.enter(endpoint, lambda: self.gave_up.append(name), **how)
 
     def wait_ms(self, ms):

@@ -29,8 +29,8 @@ async def test_members_are_found_through_the_first_peer_that_answers(member, tmp
     async with FakeMember() as gone, FakeMember() as other:
         gone.cut()
         async with proxying(tmp_path, gone, member, other) as (_, connect):
-            reply = await (await connect()).ask("GET", "/v2/config/local/proxy")
-            assert reply.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
+            response = await (await connect()).request("GET", "/v2/config/local/proxy")
+            assert response.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
             assert (member.lists_asked, other.lists_asked) == (1, 0)
             assert f'proxy: endpoints found ["{member.url}"]' in lines
             url = "http://127.0.0.1:0"
@@ -73,18 +73,18 @@ async def test_without_endpoints_it_listens_and_looks_every_second(member, tmp_p
     member.cut()
     async with proxying(tmp_path, member) as (proxy, connect):
         client = await connect()
-        assert (await client.ask("GET", "/v2/keys/a")).status == 503
+        assert (await client.request("GET", "/v2/keys/a")).status == 503
         assert saved(tmp_path) is None
         await member.listen()
         await until(lambda: proxy._director.available() == [member.url])
-        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        assert (await client.request("GET", "/v2/keys/a")).status == 200
 
 
 async def test_a_silent_peer_does_not_keep_it_from_listening(member, tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.FIRST_REFRESH_S", 0.05)
     member.lister = say_nothing
     async with proxying(tmp_path, member) as (_, connect):
-        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 503
+        assert (await (await connect()).request("GET", "/v2/keys/a")).status == 503
 
 
 async def test_available_again_after_the_failure_wait(tmp_path, lines):
@@ -98,12 +98,12 @@ async def test_available_again_after_the_failure_wait(tmp_path, lines):
     ):
         member.cut()
         client = await connect()
-        assert (await client.ask("GET", "/v2/keys/a")).status == 502
-        assert (await client.ask("GET", "/v2/keys/a")).status == 503
+        assert (await client.request("GET", "/v2/keys/a")).status == 502
+        assert (await client.request("GET", "/v2/keys/a")).status == 503
         await member.listen()
         clock.advance(7_000_000_000)
         assert proxy._director.available() == [member.url]
-        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        assert (await client.request("GET", "/v2/keys/a")).status == 200
         text = f"proxy: marked endpoint {member.url} available, to retest connectivity"
         await until(lambda: text in lines)
 
@@ -137,7 +137,7 @@ async def test_a_full_disk_does_not_stop_it(member, tmp_path, monkeypatch, lines
 
     monkeypatch.setattr("kvraft.server.bootstrap.proxy_state.save", full)
     async with proxying(tmp_path, member) as (_, connect):
-        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 200
+        assert (await (await connect()).request("GET", "/v2/keys/a")).status == 200
         assert any("No space left" in line for line in lines)
 
 
@@ -199,16 +199,11 @@ async def test_tls_on_both_sides(tmp_path, lines):
     )
     async with (
         FakeMember(tls=context) as member,
-        proxying(tmp_path / "p", member, flags=flags) as (proxy, _),
+        proxying(tmp_path / "p", member, flags=flags) as (proxy, connect),
     ):
         assert proxy._director.available() == [member.url]
-        host, port = proxy.addresses[0]
-        reader, writer = await asyncio.open_connection(host, port, ssl=authority.context())
-        writer.write(b"GET /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        async with asyncio.timeout(10):
-            answer = await reader.read()
-        assert answer.endswith(b"\r\n\r\n{}")
-        writer.close()
+        client = await connect(ssl=authority.context())
+        assert (await client.request("GET", "/v2/keys/a", "Host: localhost")).body == b"{}"
         (warning,) = [line for line in lines if "needs no certificate" in line]
         assert f"members are asked with the one in {cert}" in warning
 
@@ -220,9 +215,9 @@ async def test_a_member_without_a_trusted_certificate_is_not_asked(member, tmp_p
     async with FakeMember(tls=context) as strange:
         member.client_urls = [strange.url]
         async with proxying(tmp_path / "p", member, flags=flags) as (_, connect):
-            reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"value=1")
-            assert reply.status == 502
-            assert b"may have been executed" not in reply.body
+            response = await (await connect()).request("PUT", "/v2/keys/a", body=b"value=1")
+            assert response.status == 502
+            assert b"may have been executed" not in response.body
             assert any("the certificate of 127.0.0.1 is not good" in line for line in lines)
             assert strange.seen == []
 

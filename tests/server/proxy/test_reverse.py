@@ -39,8 +39,8 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encodi
 )
 async def test_the_target_arrives_as_it_was_sent(member, client, target):
     for _ in range(2):  # the second one takes a shorter way, if it is a plain one
-        reply = await client.ask("GET", target)
-        assert (reply.status, reply.body) == (200, b"{}")
+        response = await client.request("GET", target)
+        assert (response.status, response.body) == (200, b"{}")
     assert [str(seen) for seen in member.seen] == 2 * [f"GET {target}"]
 
 
@@ -53,25 +53,27 @@ async def test_the_target_arrives_as_it_was_sent(member, client, target):
     ],
 )
 async def test_targets_of_another_form_are_translated(member, client, target, arrives):
-    assert (await client.ask("GET", target)).status == 200
+    assert (await client.request("GET", target)).status == 200
     assert str(member.seen[0]) == f"GET {arrives}"
 
 
 async def test_a_request_typed_by_hand(member, client):
     client.writer.write(b"GET /version HTTP/1.1\nHost: 127.0.0.1\n\n")
-    assert (await client.reply()).status == 200
+    assert (await client.response()).status == 200
     assert str(member.seen[0]) == "GET /version"
 
 
 async def test_unknown_methods_arrive_as_one_that_members_refuse(member, client):
-    assert (await client.ask("BREW", "/v2/keys/a")).status == 200
+    assert (await client.request("BREW", "/v2/keys/a")).status == 200
     assert str(member.seen[0]) == "PATCH /v2/keys/a"
 
 
 async def test_method_headers_and_body_arrive(member, client):
     form = "Content-Type: application/x-www-form-urlencoded"
-    await client.ask("PUT", "/v2/keys/a", form, "Connection: x-hop", "X-Hop: 1", body=b"value=1")
-    await client.ask("PUT", "/v2/keys/a", form, body=b"value=1")  # by a shorter way
+    await client.request(
+        "PUT", "/v2/keys/a", form, "Connection: x-hop", "X-Hop: 1", body=b"value=1"
+    )
+    await client.request("PUT", "/v2/keys/a", form, body=b"value=1")  # by a shorter way
     for seen in member.seen:
         assert (str(seen), seen.body) == ("PUT /v2/keys/a", b"value=1")
         assert seen.headers.get("host") == f"127.0.0.1:{member.port}"
@@ -86,22 +88,22 @@ async def test_method_headers_and_body_arrive(member, client):
 async def test_a_chunked_body_gets_a_length(member, client):
     client.send("PUT", "/v2/keys/a", "Transfer-Encoding: chunked")
     client.writer.write(b"3\r\nval\r\n4\r\nue=1\r\n0\r\n\r\n")
-    assert (await client.reply()).status == 200
+    assert (await client.response()).status == 200
     assert member.seen[0].body == b"value=1"
     assert member.seen[0].headers.get("transfer-encoding") is None
 
 
 async def test_a_large_body_arrives(member, client):
     body = bytes(range(256)) * 12_000  # 3 MB: does not fit into any buffer on the way
-    assert (await client.ask("PUT", "/v2/keys/a", body=body)).status == 200
+    assert (await client.request("PUT", "/v2/keys/a", body=body)).status == 200
     assert member.seen[0].body == body
 
 
 async def test_the_client_may_wait_for_permission_to_send(member, client):
     client.send("PUT", "/v2/keys/a", "Expect: 100-continue", "Content-Length: 7")
-    assert await client.head() == (100, [])
+    assert await client.head() == (100, [], b"")
     client.writer.write(b"value=1")
-    assert (await client.reply()).status == 200
+    assert (await client.response()).status == 200
     assert member.seen[0].body == b"value=1"
     assert member.seen[0].headers.get("expect") is None
 
@@ -113,16 +115,16 @@ async def test_the_answer_is_passed_on_with_sorted_headers(member, client):
         b"Content-Encoding: gzip\r\n\r\n{}\n"
     )
     member.act = sends(raw)
-    reply = await client.ask("GET", "/v2/keys/a")
-    assert reply.status == 201
-    assert reply.headers == [
-        ("Content-Encoding", "gzip"),
-        ("Content-Length", "3"),
-        ("Content-Type", "application/json"),
-        ("Date", "Sat, 21 Nov 2026 15:32:23 GMT"),
-        ("X-Etcd-Index", "7"),
+    response = await client.request("GET", "/v2/keys/a")
+    assert response.status == 201
+    assert response.fields == [
+        (b"Content-Encoding", b"gzip"),
+        (b"Content-Length", b"3"),
+        (b"Content-Type", b"application/json"),
+        (b"Date", b"Sat, 21 Nov 2026 15:32:23 GMT"),
+        (b"X-Etcd-Index", b"7"),
     ]
-    assert reply.body == b"{}\n", "the body is not unpacked"
+    assert response.body == b"{}\n", "the body is not unpacked"
 
 
 @pytest.mark.parametrize(
@@ -135,25 +137,25 @@ async def test_the_answer_is_passed_on_with_sorted_headers(member, client):
 async def test_an_empty_answer_gets_no_type(member, client, raw):
     member.act = sends(raw)
     for _ in range(2):  # and the connections stay usable
-        reply = await client.ask("PUT", "/v2/members/1")
-        assert reply.status == int(raw.split()[1])
-        assert reply.header("content-type") is None
-        assert reply.body == b""
+        response = await client.request("PUT", "/v2/members/1")
+        assert response.status == int(raw.split()[1])
+        assert response.header("content-type") is None
+        assert response.body == b""
 
 
 async def test_an_answer_without_a_date_gets_one(member, client):
     assert b"Date" not in OK
-    assert "GMT" in ((await client.ask("GET", "/v2/keys/a")).header("date") or "")
+    assert "GMT" in ((await client.request("GET", "/v2/keys/a")).header("date") or "")
     member.act = sends(OK.replace(b"Content-Type", b"Date: x\r\nContent-Type"))
-    assert (await client.ask("GET", "/v2/keys/a")).header("date") == "x"
+    assert (await client.request("GET", "/v2/keys/a")).header("date") == "x"
 
 
 async def test_head(member, client):
     raw = b"HTTP/1.1 200 OK\r\nDate: x\r\nContent-Length: 84\r\n\r\n"
     member.act = sends(raw)
     for _ in range(2):
-        reply = await client.ask("HEAD", "/v2/keys/a")
-        assert (reply.status, reply.header("content-length")) == (200, "84")
+        response = await client.request("HEAD", "/v2/keys/a")
+        assert (response.status, response.header("content-length")) == (200, "84")
     assert str(member.seen[0]) == "HEAD /v2/keys/a"
 
 
@@ -165,13 +167,13 @@ async def test_errors_and_redirects_of_members_are_passed_on(tmp_path, status):
         FakeMember(sends(raw)) as two,
         proxying(tmp_path, one, two) as (_, connect),
     ):
-        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == status
+        assert (await (await connect()).request("GET", "/v2/keys/a")).status == status
         assert len(one.seen) + len(two.seen) == 1
 
 
 async def test_connections_are_kept_on_both_sides(member, client):
     for _ in range(3):
-        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        assert (await client.request("GET", "/v2/keys/a")).status == 200
     assert not member.lost.is_set()
 
 
@@ -179,9 +181,8 @@ async def test_an_http_1_0_client_gets_an_unframed_body(member, client):
     raw = CHUNKED + b"2\r\nab\r\n2\r\ncd\r\n0\r\n\r\n"
     member.act = sends(raw)
     client.writer.write(b"GET /v2/keys/a HTTP/1.0\r\n\r\n")
-    status, headers = await client.head()
-    assert status == 200
-    assert "transfer-encoding" not in {name.lower() for name, _ in headers}
+    response = await client.head()
+    assert (response.status, response.header("transfer-encoding")) == (200, None)
     assert await client.reader.read() == b"abcd"
 
 
@@ -201,14 +202,14 @@ async def test_head_and_events_of_a_stream_arrive_one_by_one(member, client):
 
     member.act = script
     client.send("GET", "/v2/keys/a?wait=true&stream=true")
-    status, headers = await client.head()  # before there is any event
+    status, headers, _ = await client.head()  # before there is any event
     assert status == 200
-    assert headers[-1] == ("Transfer-Encoding", "chunked")
+    assert headers[-1] == (b"Transfer-Encoding", b"chunked")
     for number in range(3):
         more.set()
         assert await client.chunk() == b"%d\n" % number
     assert await client.chunk() == b""
-    assert (await client.ask("GET", "/v2/config/local/proxy")).status == 200
+    assert (await client.request("GET", "/v2/config/local/proxy")).status == 200
 
 
 async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, lines):
@@ -227,7 +228,7 @@ async def test_an_answer_of_known_length_that_breaks_off(member, client):
     size = 2 * SMALL_RESPONSE_BYTES
     member.act = breaks(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nabc" % size)
     client.send("GET", "/v2/keys/a")
-    assert ("Content-Length", str(size)) in (await client.head())[1]
+    assert (await client.head()).header("content-length") == str(size)
     assert await client.reader.read() == b"abc"
 
 
@@ -271,7 +272,7 @@ async def test_requests_that_are_sent_at_once_are_answered_in_order(member, clie
     for number in range(20):
         client.send(("GET", "PUT")[number % 2], f"/v2/keys/{number}")
     for number in range(20):
-        assert (await client.reply()).body == b"/v2/keys/%d" % number
+        assert (await client.response()).body == b"/v2/keys/%d" % number
     assert len(member.seen) == 20
 
 
@@ -336,15 +337,15 @@ async def in_order(tmp_path, act=answer_ok, clock=None):
 
 
 async def endpoints(client):
-    reply = await client.ask("GET", "/v2/config/local/proxy")
-    return list(json.loads(reply.body)["endpoints"])
+    response = await client.request("GET", "/v2/config/local/proxy")
+    return list(json.loads(response.body)["endpoints"])
 
 
 async def test_the_next_endpoint_is_asked(tmp_path, lines):
     async with in_order(tmp_path) as (gone, member, client):
         gone.cut()
         for method in ("PUT", "GET"):  # nothing was sent: this is for writes, too
-            assert (await client.ask(method, "/v2/keys/a")).status == 200
+            assert (await client.request(method, "/v2/keys/a")).status == 200
         assert len([line for line in lines if "failed to direct request to" in line]) == 1
         assert f"proxy: marked endpoint {gone.url} unavailable" in lines
         assert await endpoints(client) == [member.url]
@@ -358,23 +359,23 @@ async def test_a_write_goes_on_if_tls_does_not_come_about(tmp_path):
     ):
         proxy._director.refresh([f"https://{plain.host}"])
         proxy._director.refresh([f"https://{plain.host}", member.url])
-        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"value=1")
-        assert reply.status == 200
+        response = await (await connect()).request("PUT", "/v2/keys/a", body=b"value=1")
+        assert response.status == 200
         assert (plain.seen, len(member.seen)) == ([], 1)
 
 
 async def test_a_read_is_repeated_when_the_connection_breaks(tmp_path):
     async with in_order(tmp_path, breaks()) as (bad, member, client):
-        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        assert (await client.request("GET", "/v2/keys/a")).status == 200
         assert len(bad.seen) == len(member.seen) == 1
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
 async def test_a_write_is_never_executed_twice(tmp_path, method):
     async with in_order(tmp_path, breaks()) as (bad, member, client):
-        reply = await client.ask(method, "/v2/keys/a", body=b"value=1")
-        assert reply.status == 502
-        assert reply.body == (
+        response = await client.request(method, "/v2/keys/a", body=b"value=1")
+        assert response.status == 502
+        assert response.body == (
             b'{"message":"proxy: unable to get response from 1 endpoint(s); '
             b'the request may have been executed"}'
         )
@@ -385,30 +386,30 @@ async def test_a_write_is_never_executed_twice(tmp_path, method):
 async def test_a_write_on_a_connection_that_dies_is_not_repeated(member, client):
     """Connections are kept, and each of them may turn out to be dead with the next request."""
     member.act = sends(lambda seen: None if seen.method == "PUT" else OK)
-    assert (await client.ask("GET", "/v2/keys/a")).status == 200
-    assert (await client.ask("PUT", "/v2/keys/a", body=b"value=1")).status == 502
+    assert (await client.request("GET", "/v2/keys/a")).status == 200
+    assert (await client.request("PUT", "/v2/keys/a", body=b"value=1")).status == 502
     assert [seen.method for seen in member.seen] == ["GET", "PUT"]
 
 
 async def test_a_read_on_a_connection_that_dies_gets_a_new_one(member, client):
     member.act = sends(lambda _: None if len(member.seen) == 2 else OK)
     for _ in range(2):
-        assert (await client.ask("GET", "/v2/keys/a")).status == 200
+        assert (await client.request("GET", "/v2/keys/a")).status == 200
     assert len(member.seen) == 3
     assert await endpoints(client) == [member.url]
 
 
 async def test_no_endpoint_answers(member, client):
     member.cut()
-    reply = await client.ask("PUT", "/v2/keys/a", body=b"value=1")
-    assert reply.status == 502
-    assert reply.header("content-type") == "application/json"
-    assert reply.body == b'{"message":"proxy: unable to get response from 1 endpoint(s)"}'
-    reply = await client.ask("GET", "/v2/keys/a")
-    assert reply.status == 503
-    assert reply.header("content-type") == "application/json"
-    assert reply.body == b'{"message":"proxy: zero endpoints currently available"}'
-    shown = (await client.ask("GET", "/metrics")).body.decode()
+    response = await client.request("PUT", "/v2/keys/a", body=b"value=1")
+    assert response.status == 502
+    assert response.header("content-type") == "application/json"
+    assert response.body == b'{"message":"proxy: unable to get response from 1 endpoint(s)"}'
+    response = await client.request("GET", "/v2/keys/a")
+    assert response.status == 503
+    assert response.header("content-type") == "application/json"
+    assert response.body == b'{"message":"proxy: zero endpoints currently available"}'
+    shown = (await client.request("GET", "/metrics")).body.decode()
     for method, error in (
         ("PUT", "failed_sending_request"),
         ("PUT", "failed_getting_response"),
@@ -424,7 +425,7 @@ async def test_reads_time_out_where_that_is_wanted(tmp_path):
         FakeMember(say_nothing) as member,
         proxying(tmp_path, member, flags=flags) as (_, connect),
     ):
-        assert (await (await connect()).ask("GET", "/v2/keys/a")).status == 502
+        assert (await (await connect()).request("GET", "/v2/keys/a")).status == 502
 
 
 # --- members that take everything and say nothing --------------------------------------
@@ -452,10 +453,10 @@ async def stuck_first(tmp_path, script=say_nothing):
 @pytest.mark.parametrize("target", ["/v2/keys/a", "/v2/keys/a?quorum=true", "/v2/keys/a?wait=true"])
 async def test_a_read_leaves_a_silent_member(tmp_path, target, lines):
     async with stuck_first(tmp_path) as (stuck, member, client):
-        assert (await client.ask("GET", target)).status == 200
+        assert (await client.request("GET", target)).status == 200
         assert len(stuck.seen) == len(member.seen) == 1
         assert await endpoints(client) == [member.url, stuck.url]
-        assert (await client.ask("PUT", "/v2/keys/a", body=b"value=1")).status == 200
+        assert (await client.request("PUT", "/v2/keys/a", body=b"value=1")).status == 200
         assert len(stuck.seen) == 1, "whoever comes later does not wait"
         text = f"proxy: endpoint {stuck.url} does not answer, the others are asked before it"
         assert lines.count(text) == 1
@@ -463,16 +464,16 @@ async def test_a_read_leaves_a_silent_member(tmp_path, target, lines):
 
 async def test_a_write_at_a_silent_member_is_not_repeated(tmp_path):
     async with stuck_first(tmp_path) as (_, member, client):
-        reply = await client.ask("PUT", "/v2/keys/a", body=b"value=1")
-        assert reply.status == 502
-        assert b"; the request may have been executed" in reply.body
+        response = await client.request("PUT", "/v2/keys/a", body=b"value=1")
+        assert response.status == 502
+        assert b"; the request may have been executed" in response.body
         assert member.seen == []
 
 
 async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
     async with stuck_first(tmp_path, sends(CHUNKED)) as (_, _, client):
         client.send("GET", "/v2/keys/a?wait=true")
-        assert (await client.head())[0] == 200
+        assert (await client.head()).status == 200
         with pytest.raises(asyncio.IncompleteReadError):
             await client.chunk()
 
@@ -488,26 +489,26 @@ async def test_late_answers_are_waited_for(tmp_path):
     async with stuck_first(tmp_path, script) as (slow, member, client):
         slow.life_sign = answer_ok
         for method in ("GET", "PUT"):
-            assert (await client.ask(method, "/v2/keys/a")).status == 200
+            assert (await client.request(method, "/v2/keys/a")).status == 200
         assert (len(slow.seen), member.seen) == (2, [])
 
 
 async def test_a_body_that_is_no_body(member, client):
     client.send("PUT", "/v2/keys/a", "Transfer-Encoding: chunked")
     client.writer.write(b"zz\r\n")
-    reply = await client.reply()
-    assert reply.status in (400, 500)
+    response = await client.response()
+    assert response.status in (400, 500)
     assert member.seen == []
 
 
 async def test_a_body_beyond_the_bound(tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.MAX_BODY_BYTES", 1000)
     async with FakeMember() as member, proxying(tmp_path, member) as (proxy, connect):
-        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"x" * 1001)
-        assert reply.status == 413
-        assert b"failed to read request body: http: request body too large" in reply.body
-        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"x" * 1000)
-        assert reply.status == 200
+        response = await (await connect()).request("PUT", "/v2/keys/a", body=b"x" * 1001)
+        assert response.status == 413
+        assert b"failed to read request body: http: request body too large" in response.body
+        response = await (await connect()).request("PUT", "/v2/keys/a", body=b"x" * 1000)
+        assert response.status == 200
         assert len(member.seen) == 1
         assert proxy._port.buffered_bytes == 0
 
@@ -522,9 +523,9 @@ async def test_a_request_that_comes_back_is_refused(tmp_path, lines):
         for here, there in ((one, two), (two, one)):
             host, port = there.addresses[0]
             here._director.refresh([f"http://{host}:{port}"])
-        reply = await (await connect()).ask("PUT", "/v2/keys/a", body=b"value=1")
-        assert reply.status == 508
-        assert b"leads back to this proxy" in reply.body
+        response = await (await connect()).request("PUT", "/v2/keys/a", body=b"value=1")
+        assert response.status == 508
+        assert b"leads back to this proxy" in response.body
         assert any("runs in a circle" in line for line in lines)
         assert member.seen == []
 
@@ -532,10 +533,10 @@ async def test_a_request_that_comes_back_is_refused(tmp_path, lines):
 async def test_a_head_that_is_too_long_is_refused_without_a_trace(member, connect, lines):
     client = await connect()
     client.send("GET", "/version", "X-A: " + "x" * MAX_HEAD_BYTES)
-    assert (await client.head())[0] == 431
+    assert (await client.head()).status == 431
     client = await connect()
     client.writer.write(b"\x16\x03\x01 this is no HTTP\r\n\r\n")
-    assert (await client.head())[0] == 400
+    assert (await client.head()).status == 400
     assert not [line for line in lines if "Traceback" in line or "Error handling" in line]
     assert member.seen == []
 
@@ -544,23 +545,23 @@ async def test_a_head_that_is_too_long_is_refused_without_a_trace(member, connec
 
 
 async def test_own_endpoints(member, client):
-    reply = await client.ask("GET", "/v2/config/local/proxy")
-    assert reply.status == 200
-    assert reply.header("content-type") == "text/plain; charset=utf-8"
-    assert reply.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
+    response = await client.request("GET", "/v2/config/local/proxy")
+    assert response.status == 200
+    assert response.header("content-type") == "text/plain; charset=utf-8"
+    assert response.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
     for method in ("PUT", "HEAD"):
-        reply = await client.ask(method, "/v2/config/local/proxy")
-        assert (reply.status, reply.header("allow")) == (405, "GET")
+        response = await client.request(method, "/v2/config/local/proxy")
+        assert (response.status, response.header("allow")) == (405, "GET")
     assert member.seen == []
 
 
 async def test_own_metrics(member, client):
-    await client.ask("GET", "/v2/keys/a")
+    await client.request("GET", "/v2/keys/a")
     for method in ("GET", "POST"):
-        reply = await client.ask(method, "/metrics")
-        assert reply.status == 200
-        assert reply.header("content-type") == "text/plain; version=0.0.4; charset=utf-8"
-    assert b'etcd_proxy_handled_total{code="200",method="GET"} 1.0' in reply.body
+        response = await client.request(method, "/metrics")
+        assert response.status == 200
+        assert response.header("content-type") == "text/plain; version=0.0.4; charset=utf-8"
+    assert b'etcd_proxy_handled_total{code="200",method="GET"} 1.0' in response.body
     assert len(member.seen) == 1
 
 
@@ -569,10 +570,10 @@ async def test_own_metrics(member, client):
 )
 async def test_options_is_answered_here(member, client, target):
     for _ in range(2):
-        reply = await client.ask("OPTIONS", target)
-        assert (reply.status, reply.body) == (200, b"")
-        assert reply.header("content-length") == "0"
-        assert reply.header("server") is None
+        response = await client.request("OPTIONS", target)
+        assert (response.status, response.body) == (200, b"")
+        assert response.header("content-length") == "0"
+        assert response.header("server") is None
     assert member.seen == []
 
 
@@ -586,21 +587,21 @@ async def test_readonly_takes_get_only(tmp_path, method, target, cors):
         # as Go has it, a head alone that stands for an empty body states no length
         expected = {"Date"} if method == "HEAD" else {"Date", "Content-Length"}
         for _ in range(2):
-            reply = await client.ask(method, target)
-            assert (reply.status, reply.body) == (501, b"")
-            assert {name for name, _ in reply.headers} == expected
-            assert (await client.ask("GET", target)).status == 200
+            response = await client.request(method, target)
+            assert (response.status, response.body) == (501, b"")
+            assert {name.decode() for name in response.headers} == expected
+            assert (await client.request("GET", target)).status == 200
 
 
 @pytest.mark.parametrize(
     ("target", "clean"), [("//version", "/version"), ("/v2/keys/./a?b=c", "/v2/keys/a?b=c")]
 )
 async def test_unclean_paths_are_redirected(client, target, clean):
-    reply = await client.ask("GET", target)
-    assert (reply.status, reply.header("location")) == (301, clean)
-    assert reply.body == b'<a href="%b">Moved Permanently</a>.\n\n' % clean.encode()
-    reply = await client.ask("PUT", target)
-    assert (reply.status, reply.body) == (301, b"")
+    response = await client.request("GET", target)
+    assert (response.status, response.header("location")) == (301, clean)
+    assert response.body == b'<a href="%b">Moved Permanently</a>.\n\n' % clean.encode()
+    response = await client.request("PUT", target)
+    assert (response.status, response.body) == (301, b"")
 
 
 @pytest.mark.parametrize(
@@ -608,7 +609,7 @@ async def test_unclean_paths_are_redirected(client, target, clean):
 )
 async def test_malformed_requests_are_refused(member, client, raw):
     client.writer.write(raw)
-    assert (await client.head())[0] == 400
+    assert (await client.head()).status == 400
     assert member.seen == []
 
 
@@ -616,9 +617,10 @@ async def test_malformed_requests_are_refused(member, client, raw):
 
 
 async def cors_of(client, target, *headers):
-    reply = await client.ask("GET", target, *headers)
+    response = await client.request("GET", target, *headers)
     prefix = "Access-Control-Allow-"
-    found = [field for field in reply.headers if field[0].startswith(prefix)]
+    fields = [(name.decode(), value.decode()) for name, value in response.fields]
+    found = [field for field in fields if field[0].startswith(prefix)]
     assert len(found) == len(dict(found)), "each header comes once"
     return {name.removeprefix(prefix): value for name, value in found}
 
@@ -643,35 +645,35 @@ async def test_cors(tmp_path):
         other = "Origin: http://b.example"
         assert await cors_of(client, "/v2/keys/a", other) == {"Origin": "http://member"}
         assert [seen.headers.get("origin") for seen in member.seen] == [None, "http://b.example"]
-        assert (await client.ask("PUT", "/v2/keys/a", listed, body=b"value=1")).status == 200
+        assert (await client.request("PUT", "/v2/keys/a", listed, body=b"value=1")).status == 200
         member.cut()
         for _ in range(2):  # failures carry the headers, too: a page has to see them
             assert await cors_of(client, "/v2/keys/a", listed) == ours
 
 
 async def test_foreign_pages_change_nothing(member, client):
-    reply = await client.ask("PUT", "/v2/keys/a", "Origin: http://evil.example", body=b"v=1")
-    assert (reply.status, reply.body) == (403, FOREIGN_ORIGIN)
+    response = await client.request("PUT", "/v2/keys/a", "Origin: http://evil.example", body=b"v=1")
+    assert (response.status, response.body) == (403, FOREIGN_ORIGIN)
     assert member.seen == []
-    reply = await client.ask("PUT", "/v2/keys/a", "Origin: http://127.0.0.1")
-    assert reply.status == 200
+    response = await client.request("PUT", "/v2/keys/a", "Origin: http://127.0.0.1")
+    assert response.status == 200
     assert member.seen[0].headers.get("origin") is None
 
 
 async def test_the_members_web_page_may_only_read(member, client):
     page = ("Origin: http://127.0.0.1", "Referer: http://127.0.0.1/ui/")
-    reply = await client.ask("PUT", "/v2/keys/a", *page)
-    assert (reply.status, reply.body) == (403, READS_ONLY)
+    response = await client.request("PUT", "/v2/keys/a", *page)
+    assert (response.status, response.body) == (403, READS_ONLY)
     assert member.seen == []
-    assert (await client.ask("GET", "/v2/keys/a", *page)).status == 200
+    assert (await client.request("GET", "/v2/keys/a", *page)).status == 200
 
 
 async def test_foreign_names_are_refused_to_browsers(client):
     name = "Host: rebound.example"
-    reply = await client.ask("GET", "/v2/keys/a", name, "User-Agent: Mozilla/5.0")
-    assert reply.status == 403
-    assert b"--host-whitelist" in reply.body
-    assert (await client.ask("GET", "/v2/keys/a", name)).status == 200
+    response = await client.request("GET", "/v2/keys/a", name, "User-Agent: Mozilla/5.0")
+    assert response.status == 403
+    assert b"--host-whitelist" in response.body
+    assert (await client.request("GET", "/v2/keys/a", name)).status == 200
 
 
 async def test_too_many_connections(tmp_path, monkeypatch):
@@ -686,6 +688,6 @@ async def test_too_many_connections(tmp_path, monkeypatch):
         first = await connect()
         first.send("GET", "/v2/keys/a")
         await until(lambda: bool(member.seen))
-        assert (await (await connect()).head())[0] == 503
+        assert (await (await connect()).head()).status == 503
         more.set()
-        assert (await first.reply()).status == 200
+        assert (await first.response()).status == 200

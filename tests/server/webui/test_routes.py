@@ -9,7 +9,8 @@ import pytest
 from kvraft.lib.http.guards import Guards
 from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _files, add_web_ui
 from tests.server.api.protected import basic, protect, put_user
-from tests.server.api.wire import Answer, Wire, answer, get, put, request
+from tests.server.api.wire import Wire
+from tests.support.raw_http import Response, get, put, request
 
 BROWSER = b"Accept: text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"
 MAX_SIZE = 100_000
@@ -21,11 +22,11 @@ def wire(mode: str) -> Wire:
     return wire
 
 
-def ask(wire: Wire, target: bytes, *headers: bytes) -> Answer:
+def ask(wire: Wire, target: bytes, *headers: bytes) -> Response:
     client = wire.client()
     client.send(get(target, *headers))
     wire.loop.run(100)  # a listing takes some turns
-    return answer(client.take())
+    return client.response()
 
 
 def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
@@ -40,7 +41,7 @@ def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
     for target in (b"/", b"/nothing", b"/ui", b"/mod/dashboard/"):
         for method in (b"GET", b"POST", b"PUT"):
             sent = request(method, target)
-            assert read.client().ask(sent) == plain.client().ask(sent)
+            assert read.client().round_trip(sent) == plain.client().round_trip(sent)
     assert ask(read, b"/nothing", BROWSER).status == 404
 
 
@@ -62,7 +63,7 @@ def test_all_files_are_served_and_small() -> None:
 
 def test_names_are_told_with_the_index_of_the_store() -> None:
     read = wire("read")
-    read.client().ask(put(b"/v2/keys/a%20b/c", b"value=1"))
+    read.client().round_trip(put(b"/v2/keys/a%20b/c", b"value=1"))
     found = ask(read, b"/ui/names/a%20b/")
     assert json.loads(found.body)["names"] == [["c", False, 1]]
     assert found.headers[b"Cache-Control"] == b"no-store"
@@ -99,7 +100,7 @@ def test_a_password_is_checked_whatever_the_user_may_do() -> None:
 )
 def test_what_has_no_names_is_refused(target: bytes, status: int, code: int) -> None:
     read = wire("read")
-    read.client().ask(put(b"/v2/keys/a", b"value=1"))
+    read.client().round_trip(put(b"/v2/keys/a", b"value=1"))
     refused = ask(read, target)
     assert (refused.status, json.loads(refused.body)["errorCode"]) == (status, code)
 
@@ -122,4 +123,4 @@ def test_only_the_page_itself_is_kept_from_changes(
     if referer is not None:
         headers.append(b"Referer: " + referer)
     sent = request(b"PUT", b"/v2/keys/a", b"value=1", *headers, host=b"Host: 127.0.0.1:2379\r\n")
-    assert answer(wire(mode).client().ask(sent)).status == status
+    assert wire(mode).client().request(sent).status == status
